@@ -7,12 +7,14 @@ import threading
 
 import pytest
 from apply_support import Machine, entry, put
+from helpers.waiting import wait_until
 
 from raftkv.apply import Kind
+from raftkv.mvcc import Compressor
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.server.consensus import early_compression
-from raftkv.server.consensus.early_compression import EarlyCompression
+from raftkv.server.consensus.early_compression import PART_BYTES, EarlyCompression
 
 TEXT = b'{"kind": "Pod", "status": "Running"}, ' * 300
 
@@ -27,8 +29,9 @@ def early():
 def wait_for(compression: EarlyCompression) -> None:
     """Until the thread has done everything that it was given."""
     for job in list(compression._jobs.values()):
-        assert job.done.acquire(timeout=60)
-        job.done.release()
+        wait_until("the thread has begun all parts", lambda job=job: not job.parts)
+        with job.in_thread:
+            pass
 
 
 def history() -> list[Entry]:
@@ -80,6 +83,46 @@ def test_the_store_is_the_same_to_the_byte(early: EarlyCompression, wait: bool) 
     assert early._bytes == 0
 
 
+def entry_in_parts(index: int, key_count: int) -> Entry:
+    """Has at least three parts. All values differ."""
+    numbers = range(3 * PART_BYTES // len(TEXT) + 1)
+    return entry(index, [put(b"k%d" % (number % key_count), b"%d %d" % (index, number) + TEXT) for number in numbers])
+
+
+@pytest.mark.parametrize("wait", [True, False], ids=["the thread was first", "both at once"])
+def test_a_key_may_be_in_several_parts(early: EarlyCompression, wait: bool) -> None:
+    entries = [entry_in_parts(index, key_count=7) for index in range(1, 6)]
+    assert stored(entries, early, wait=wait) == stored(entries, None, wait=False)
+
+
+@pytest.mark.sources
+def test_the_loop_takes_the_parts_that_the_thread_has_not_begun(
+    early: EarlyCompression, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, helped = threading.Event(), threading.Event()
+
+    class Held(Compressor):
+        def compress(self, values):
+            begun.set()
+            assert helped.wait(60)
+            return super().compress(values)
+
+    class Helping(Compressor):
+        def compress(self, values):
+            helped.set()
+            return super().compress(values)
+
+    monkeypatch.setattr(early_compression, "Compressor", Held)
+    early._compressor = Helping()
+    large = entry_in_parts(1, key_count=1000)
+    early.begin([large])
+    assert begun.wait(60)
+    prepared = early.take(large)
+    assert helped.is_set()
+    assert len(prepared.compressed) == len(prepared.batch.requests), "the part of the thread too"
+    assert all([packed] == Compressor().compress([end]) for end, packed in prepared.compressed.values())
+
+
 def test_entries_that_were_replaced_are_not_used(early: EarlyCompression) -> None:
     """A new leader has overwritten the end of the log. The same key has another value of the same length there."""
     old, new = entry(1, [put(b"k", TEXT)]), Entry(9, 1, EntryType.NORMAL, entry(1, [put(b"k", TEXT.upper())]).data)
@@ -123,6 +166,7 @@ def test_damaged_entries_are_left_to_the_applier(early: EarlyCompression) -> Non
         assert prepared is None or prepared.compressed == {} or prepared.batch.requests
 
 
+@pytest.mark.sources
 def test_without_memory_the_loop_compresses(early: EarlyCompression, monkeypatch: pytest.MonkeyPatch) -> None:
     class Broken:
         def compress(self, _values: list[bytes]) -> list[bytes]:

@@ -1,7 +1,8 @@
 """Compresses large values in a thread while the log writes and syncs their entries.
 
 Compressing takes up to a third of the time of a put. Done here, it does not hold up the event loop. The thread needs
-the interpreter only for a moment per entry. What it has not begun when the entry is applied, is compressed then.
+the interpreter only for a moment per part of an entry. If the entry is applied before the thread is done, the event
+loop helps with the remaining parts instead of waiting.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
+from collections import deque
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
@@ -20,9 +22,10 @@ from raftkv.mvcc import Compressor
 from raftkv.raft import EntryType
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from raftkv.apply import Batch
+    from raftkv.apply.large_values import LargeValue
     from raftkv.raft import Entry
 
 _log = logging.getLogger(__name__)
@@ -31,25 +34,40 @@ LEAST_ENTRY_BYTES: Final = 8192
 """Smaller entries are compressed sooner than a thread begins."""
 MOST_BYTES: Final = 32 << 20
 """Of entries that are not applied yet. More are not compressed early."""
+PART_BYTES: Final = 200 << 10
+"""Takes about half a millisecond. The thread waits for the interpreter after each part, so smaller ones are slower."""
 
 
 class _Job:
-    """The values of one entry. The thread and the event loop both try to take `claim`: the first one has the job."""
+    """The values of one entry. The thread and the event loop may both work on it."""
 
-    __slots__ = ("batch", "claim", "done", "ends", "keys", "packed", "size_bytes", "term")
+    __slots__ = ("batch", "compressed", "in_thread", "parts", "size_bytes", "term")
 
-    def __init__(self, entry: Entry, batch: Batch, keys: list[bytes], ends: list[bytes]) -> None:
+    def __init__(self, entry: Entry, batch: Batch, parts: deque[list[LargeValue]]) -> None:
         self.term: Final = entry.term
         self.size_bytes: Final = len(entry.data)
         self.batch: Final = batch
-        self.keys: Final = keys
-        self.ends: Final = ends
-        self.packed: Sequence[bytes] = ()
-        """Parallel to `keys`; empty before the thread is done, and if it failed."""
-        self.claim: Final = threading.Lock()
-        self.done: Final = threading.Lock()
-        """Held until the thread is done."""
-        self.done.acquire()
+        self.parts: Final = parts
+        """Not begun yet."""
+        self.compressed: Final[dict[bytes, tuple[bytes, bytes]]] = {}
+        """A CompressedAhead. Values that it lacks are compressed when they are stored."""
+        self.in_thread: Final = threading.Lock()
+        """Held while the thread works on this job."""
+
+    def compress(self, compressor: Compressor) -> None:
+        """Takes parts until none is left."""
+        while True:
+            try:
+                part = self.parts.popleft()
+            except IndexError:  # asking first would not help: the other thread may take the last one in between
+                return
+            try:
+                packed = compressor.compress([end for _, end in part])
+            except Exception as failure:
+                _log.warning("could not compress values early", extra={"kv": {"reason": str(failure)}})
+                continue
+            for (key, end), each in zip(part, packed, strict=True):
+                self.compressed[key] = (end, each)
 
 
 class EarlyCompression:
@@ -58,6 +76,8 @@ class EarlyCompression:
         """By the index of the entry, ascending."""
         self._bytes = 0
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
+        self._compressor = Compressor()
+        """Of the event loop."""
         self._thread: threading.Thread | None = None
         """Started with the first large value: most members have none."""
 
@@ -73,12 +93,12 @@ class EarlyCompression:
     def _begin(self, entry: Entry) -> None:
         try:
             batch = decode_batch(entry.data)
-            found = list(large_values(batch.requests))
+            parts = deque(_in_parts(large_values(batch.requests)))
         except (MalformedEntry, DecodeError, IndexError):
             return  # applying it reports the cause
-        if not found:
+        if not parts:
             return
-        job = _Job(entry, batch, [key for key, _ in found], [end for _, end in found])
+        job = _Job(entry, batch, parts)
         self._jobs[entry.index] = job
         self._bytes += job.size_bytes
         if self._thread is None:
@@ -87,7 +107,7 @@ class EarlyCompression:
         self._queue.put(job)
 
     def take(self, entry: Entry) -> PreparedEntry | None:
-        """What is known of an entry that is applied now. May wait for the thread, if it has begun."""
+        """What is known of an entry that is applied now. May wait for the part that the thread has begun."""
         if not self._jobs:
             return None
         while (first := next(iter(self._jobs), entry.index)) < entry.index:
@@ -98,10 +118,9 @@ class EarlyCompression:
         self._drop(entry.index)
         if job.term != entry.term:
             return None
-        if job.claim.acquire(blocking=False):
-            return PreparedEntry(job.batch, {})
-        job.done.acquire()
-        return PreparedEntry(job.batch, dict(zip(job.keys, zip(job.ends, job.packed, strict=False), strict=False)))
+        job.compress(self._compressor)
+        with job.in_thread:
+            return PreparedEntry(job.batch, job.compressed)
 
     def stop(self) -> None:
         if self._thread is not None:
@@ -118,12 +137,20 @@ class EarlyCompression:
         with suppress(OSError, AttributeError):
             # When this thread wakes, the system does not stop the event loop for it, even on the same processor.
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-        compress = Compressor().compress
+        compressor = Compressor()
         while (job := self._queue.get()) is not None:
-            if job.claim.acquire(blocking=False):
-                try:
-                    job.packed = compress(job.ends)
-                except Exception as failure:
-                    _log.warning("could not compress in a thread", extra={"kv": {"reason": str(failure)}})
-                finally:
-                    job.done.release()
+            with job.in_thread:
+                job.compress(compressor)
+
+
+def _in_parts(values: Iterable[LargeValue]) -> Iterator[list[LargeValue]]:
+    part: list[LargeValue] = []
+    size_bytes = 0
+    for value in values:
+        part.append(value)
+        size_bytes += len(value[1])
+        if size_bytes >= PART_BYTES:
+            yield part
+            part, size_bytes = [], 0
+    if part:
+        yield part
