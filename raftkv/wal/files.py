@@ -79,7 +79,7 @@ def remove_leftovers(directory: Path) -> None:
 
 
 class SegmentPool:
-    """Files for the next segments: at most one prepared in advance and one recycled.
+    """Files for the next segments: at most two. `spare.tmp` is recycled; `next.tmp` is new or recycled.
 
     Only the WAL thread uses it, except for `failed`, which any thread may read.
     """
@@ -95,7 +95,7 @@ class SegmentPool:
         self._descriptor: int | None = None
         """The open file `next.tmp`, with all its blocks reserved, or None."""
         self._zeroed = 0
-        """Bytes of `next.tmp` that are filled with zeros. The rest works too, but its syncs are slower."""
+        """Bytes of `next.tmp` that were written before. The rest works too, but its syncs are slower."""
         self._spare = False
         """`spare.tmp` exists: a recycled segment of the right size."""
         self.failed = False
@@ -119,9 +119,19 @@ class SegmentPool:
         self._prepare_for(min(2 * size_bytes, self._largest_bytes))
 
     def recycle(self, path: Path) -> None:
-        """Remove a segment from the log. Keep it as the spare if there is none and its size fits; else delete it."""
-        if self._spare or path.stat().st_size != self.next_bytes:
+        """Remove a segment from the log. Keep it if its size fits and fewer than two files are ready; else delete it.
+
+        Under load, checkpoints release sometimes two segments and sometimes none. With one spare, the log would delete
+        a segment in the first case and write to new blocks in the second.
+        """
+        is_prepared = self._descriptor is not None and self._zeroed == self.next_bytes
+        if (self._spare and is_prepared) or path.stat().st_size != self.next_bytes:
             path.unlink()
+        elif self._spare:
+            self._discard_next()
+            os.rename(path, self._directory / _NEXT)
+            self._descriptor = open_segment(self._directory / _NEXT)
+            self._zeroed = self.next_bytes
         else:
             os.rename(path, self._directory / _SPARE)
             self._spare = True

@@ -3,6 +3,7 @@
 import errno
 import os
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -274,6 +275,32 @@ def test_old_data_of_a_recycled_segment_never_reappears(directory: Path) -> None
             assert [e.index for e in contents.entries] == list(range(contents.first_index, index + 1))
     wal.close()
     assert recycled
+
+
+@pytest.mark.parametrize("is_reserved", [False, True], ids=["no next file", "next file without zeros"])
+def test_two_segments_that_are_released_at_once_are_both_used_again(directory: Path, is_reserved: bool) -> None:
+    def write_until(segment_count: int) -> None:
+        while wal.segment_count < segment_count:
+            save(wal, entry(wal._last.index + 1, data=bytes(100)))
+
+    wal = create(directory)
+    write_until(4)
+    if is_reserved:
+        wal.maintain()
+        assert (directory / "next.tmp").exists()
+    with ExitStack() as files:  # while a file is open, no other gets its number
+        released = [os.fstat(files.enter_context(path.open()).fileno()).st_ino for path in segments(directory)[:3]]
+        wal.release_before(wal._last.index)
+        assert not wal.maintain()
+        assert len(list(directory.iterdir())) == 3, "the third is deleted"
+        write_until(3)
+        assert [path.stat().st_ino for path in segments(directory)[1:]] == released[:2]
+    last = wal._last.index
+    abandon(wal)
+    wal, contents = reopen(directory)
+    wal.close()
+    assert contents.torn is None
+    assert contents.entries == [entry(index, data=bytes(100)) for index in range(contents.first_index, last + 1)]
 
 
 def test_stage_and_flush_from_two_threads_lose_nothing(directory: Path) -> None:
