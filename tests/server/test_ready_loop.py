@@ -73,9 +73,13 @@ def test_one_turn_takes_a_bounded_part_of_the_queue(scene: Scene, monkeypatch: p
     assert ("stage", [[b"b"]]) in scene.story
 
 
-def test_large_requests_share_the_time_of_the_disk(scene: Scene) -> None:
+@pytest.mark.parametrize(
+    ("size_bytes", "count"),
+    [(LARGE_BYTES, module.LARGE_REQUESTS), (40_000, 19), (module.LARGE_BATCH_BYTES + 1, 1)],
+)
+def test_large_requests_share_the_time_of_the_disk(scene: Scene, size_bytes: int, count: int) -> None:
     """All in one flush, none would be read, applied or answered while the disk works."""
-    requests = [bytes([number]) * LARGE_BYTES for number in range(module.LARGE_REQUESTS + 1)]
+    requests = [bytes([number]) * size_bytes for number in range(count + 1)]
     scene.propose(*requests)
     assert scene.story == [("stage", [requests[:-1]])]
     scene.flushed()

@@ -108,9 +108,9 @@ class Proposals:
         self._waiters.insert(0, (finish, context))
         self._bytes += len(message)
 
-    def take_batch(self, most_requests: int = MAX_QUEUED) -> tuple[int, bytes]:
+    def take_batch(self, most_requests: int = MAX_QUEUED, most_bytes: int = MAX_QUEUED_BYTES) -> tuple[int, bytes]:
         """Number and data of the next log entry. Something must be `queued`."""
-        requests, waiters = self._cut(most_requests)
+        requests, waiters = self._cut(most_requests, min(most_bytes, MAX_ENTRY_BYTES))
         number = self._next_number
         self._next_number += 1
         self._in_flight[number] = (self._clock(), waiters)
@@ -128,15 +128,15 @@ class Proposals:
         """Whether the batch has neither been applied nor timed out."""
         return number in self._in_flight
 
-    def _cut(self, most_requests: int) -> tuple[Sequence[tuple[int, bytes]], list[tuple[Finish, Any]]]:
+    def _cut(self, most_requests: int, most_bytes: int) -> tuple[Sequence[tuple[int, bytes]], list[tuple[Finish, Any]]]:
         requests, waiters = self._requests, self._waiters
-        if len(requests) <= most_requests and self._bytes + ITEM_BYTES * len(requests) <= MAX_ENTRY_BYTES:
+        if len(requests) <= most_requests and self._bytes + ITEM_BYTES * len(requests) <= most_bytes:
             self._requests, self._waiters, self._since, self._bytes = [], [], [], 0
             return requests, waiters
         size, count = 0, 0
         for _, message in requests[:most_requests]:
             size += len(message) + ITEM_BYTES
-            if count and size > MAX_ENTRY_BYTES:
+            if count and size > most_bytes:
                 break
             count += 1
         self._drop_first(count)

@@ -57,6 +57,8 @@ MANY_BYTES: Final = 200_000
 LARGE_REQUESTS: Final = 32
 """So many large requests are enough for a flush of a lone voter. While the disk has them, and a thread compresses them,
 the loop reads, applies and answers others."""
+LARGE_BATCH_BYTES: Final = 768 << 10
+"""Fewer than LARGE_REQUESTS are enough if they have this size."""
 FRAME_BYTES: Final = 64
 """More than what the log adds to an entry."""
 COMMIT_NEWS_S: Final = 0.001
@@ -330,17 +332,17 @@ class ReadyLoop:
         if leads:
             self.before_batch()
         if self.rawnode.reads_at_once and self._proposals.are_large:
-            self._propose_batch(LARGE_REQUESTS)
+            self._propose_batch(LARGE_REQUESTS, LARGE_BATCH_BYTES)
         else:
             size = 0
             while size < MAX_PROPOSED_BYTES and self._proposals.queued and not self._is_to_yield(size):
-                size += self._propose_batch(MAX_QUEUED)
+                size += self._propose_batch(MAX_QUEUED, MAX_ENTRY_BYTES)
         if leads:
             self._proposed.append(self.rawnode.last_index)
 
-    def _propose_batch(self, most_requests: int) -> int:
+    def _propose_batch(self, most_requests: int, most_bytes: int) -> int:
         """Returns the size of the entry."""
-        number, data = self._proposals.take_batch(most_requests)
+        number, data = self._proposals.take_batch(most_requests, most_bytes)
         try:
             self.rawnode.propose([data])
         except ProposalDropped:
