@@ -169,6 +169,7 @@ SINGLE_CASES: Final = (
 
 _TWICE_AS_FAST: Final = Target(2.0, at_most=False)
 NO_SLOWER: Final = Target(1.0, at_most=True)
+SMALLER: Final = Target(0.25, at_most=True)
 _READS_FASTER: Final = Target(1.3, at_most=False)
 _CLUSTER_PUT_METRICS: Final[Metrics] = ((RATE, _TWICE_AS_FAST), (P50, None), (P99, NO_SLOWER), (COST, None))
 _CLUSTER_RANGE_METRICS: Final[Metrics] = ((RATE, _READS_FASTER), (P99, None), (COST, None))
@@ -222,6 +223,11 @@ def _object_cases(value_bytes: int) -> tuple[Case, ...]:
 
 OBJECT_CASES: Final = tuple(map(_object_cases, (SMALL_BYTES, 1_000, 4_000, OBJECT_BYTES, 40_000)))
 """The same cases for each size of objects. As in etcd's own benchmark, 64 clients have 64 connections."""
+
+LARGE_STORE_CASES: Final = tuple(
+    case._replace(prefix=f"{case.value_bytes}/{case.prefix}") for cases in OBJECT_CASES for case in cases
+)
+"""The same for one store, in which each size has its own keys."""
 
 UNCACHED_CASE: Final = Case(
     f"page of 500 keys, not cached, {size_text(OBJECT_BYTES)}",

@@ -29,7 +29,7 @@ from bench.registry import command
 from bench.report import PageError, load_text, probe_text
 from bench.servers import ServerError
 from bench.steady import drive_steady, lines_of_stdin
-from bench.suite import LARGE, SUITES, Suite
+from bench.suite import LARGE, STORE, SUITES, Suite
 from bench.watching import MIN_VALUE_BYTES
 
 
@@ -282,6 +282,16 @@ def _add_suite(commands: argparse._SubParsersAction[argparse.ArgumentParser], su
     _add_compare(parser, (suite,))
 
 
+def _add_store(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    names = ", ".join(suite.name for suite in STORE)
+    parser = commands.add_parser(
+        "store",
+        help=f"compare these in one run: {names}",
+        description=f"Measures raftkv and the real etcd with {names}, and prints the ratios.",
+    )
+    _add_compare(parser, STORE)
+
+
 def _titles(suite: Suite) -> str:
     titles = [f"  {title}" for stage in suite.stages for title in stage.titles]
     return "\n".join([f"{suite.name}: {suite.heading}", *titles])
@@ -329,6 +339,7 @@ def build_parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     for suite in (*SUITES, LARGE):
         _add_suite(commands, suite)
+    _add_store(commands)
     _add_load(commands)
     _add_steady(commands)
     _add_failover(commands)

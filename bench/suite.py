@@ -20,6 +20,7 @@ from bench.cases import (
     SECURE_CASES,
     SINGLE_CASES,
     SMALL_BYTES,
+    SMALLER,
     UNCACHED_CASE,
     Case,
     Plan,
@@ -38,7 +39,6 @@ from bench.servers import NO_FLAGS, NO_QUOTA, Cluster, Flags
 from bench.stage import Report, Stage, in_turns, measure, wait_idle
 from bench.workers import Workers
 
-_SMALLER: Final = Target(0.25, at_most=True)
 QUIET_S: Final = 22.0
 """From the last call to reading the memory after the load. By then both servers have given free memory back."""
 
@@ -129,7 +129,7 @@ class Suite(NamedTuple):
         return sum(stage.measurement_count(plan) for stage in self.stages)
 
 
-SINGLE: Final = Suite("single", "One member", 1, (Loads(SINGLE_CASES, _SMALLER),))
+SINGLE: Final = Suite("single", "One member", 1, (Loads(SINGLE_CASES, SMALLER),))
 CLUSTER: Final = Suite(
     "cluster",
     "Three members",
@@ -157,7 +157,7 @@ OBJECTS: Final = Suite(
     1,
     (
         *(
-            Loads(cases, memory_target=_SMALLER, flags=NO_QUOTA, note=f", {size_text(cases[0].value_bytes)}")
+            Loads(cases, memory_target=SMALLER, flags=NO_QUOTA, note=f", {size_text(cases[0].value_bytes)}")
             for cases in OBJECT_CASES
         ),
         Loads((UNCACHED_CASE,), flags={"raftkv": ("--list-cache-bytes=0",)}, note=", not cached"),
@@ -170,3 +170,5 @@ WORKERS: Final = Suite("workers", "With a worker", 1, (Workers(),))
 SUITES: Final = (SINGLE, CLUSTER, EDGES, OBJECTS, REGISTRY, ROOM, RESTART, WORKERS)
 """Those that are run when none is named."""
 LARGE: Final = Suite("large", "A large store", 1, (LargeStore(),), disk_bytes)
+STORE: Final = (OBJECTS, ROOM, RESTART, LARGE)
+"""Those that measure the store."""

@@ -90,6 +90,11 @@ def test_a_command_for_each_suite(asked: list[Any], command: str, suite: Any) ->
     assert (asked[0].plan, asked[0].suites) == (DEFAULT, (suite,))
 
 
+def test_one_command_for_all_suites_of_the_store(asked: list[Any]) -> None:
+    assert cli.main(["store"]) == 0
+    assert asked[0].suites == (OBJECTS, ROOM, RESTART, LARGE)
+
+
 @pytest.mark.parametrize("words", ["cluster --quick --rounds 2 --kills 5", "--quick --rounds 2 cluster --kills 5"])
 def test_options_hold_before_and_after_the_command(asked: list[Any], words: str) -> None:
     assert cli.main(words.split()) == 0
