@@ -171,4 +171,4 @@ SUITES: Final = (SINGLE, CLUSTER, EDGES, OBJECTS, REGISTRY, ROOM, RESTART, WORKE
 """Those that are run when none is named."""
 LARGE: Final = Suite("large", "A large store", 1, (LargeStore(),), disk_bytes)
 STORE: Final = (OBJECTS, ROOM, RESTART, LARGE)
-"""Those that measure the store."""
+"""These suites measure the store."""

@@ -107,7 +107,7 @@ class EarlyCompression:
         self._queue.put(job)
 
     def take(self, entry: Entry) -> PreparedEntry | None:
-        """What is known of an entry that is applied now. May wait for the part that the thread has begun."""
+        """Returns the entry's batch and its compressed values. May wait for the part that the thread has begun."""
         if not self._jobs:
             return None
         while (first := next(iter(self._jobs), entry.index)) < entry.index:
