@@ -17,7 +17,10 @@ from typing import Final, NamedTuple
 from raftkv.mvcc.frames import frame_key
 
 RUN_BYTES: Final = 32 << 10
-"""Usual size of a run, and so of what one write removes: three of Kubernetes' pods."""
+"""Usual size of a run, and so of what one write removes: a few of Kubernetes' pods."""
+RUN_FRAMES: Final = 4
+"""A run of large objects still has so many. A list pays for each run, and writes hit it no more often than one of
+pods."""
 SMALLEST_RUN_BYTES: Final = 4 << 10
 """Smaller ones are read from the tables as fast."""
 ADMITTED: Final = 8
@@ -129,7 +132,7 @@ class FrameCache:
             return  # a list at an old revision read an interval that is cached already
         begin, size = 0, 0
         for number, frame in enumerate(frames):
-            if size >= RUN_BYTES:
+            if size >= RUN_BYTES and number - begin >= RUN_FRAMES:
                 border = frame_key(frame)
                 self._add(start, border, frames[begin:number], newest)
                 start, begin, size = border, number, 0

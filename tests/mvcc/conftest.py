@@ -15,6 +15,7 @@ def small_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes many small runs in the cache from little data, and fills it."""
     monkeypatch.setattr(frame_cache, "SMALLEST_RUN_BYTES", 1)
     monkeypatch.setattr(frame_cache, "RUN_BYTES", 60)
+    monkeypatch.setattr(frame_cache, "RUN_FRAMES", 1)
     monkeypatch.setattr(frame_cache, "ADMITTED", 2)
 
 

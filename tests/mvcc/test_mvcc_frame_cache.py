@@ -45,6 +45,15 @@ def test_a_whole_run_is_not_copied(cache: FrameCache) -> None:
     assert [run.slice(0, 2), run.slice(1, 3)] == [b"".join(frames[:2]), b"".join(frames[1:])]
 
 
+def test_large_objects_share_a_run(cache: FrameCache, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(frame_cache, "RUN_FRAMES", 3)
+    frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * frame_cache.RUN_BYTES))
+    cache.add(b"a", None, frames, bytes(8))
+    assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(frames[:3]), b"".join(frames[3:])]
+    cache.forget(b"b")
+    assert cache.find(b"a") == (None, b"d")
+
+
 def test_memory_is_given_back_when_there_are_no_more_lists(cache: FrameCache) -> None:
     cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
     cache.clear_unused()
