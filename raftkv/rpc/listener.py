@@ -25,6 +25,7 @@ from raftkv.rpc.http_exchange import HttpHandler
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
+from raftkv.rpc.tcp_options import keep_alive, stop_pacing_if_local
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
 
 if TYPE_CHECKING:
@@ -38,9 +39,6 @@ HOUSEKEEPING_S: Final = 1.0
 BACKLOG: Final = 1024
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection. One turn's output (256 KiB) always fits."""
-TCP_KEEPALIVE_S: Final = 30
-"""The kernel asks a silent client this often whether it is still there, as in etcd. After nine questions without an
-answer it closes the connection."""
 
 
 def _do_nothing() -> None: ...
@@ -121,7 +119,7 @@ class Listener:
         """Listen on a bound socket. With `tls` connections are TLS. With `takes_plain` as well, plain text is accepted
         too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
         make_protocol = self._factory(tls, takes_plain)
-        _keep_alive(sock)  # accepted sockets inherit it
+        keep_alive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:
             starting = cast(
                 "Awaitable[asyncio.Server]",
@@ -135,7 +133,7 @@ class Listener:
 
     def adopt(self, sock: socket.socket, tls: Tls | None = None, *, takes_plain: bool = False) -> asyncio.Future[Any]:
         """Serve a connection that was accepted elsewhere, as those of a socket that was started like this."""
-        _keep_alive(sock)
+        keep_alive(sock)
         return asyncio.ensure_future(
             self._loop.connect_accepted_socket(self._factory(tls, takes_plain), sock), loop=self._loop
         )
@@ -304,6 +302,7 @@ class _ServerProtocol(asyncio.Protocol):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
+        stop_pacing_if_local(transport)
 
     def data_received(self, data: bytes) -> None:
         connection = self._connection
@@ -481,13 +480,6 @@ def _has_arrived(transport: asyncio.Transport) -> bool:
         return False
     sock: Any = transport.get_extra_info("socket")
     return sock.family == socket.AF_UNIX or fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)) == bytes(4)
-
-
-def _keep_alive(sock: socket.socket) -> None:
-    if sock.family != socket.AF_UNIX:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, TCP_KEEPALIVE_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, TCP_KEEPALIVE_S)
 
 
 def _peer_name(transport: asyncio.Transport) -> str:

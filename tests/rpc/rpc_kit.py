@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import hpack
+import pytest
+import uvloop
 
 from raftkv.rpc.calls.server_connection import ServerConnection
 from raftkv.rpc.calls.server_context import ServerContext
@@ -21,6 +23,8 @@ from raftkv.rpc.service import Call, Routes, Service, build_routes
 from raftkv.rpc.stats import Stats
 
 Frame = tuple[int, int, int, bytes]
+
+LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 
 REQUEST = [
     (b":method", b"POST"),
@@ -216,3 +220,8 @@ def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 60.0) 
         await asyncio.wait_for(main(), timeout_s)
 
     asyncio.run(bounded())
+
+
+def run_on(new_loop: Callable[[], asyncio.AbstractEventLoop], main: Coroutine[Any, Any, None]) -> None:
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(asyncio.wait_for(main, 30))

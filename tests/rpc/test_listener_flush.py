@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 from helpers.async_waiting import until
-from rpc_kit import EchoService, bound_socket, message, plain_block, request
+from rpc_kit import LOOPS, EchoService, bound_socket, message, plain_block, request, run_on
 from tls_kit import authority_in, context_of, settings
 
 from raftkv.rpc.http2 import frames
@@ -22,13 +21,7 @@ from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.tls.contexts import server_tls
 
-LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 CLIENTS = 3
-
-
-def run(new_loop: Callable[[], asyncio.AbstractEventLoop], main: Coroutine[Any, Any, None]) -> None:
-    with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(asyncio.wait_for(main, 30))
 
 
 def readable(socks: list[socket.socket]) -> int:
@@ -70,7 +63,7 @@ def test_flush_writes_at_once(tmp_path: Path, new_loop: Callable[[], asyncio.Abs
             client.close()
         await listener.drain()
 
-    run(new_loop, main())
+    run_on(new_loop, main())
 
 
 def test_an_error_on_one_connection_does_not_delay_the_answers_on_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +88,7 @@ def test_an_error_on_one_connection_does_not_delay_the_answers_on_others(monkeyp
             client.close()
         listener._servers[0].close()
 
-    run(asyncio.new_event_loop, main())
+    run_on(asyncio.new_event_loop, main())
 
 
 class Wire(asyncio.Transport):
@@ -124,4 +117,4 @@ def test_a_long_answer_is_written_in_equal_parts(new_loop: Callable[[], asyncio.
             await asyncio.sleep(0)
             assert wire.written_bytes < (turn + 1) * TAKE_BYTES
 
-    run(new_loop, main())
+    run_on(new_loop, main())
