@@ -39,9 +39,9 @@ HOUSEKEEPING_S: Final = 1.0
 """Interval between checks of all connections: keepalive, incomplete frames, draining."""
 BACKLOG: Final = 1024
 WRITE_HIGH_BYTES: Final = 512 * 1024
-"""A transport that buffers more than this pauses its connection. One turn's output (256 KiB) always fits."""
+"""A transport that buffers more than this pauses its connection."""
 DIRECT_BYTES: Final = 1 << 20
-"""Smaller output is written before the send thread would be awake."""
+"""Smaller output goes through the transport: to wake the send thread would cost more than it saves."""
 
 
 def _do_nothing() -> None: ...

@@ -30,8 +30,10 @@ def stop_pacing_if_local(transport: asyncio.BaseTransport) -> None:
     """
     if not _is_local(transport.get_extra_info("peername"), transport.get_extra_info("sockname")):
         return
-    sock: Any = transport.get_extra_info("socket")
     with suppress(OSError):  # the connection works with any congestion control
+        sock: Any = transport.get_extra_info("socket")
+        if sock is None:  # uvloop has closed it already
+            return
         if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, _NAME_BYTES).startswith(b"bbr"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
 

@@ -51,6 +51,10 @@ def test_a_client_without_an_address_is_left_alone(peer):
     assert control_after(FakeSocket(b"bbr"), peer, ("127.0.0.1", 2379)) == b"bbr"
 
 
+def test_a_closed_transport_raises_nothing():
+    stop_pacing_if_local(asyncio.BaseTransport({"peername": ("::1", 40000), "sockname": ("::1", 2379)}))
+
+
 def test_the_kernel_may_refuse():
     assert control_after(FakeSocket(b"bbr", may_change=False), ("::1", 40000), ("::1", 2379)) == b"bbr"
 
