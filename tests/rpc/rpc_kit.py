@@ -216,12 +216,11 @@ def bound_socket(port: int = 0) -> tuple[socket.socket, int]:
 
 
 def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 60.0) -> None:
-    async def bounded() -> None:
-        await asyncio.wait_for(main(), timeout_s)
-
-    asyncio.run(bounded())
+    run_on(asyncio.new_event_loop, main(), timeout_s)
 
 
-def run_on(new_loop: Callable[[], asyncio.AbstractEventLoop], main: Coroutine[Any, Any, None]) -> None:
+def run_on(
+    new_loop: Callable[[], asyncio.AbstractEventLoop], main: Coroutine[Any, Any, None], timeout_s: float = 30.0
+) -> None:
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(asyncio.wait_for(main, 30))
+        runner.run(asyncio.wait_for(main, timeout_s))

@@ -13,7 +13,7 @@ import grpc
 import uvloop
 from helpers.certificates import Authority, Pair
 from helpers.worker_pool import serving_by_worker
-from rpc_kit import EchoService, bound_socket
+from rpc_kit import EchoService, bound_socket, run_on
 
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.grpcio.server import GrpcioServer
@@ -30,12 +30,7 @@ LIMITS = Limits(drain_timeout_s=1.0)
 
 def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 30.0) -> None:
     """Runs on uvloop, as members do. The other rpc tests use asyncio's own loop."""
-
-    async def bounded() -> None:
-        await asyncio.wait_for(main(), timeout_s)
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(bounded())
+    run_on(uvloop.new_event_loop, main(), timeout_s)
 
 
 def settings(authority: Authority, pair: Pair, **more: Any) -> TlsSettings:
