@@ -1,7 +1,9 @@
-"""What a sub-command is, and the exit codes they share."""
+"""What all sub-commands share: their shape, exit codes and the name of the program."""
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -18,3 +20,9 @@ class Command(NamedTuple):
     """Takes the arguments after the command's name and returns the exit code. May raise StartError."""
     usage: Callable[[], str]
     """The full help text of the command."""
+
+
+def program_name() -> str:
+    """The name that this process was started under, if it is one of etcd's programs; otherwise "raftkv"."""
+    name = os.path.basename(sys.argv[0])  # importing pathlib would slow down every command
+    return name if name in ("etcd", "etcdctl", "etcdutl") else "raftkv"

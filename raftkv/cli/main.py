@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command
+from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, program_name
 from raftkv.config.errors import StartError, UsageError
 
 if TYPE_CHECKING:
@@ -105,15 +105,16 @@ def run(argv: Sequence[str]) -> int:
     """The exit code of `raftkv argv…`. Writes expected errors to stderr; raises only unexpected ones."""
     code = EXIT_OK
     try:
-        if not argv:
-            sys.stderr.write(overview())
-            return UsageError.exit_code
-        name, rest = _command_first(argv)
-        code = _find(_SHORTHANDS.get(name, name)).run(rest)
+        if program_name() == "raftkv":
+            code = _dispatch(argv)
+        else:
+            from raftkv.cli.drop_in import PROGRAMS
+
+            code = PROGRAMS[program_name()](argv, _dispatch)
         sys.stdout.flush()
     except StartError as why:
         with suppress(BrokenPipeError):  # for example `raftkv get x 2>&1 | true`
-            _report(why, argv[0])
+            _report(why, argv[0] if argv else "")
         return why.exit_code
     except KeyboardInterrupt:
         with suppress(BrokenPipeError):  # Ctrl-C has ended the reader, too
@@ -132,6 +133,14 @@ def run(argv: Sequence[str]) -> int:
     finally:
         _drop_unwritable_output()
     return code
+
+
+def _dispatch(argv: Sequence[str]) -> int:
+    if not argv:
+        sys.stderr.write(overview())
+        return UsageError.exit_code
+    name, rest = _command_first(argv)
+    return _find(_SHORTHANDS.get(name, name)).run(rest)
 
 
 def _drop_unwritable_output() -> None:

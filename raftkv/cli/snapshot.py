@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.cli.output import gotext
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.target import HINT_UNAVAILABLE, add_target_flags, credentials_of, endpoint_of, use_environment
@@ -105,7 +105,7 @@ def make_parser() -> Parser:
     save.add_argument(
         "--format",
         choices=("raftkv", "etcd"),
-        default="raftkv",
+        default="raftkv" if program_name() == "raftkv" else "etcd",
         help="raftkv: the store as it is, which is faster; etcd: what etcdutl and etcd can restore (raftkv)",
     )
     status = add("status", "verify a snapshot and print its revision, size and number of keys", _STATUS)

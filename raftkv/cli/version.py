@@ -8,9 +8,9 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.compiled import IS_COMPILED
-from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
+from raftkv.version import CLUSTER_VERSION, ETCD_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser
@@ -60,7 +60,9 @@ def _python_version() -> str:
 
 
 def as_text() -> str:
-    """Five lines. The first is exactly that of etcd, because scripts look for it."""
+    """The first line is exactly that of etcd, or of the tool whose name the program has: scripts parse it."""
+    if program_name() in ("etcdctl", "etcdutl"):
+        return f"{program_name()} version: {ETCD_VERSION}\nAPI version: {CLUSTER_VERSION.rpartition('.')[0]}\n"
     return (
         f"etcd Version: {ETCD_VERSION}\n"
         f"raftkv Version: {RAFTKV_VERSION}\n"
