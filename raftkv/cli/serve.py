@@ -33,14 +33,17 @@ def usage() -> str:
     return serve_help()
 
 
-def run(argv: Sequence[str]) -> int:
-    """Blocks until the member has stopped. Returns the exit code. Raises StartError if it cannot start."""
+def run(argv: Sequence[str], defaults: Sequence[str] = ()) -> int:
+    """Blocks until the member has stopped. Returns the exit code. Raises StartError if it cannot start.
+
+    `defaults`: flags that yield to everything the user sets.
+    """
     line = read_flags(argv)
     if line.help or line.version:
         line.inputs.problems.raise_any()
         sys.stdout.write(usage() if line.help else version.as_text())
         return EXIT_OK
-    config = load_from(line, os.environ)
+    config = load_from(line, os.environ, defaults=defaults)
     handlers = logs.setup(config.log)
     try:
         return _start(config)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -18,7 +19,7 @@ from raftkv.config.compound import (
     parse_initial_cluster,
     parse_log_rotation,
 )
-from raftkv.config.errors import ConfigError
+from raftkv.config.errors import ConfigError, StartError
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice, read_environ
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
@@ -29,6 +30,8 @@ from raftkv.config.tidy import tidy
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024 * MIB
 _FILE_VARIABLE: Final = env_name("config-file")
+DEFAULTS_VARIABLE: Final = "RAFTKV_DEFAULTS"
+"""Flags that replace the built-in defaults. The image sets it: ETCD_* variables would conflict with a user's flags."""
 _MIN_RAFT_IO_NS: Final = 5 * SECOND_NS
 _ZERO_MEANS_DEFAULT: Final = (
     "snapshot-count",
@@ -47,9 +50,13 @@ def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupp
     return load_from(read_flags(argv), environ, unsupported=unsupported)
 
 
-def load_from(line: FlagLine, environ: Mapping[str, str], *, unsupported: Unsupported = UNSUPPORTED) -> Config:
-    """`load` for a command line that is already parsed."""
+def load_from(
+    line: FlagLine, environ: Mapping[str, str], *, defaults: Sequence[str] = (), unsupported: Unsupported = UNSUPPORTED
+) -> Config:
+    """`load` for a command line that is already parsed. `defaults`: flags that yield to every other source."""
     inputs = _pick_source(line.inputs, environ)
+    _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
+    _add_defaults(inputs, defaults, "default for this program name")
     values = {name: setting.default_value() for name, setting in SETTINGS.items()}
     values |= {name: given.value for name, given in inputs.values.items()}
     _fill_in(values, inputs)
@@ -84,6 +91,24 @@ def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
         fields = {"config_file": path.value, "ignored": ignored}
         inputs.notices.append(Notice("a configuration file is used, other settings are ignored", fields))
     return inputs
+
+
+def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
+    defaults = read_flags(flags).inputs
+    try:
+        defaults.problems.raise_any()
+    except StartError as why:
+        raise ConfigError(f"{origin}: {why.text}", why.hint) from None
+    if "config-file" in inputs.values and _has_data_in_builtin_directory(inputs):
+        defaults.values.pop("data-dir", None)
+    for name, given in defaults.values.items():
+        inputs.values.setdefault(name, Given(given.value, origin))
+
+
+def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
+    """Images before 0.2.0 had no defaults beside a configuration file, so such a member's data is in NAME.etcd."""
+    name = inputs.values["name"].value if "name" in inputs.values else SETTINGS["name"].default_value()
+    return os.path.exists(f"{name}.etcd/member")
 
 
 def _config_file(flags: Inputs, environ: Mapping[str, str]) -> Given | None:
