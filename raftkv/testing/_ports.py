@@ -15,7 +15,8 @@ _PORTS: Final = range(12_000, 32_000)
 """Below the range from which Linux chooses for outgoing connections, and for programs that ask for any port."""
 _TRIES: Final = 100
 _chooser: Final = random.SystemRandom()
-_locks: Final = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+_locks: Final = os.open("/dev/zero", os.O_RDWR | os.O_CLOEXEC)
+"""Not /dev/null: a running dockerd holds a lock on all of it."""
 _locked: Final[set[int]] = set()
 
 
@@ -54,7 +55,7 @@ def free_port() -> int:
 def _lock(port: int) -> bool:
     """Lock the byte with this number in a file that all processes have. The kernel releases it when this one ends.
 
-    It is a lock of the open file, not of the process: that one would end when any code here closes /dev/null.
+    It is a lock of the open file, not of the process: that one would end when any code here closes that file.
     """
     wanted = struct.pack("hhqqi", fcntl.F_WRLCK, os.SEEK_SET, port, 1, 0)  # struct flock, see fcntl(2)
     try:
