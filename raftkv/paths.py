@@ -27,6 +27,11 @@ def is_file(path: Path) -> bool:
     return stat.S_ISREG(_mode(path) or 0)
 
 
+def contents(directory: Path) -> list[Path]:
+    """What a directory has, without the lost+found that a new volume comes with. Raises OSError."""
+    return [directory / name for name in sorted(os.listdir(directory)) if name != "lost+found"]
+
+
 def files_ending(directory: Path, suffix: str) -> list[Path]:
     """Those whose names end so, in order. Raises OSError, also if there is no such directory."""
     return [directory / name for name in sorted(os.listdir(directory)) if name.endswith(suffix)]

@@ -23,10 +23,12 @@ from raftkv.api.pages.pages import Guard, Pages
 from raftkv.api.services import Services
 from raftkv.config import StartError
 from raftkv.config.systemd import STOPPING, notify
+from raftkv.etcdfiles.recognition import is_etcd_directory
 from raftkv.server import Founding, Node, boot, find_founding
 from raftkv.server.errors import MemberEnded, Removed
 from raftkv.server.security.tls import load_tls
 from raftkv.server.startup.alone import refuse_unless_alone
+from raftkv.server.startup.etcd_data import is_conversion_committed
 from raftkv.server.startup.force_new_cluster import is_due
 from raftkv.server.startup.readiness import Readiness
 
@@ -41,6 +43,8 @@ _log = logging.getLogger(__name__)
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop may keep the GIL when a thread's system call has returned. With the default of 5 ms this wait
 would be most of a put's latency under load."""
+
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 Result = TypeVar("Result")
 
@@ -60,13 +64,17 @@ def run(config: Config) -> int:
 async def _run(config: Config) -> int:
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
-    for each in (signal.SIGINT, signal.SIGTERM):
+    for each in _STOP_SIGNALS:
         loop.add_signal_handler(each, ended.set)
     signed_tokens = _load_signed_tokens(config)
     tls = load_tls(config)
     recorder = _open_audit_log(loop, config)
     bound_urls = serving.bind(config)
+    founding = None
     try:
+        # After everything that rejects wrong settings, because etcd cannot start on a converted directory.
+        if not _convert_etcd_data(config):
+            return 0
         founding = await _unless_ended(ended, _find_founding(config, tls.to_peers))
         if founding is None:
             return 0
@@ -145,6 +153,30 @@ def _load_signed_tokens(config: Config) -> SignedTokens | None:
     from raftkv.server.security.jwt_tokens import load_jwt
 
     return load_jwt(config.auth_token)
+
+
+def _convert_etcd_data(config: Config) -> bool:
+    """Converts if that is due. False if this process was told to stop meanwhile. Raises StartError."""
+    is_asked = config.convert_etcd_data and is_etcd_directory(config.data_dir)
+    if not is_asked and not is_conversion_committed(config.data_dir):
+        return True
+    # Imported here, because a member needs it once at most.
+    from raftkv.server.offline.in_place import convert_in_place
+
+    # It blocks the event loop, which has nothing else to do yet. So a signal must raise an exception to stop it.
+    handlers = {each: signal.signal(each, signal.default_int_handler) for each in _STOP_SIGNALS}
+    try:
+        convert_in_place(config)
+    except KeyboardInterrupt:
+        _log.warning(
+            "stopped while converting etcd's data directory; the next start tries again. If a probe has stopped this "
+            "member, allow it more time: raise failureThreshold of the startup probe"
+        )
+        return False
+    finally:
+        for each, handler in handlers.items():
+            signal.signal(each, handler)
+    return True
 
 
 async def _find_founding(config: Config, tls: Tls | None) -> Founding | None:

@@ -320,6 +320,7 @@ def _build(values: dict[str, Any], inputs: Inputs) -> Config:
         warning_apply_duration_s=seconds("warning-apply-duration"),
         metrics=take("metrics"),
         console=take("console"),
+        convert_etcd_data=take("convert-etcd-data"),
         force_new_cluster=take("force-new-cluster"),
         unsafe_no_fsync=take("unsafe-no-fsync"),
         other=rest,

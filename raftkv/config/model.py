@@ -130,6 +130,7 @@ class Config:
     data_dir: Path
     wal_dir: Path
     """Directory of the log segments: <data_dir>/member/wal unless --wal-dir is given."""
+    convert_etcd_data: bool
     snapshot_count: int
     snapshot_catchup_entries: int
     heartbeat_interval_ms: int

@@ -6,6 +6,7 @@ conversion.py   writes that content as a store of raftkv
 export.py       the reverse: raftkv's tables as such a database
 snapshot.py     starts a process that sends this database (snapshot_child.py), and reads what comes
 log.py          the log (member/wal): which entries there are, and which of them are committed
+membership.py   who belongs to the cluster, according to both
 recognition.py  whether a directory is that of an etcd
 directory.py    a member's data directory: finds out what a start of etcd would use
 """

@@ -21,6 +21,7 @@ from raftkv.bbolt.layout import BboltError
 from raftkv.bbolt.reader import BboltReader, Bucket
 from raftkv.etcdfiles import buckets
 from raftkv.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE, U64
+from raftkv.membership import Member
 from raftkv.pb import auth_pb2, etcdfiles_pb2, kv_pb2, rpc_pb2
 
 NEWEST: Final = (3, 7)
@@ -202,10 +203,22 @@ class EtcdDatabase:
             if raw := self.meta(buckets.Meta.CONF_STATE):
                 state: dict[str, Any] = json.loads(raw)
                 return frozenset(map(int, (*state.get("voters", ()), *state.get("voters_outgoing", ()))))
-            members = (json.loads(raw) for _, raw in self._items(buckets.MEMBERS))
-            return frozenset(int(each["id"]) for each in members if not each.get("isLearner"))
+            return frozenset(each.id for each in self.members() if not each.is_learner)
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
             raise self.damaged("the list of its members cannot be read") from None
+
+    def members(self) -> list[Member]:
+        """As of `position`. After a restore with etcdctl 3.4 these are still the members of the old cluster."""
+        try:
+            return [parse_member(raw) for _, raw in self._items(buckets.MEMBERS)]
+        except ValueError:
+            raise self.damaged("the list of its members cannot be read") from None
+
+    def removed_members(self) -> list[int]:
+        try:
+            return [_member_id(int(raw, 16)) for raw, _ in self._items(buckets.MEMBERS_REMOVED)]
+        except ValueError:
+            raise self.damaged("the list of its removed members cannot be read") from None
 
     def leases(self) -> Iterator[etcdfiles_pb2.Lease]:
         for _, raw in self._items(buckets.LEASE):
@@ -251,6 +264,27 @@ class EtcdDatabase:
             if self.read_bytes > most_bytes:
                 raise self.damaged("several buckets have the same pages")
         return Summary(int(crc), main, counter.live_keys)
+
+
+def parse_member(raw: bytes) -> Member:
+    """From etcd's JSON, in the database or in a log entry. Raises ValueError."""
+    try:
+        record = json.loads(raw)
+        return Member(
+            _member_id(int(record["id"])),
+            tuple(sorted(map(str, record.get("peerURLs") or ()))),
+            str(record.get("name", "")),
+            tuple(map(str, record.get("clientURLs") or ())),
+            bool(record.get("isLearner")),
+        )
+    except (TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
+        raise ValueError("not the record of a member") from error
+
+
+def _member_id(number: int) -> int:
+    if not 0 <= number < 1 << 64:
+        raise ValueError(f"{number} is not a member id")
+    return number
 
 
 class Summary(NamedTuple):

@@ -100,7 +100,8 @@ class EtcdDirectory:
             raise DamagedError(self.database.path, found, USE_SNAPSHOT)
         last = max(applied, min(log.commit, log.last))
         # Rather from the log: the database may still list members of a cluster that it was restored from.
-        known, voters = log.voters or (applied, set(self.database.voters()))
+        known, state = log.configuration or (applied, None)
+        voters = set(self.database.voters() if state is None else state.voters)
         for entry in log.entries(known + 1, last):
             _change_voters(voters, entry)
         if voters != {log.member_id}:

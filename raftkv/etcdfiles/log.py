@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.backend.errors import DamagedError
 from raftkv.etcdfiles.recognition import LOG_FILE
-from raftkv.pb.etcdfiles_pb2 import Entry, HardState, Metadata, Record, SnapshotMark
+from raftkv.pb.etcdfiles_pb2 import ConfState, Entry, HardState, Metadata, Record, SnapshotMark
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -64,12 +64,14 @@ class EtcdLog:
     Knows where each entry is, and reads it again when it is asked for: the log may be larger than the memory.
     """
 
-    __slots__ = ("_marks", "_places", "_segments", "commit", "first", "member_id")
+    __slots__ = ("_marks", "_places", "_segments", "cluster_id", "commit", "directory", "first", "member_id")
 
     def __init__(self, directory: Path, index: int) -> None:
         """Reads everything from the file with this entry on. Raises DamagedError, OSError."""
         self._segments = _segments_from(directory, index)
+        self.directory = directory
         self.member_id = 0
+        self.cluster_id = 0
         self.commit = 0
         """The last entry that this member knew to be committed. There may be more."""
         self._marks: list[SnapshotMark] = []
@@ -88,13 +90,13 @@ class EtcdLog:
         return max((mark.index for mark in self._marks if mark.index <= self.commit), default=0)
 
     @property
-    def voters(self) -> tuple[int, set[int]] | None:
-        """An entry, and the members with a vote as of it. Changes of membership behind it count too. None: the files
-        that were read do not say."""
+    def configuration(self) -> tuple[int, ConfState] | None:
+        """An entry, and Raft's configuration as of it. Changes of membership behind it count too. None: the files that
+        were read do not say."""
         for mark in reversed(self._marks):
             if self.first <= mark.index + 1 <= self.commit + 1 and mark.conf_state.voters:
-                return mark.index, set(mark.conf_state.voters)
-        return (0, set()) if self.first == 1 else None
+                return mark.index, mark.conf_state
+        return (0, ConfState()) if self.first == 1 else None
 
     @property
     def last(self) -> int:
@@ -132,7 +134,8 @@ class EtcdLog:
             crc = reader.crc
 
     def _on_metadata(self, data: bytes) -> None:
-        self.member_id = Metadata.FromString(data).node_id
+        metadata = Metadata.FromString(data)
+        self.member_id, self.cluster_id = metadata.node_id, metadata.cluster_id
 
     def _on_state(self, data: bytes) -> None:
         self.commit = HardState.FromString(data).commit

@@ -11,6 +11,13 @@ from raftkv.paths import is_directory, is_file
 
 DATABASE: Final = Path("member", "snap", "db")
 LOG: Final = Path("member", "wal")
+STORE: Final = Path("member", "snap", "data.mdb")
+"""That of raftkv."""
+CONVERTED_NOTE: Final = (
+    b"raftkv has converted this data directory. This note takes the place of etcd's database, so that etcd fails to\n"
+    b"start here. etcd's files, without any later write, are in the subdirectories `etcd` here and beside the log.\n"
+)
+"""Never change it: stored directories are recognised by it."""
 LOG_FILE: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 """Its sequence and the index of its first entry."""
 _LOG_BEGINS: Final = b"\x08\x04"
@@ -18,9 +25,21 @@ _LOG_BEGINS: Final = b"\x08\x04"
 
 
 def is_etcd_directory(data_dir: Path) -> bool:
-    """Whether an etcd has written the database or the log there. False if it cannot be read."""
+    """Whether it has etcd's database or log, and was not converted. False if it cannot be read."""
     try:
-        return is_file(data_dir / DATABASE) or is_etcd_log(data_dir / LOG)
+        if is_converted(data_dir):
+            return False
+        # An etcd that is started on raftkv's directory creates an empty database before it fails on the log.
+        return is_etcd_log(data_dir / LOG) or (is_file(data_dir / DATABASE) and not is_file(data_dir / STORE))
+    except OSError:
+        return False
+
+
+def is_converted(data_dir: Path) -> bool:
+    """Whether the note has replaced etcd's database. False if it cannot be read."""
+    try:
+        with (data_dir / DATABASE).open("rb") as file:
+            return file.read(len(CONVERTED_NOTE)) == CONVERTED_NOTE
     except OSError:
         return False
 

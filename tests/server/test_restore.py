@@ -247,10 +247,11 @@ def test_a_directory_with_data_is_left_alone(directory: Path, snapshot: Path) ->
     assert [path.name for path in (directory / "m2").iterdir()] == ["notes.txt"]
 
 
-def test_an_existing_log_directory_is_left_alone(directory: Path, snapshot: Path) -> None:
+def test_a_log_directory_with_files_is_left_alone(directory: Path, snapshot: Path) -> None:
     """CT-22."""
     (directory / "wal").mkdir()
-    with pytest.raises(StartError, match="wal exists"):
+    (directory / "wal" / "notes.txt").write_text("mine")
+    with pytest.raises(StartError, match="wal is not an empty directory"):
         restore(config(directory / "m1", wal_dir=directory / "wal"), snapshot)
     assert not (directory / "m1").exists()
 
@@ -428,7 +429,7 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
         "raftkv.server.offline.restore:ReceivedStore.write",
         "raftkv.server.offline.restore:ReceivedStore.finish",
         "raftkv.server.offline.restore:install",
-        "raftkv.server.offline.restore:_own_store",
+        "raftkv.server.offline.restore:own_store",
         "raftkv.server.offline.restore:_replace_members",
         "raftkv.server.offline.restore:_Directory.make_wal_dir",
         "raftkv.server.offline.restore:Wal.create",

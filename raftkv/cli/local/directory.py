@@ -25,7 +25,7 @@ from typing import Final
 
 from raftkv.cli.local.processes import DetachedProcess
 from raftkv.config.errors import StartError
-from raftkv.paths import exists
+from raftkv.paths import contents, exists
 
 HOST: Final = "127.0.0.1"
 SIZES: Final = (3, 5)
@@ -84,7 +84,7 @@ class LocalCluster:
                 f"--base-port {base_port} does not leave room for {2 * size} ports",
                 f"Each member uses two ports. Choose a base port from 1 to {65536 - 2 * size}",
             )
-        if exists(directory) and any(directory.iterdir()):
+        if exists(directory) and contents(directory):
             raise StartError(f"{directory} is not empty and holds no cluster", "Choose another directory with --dir")
         ports = range(base_port, base_port + 2 * size, 2)
         members = (LocalMember(directory, f"m{i}", port, port + 1) for i, port in enumerate(ports, 1))

@@ -38,6 +38,14 @@ MEMBER: Final = (
         directory="{}",
     ),
     Setting(
+        "convert-etcd-data",
+        BOOL,
+        "false",
+        Group.MEMBER,
+        "If the data directory is that of a one-member etcd, convert it in place at start. etcd's files are kept "
+        "aside. On by default when the program is started under the name etcd.",
+    ),
+    Setting(
         "snapshot-count",
         INT,
         "10000",

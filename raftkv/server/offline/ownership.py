@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from raftkv.paths import contents
+
 
 @contextmanager
 def keeping_owner(*directories: Path) -> Iterator[None]:
@@ -25,7 +27,7 @@ def keeping_owner(*directories: Path) -> Iterator[None]:
 
 def _give_to_owner(directory: Path) -> None:
     owner = directory.stat()
-    for path in directory.iterdir():
+    for path in contents(directory):
         if path.lstat().st_uid != owner.st_uid:
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 

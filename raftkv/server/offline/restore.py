@@ -4,7 +4,8 @@ The store keeps its keys, revisions, leases, alarms and users. Its identity is n
 --initial-cluster, all voters, with the ids that a new cluster with the same settings has, and the log is empty. Every
 member of the new cluster is restored from the same snapshot, with the same settings except for its name.
 
-A directory that is not empty is refused. No unfinished restore can be started, because of this order:
+A directory that is not empty is rejected; lost+found does not count. No unfinished restore can be started, because of
+this order:
 
     1  an empty store with the mark that it had a log      from now on a start is refused
     2  the copy, verified and with its new identity        replaces the empty store
@@ -18,6 +19,7 @@ from __future__ import annotations
 import logging
 import secrets
 import shutil
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.apply.state_hash import NO_EVENTS, mix
@@ -29,7 +31,7 @@ from raftkv.backend.schema import pack_u64, unpack_u64
 from raftkv.config import StartError
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.mvcc import Store
-from raftkv.paths import exists, is_directory, sync_directory
+from raftkv.paths import contents, exists, is_directory, sync_directory
 from raftkv.server.offline.from_etcd import is_of_etcd, open_etcd_source
 from raftkv.server.offline.ownership import give_to_owner_of
 from raftkv.server.startup.bootstrap import GENESIS, DirectoryLock, Ids, write_founding
@@ -133,7 +135,7 @@ def _restore(config: Config, fill: Callable[[Path, Founding], _Filled], bump: in
         directory.claim()
         founding = found_cluster(config)
         filled = fill(directory.store_dir, founding)
-        revision, compacted = _own_store(directory.store_dir, founding, bump)
+        revision, compacted = own_store(directory.store_dir, founding, bump)
         ids = Ids(founding.member_id, founding.cluster_id, secrets.randbits(64) or 1)
         directory.make_wal_dir()
         # From now on the member exists.
@@ -150,15 +152,19 @@ def check_new(config: Config) -> None:
     """Raises StartError if no new member can be made of these settings."""
     verify_bootstrap(config)
     data_dir = config.data_dir
-    if exists(data_dir) and (not is_directory(data_dir) or any(data_dir.iterdir())):
+    if exists(data_dir) and (not is_directory(data_dir) or set(contents(data_dir)) - {config.wal_dir}):
         raise StartError(
             f"{data_dir} is not an empty directory, and a restore never overwrites data",
             "Give a new directory with --data-dir, or remove this one if it is left over from an interrupted restore",
         )
-    if exists(config.wal_dir):
+    _check_new_log(config.wal_dir)
+
+
+def _check_new_log(wal_dir: Path) -> None:
+    if exists(wal_dir) and (not is_directory(wal_dir) or contents(wal_dir)):
         raise StartError(
-            f"{config.wal_dir} exists, and a restore makes a new directory for the log",
-            "Give a directory that does not exist yet with --wal-dir",
+            f"{wal_dir} is not an empty directory, and a restore never overwrites a log",
+            "Give a new or empty directory with --wal-dir",
         )
 
 
@@ -174,6 +180,8 @@ class _Directory:
         """Removed again after a failure; in the order in which they were made."""
         self._above_wal: list[Path] = []
         """New directories above that of the log. They stay after a failure: others may use them by then."""
+        self._uses_existing_wal_dir = False
+        """It was empty, so all that it has now is from this restore."""
         self._lock: DirectoryLock | None = None
 
     def claim(self) -> None:
@@ -191,6 +199,10 @@ class _Directory:
             backend.close()  # durable
 
     def make_wal_dir(self) -> None:
+        if exists(self._wal_dir):  # such as a mount point
+            _check_new_log(self._wal_dir)  # again: another process may have used it meanwhile
+            self._uses_existing_wal_dir = True
+            return
         self._above_wal = [path for path in self._wal_dir.parents if not exists(path)]
         make_directory(self._wal_dir.parent)
         self._make(self._wal_dir)
@@ -204,7 +216,11 @@ class _Directory:
     def give_to_owner(self) -> None:
         """An empty data directory may exist already, for the user that the member runs as."""
         inside = [path for each in self._made for path in each.rglob("*")]
-        give_to_owner_of(self._data_dir, [*self._above_wal, *self._made, *inside])
+        give_to_owner_of(self._data_dir, [*self._above_wal, *self._made, *inside, *self._loose_log_files()])
+
+    def _loose_log_files(self) -> list[Path]:
+        """Those outside the directories that this restore has made."""
+        return contents(self._wal_dir) if self._uses_existing_wal_dir else []
 
     def release(self) -> None:
         if self._lock is not None:
@@ -213,6 +229,9 @@ class _Directory:
 
     def take_back(self) -> None:
         """Remove what this restore has made, and nothing else."""
+        with suppress(OSError):
+            for path in self._loose_log_files():
+                path.unlink()
         for directory in reversed(self._made):
             shutil.rmtree(directory, ignore_errors=True)
         self.release()
@@ -239,7 +258,7 @@ def copy_store(
     return facts
 
 
-def _own_store(store_dir: Path, founding: Founding, bump: int) -> tuple[int, int]:
+def own_store(store_dir: Path, founding: Founding, bump: int) -> tuple[int, int]:
     """Give the store its new identity, durably; (current revision, compact revision)."""
     backend = Backend.open(store_dir)
     try:
