@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from bench import procfs
 from bench.certificate import Files, make
+from bench.revision import version_of_checkout
 from raftkv.compiled import IS_COMPILED
 
 HOST: Final = "127.0.0.1"
@@ -67,8 +68,7 @@ def raftkv_program() -> Program:
     PYTHONDONTWRITEBYTECODE is set, which takes as long as the rest of the start.
     """
     compileall.compile_dir(REPOSITORY / "raftkv", quiet=1)
-    # Not the version of the last `make setup`: the members run from the sources as they are now.
-    version = subprocess.check_output((sys.executable, "-m", "setuptools_scm"), cwd=REPOSITORY, text=True).strip()
+    version = version_of_checkout()
     # The members have the path of this process, and so the same modules.
     version += " (compiled)" if IS_COMPILED else " (sources)"
     return Program("raftkv", version, (sys.executable, "-m", "raftkv", "serve"), "member/snap/data.mdb")

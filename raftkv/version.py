@@ -1,17 +1,12 @@
 """The versions that this build reports.
 
-All packages may import this module; it imports nothing of raftkv but the generated `_version`.
+All packages may import this module; it imports nothing of raftkv.
 """
 
 from typing import Final
 
-try:
-    from raftkv._version import RAFTKV_VERSION as _BUILT
-except ImportError:  # sources that were never built or installed
-    _BUILT = "0.0.0"
-
-RAFTKV_VERSION: Final = _BUILT
-"""Made from the git tag when raftkv is built or installed ([tool.setuptools_scm] in pyproject.toml)."""
+RAFTKV_VERSION: Final = "0.2.0"
+"""The only place that states raftkv's version. Packages and images take it from here."""
 
 ETCD_VERSION: Final = "3.7.4"
 """The etcd release whose API is served. Shown in `Status.version`, `/version` and `--version`."""

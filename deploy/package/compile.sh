@@ -12,7 +12,7 @@ log=build/compile.log
 
 say() { echo "$*" >&2; }
 
-sum() { find raftkv deploy/package -name '*.py' ! -name _version.py -type f | LC_ALL=C sort | xargs sha256sum | sha256sum; }
+sum() { find raftkv deploy/package -name '*.py' -type f | LC_ALL=C sort | xargs sha256sum | sha256sum; }
 
 is_current() { [ "$(cat "$made/sources" 2>/dev/null)" = "$(sum)" ]; }
 
@@ -35,9 +35,7 @@ build() {
   rm -rf build/new
   progress=
   if [ -t 2 ]; then progress=/dev/tty; fi
-  # The version of the last `make setup`, as the package has it. Otherwise the two would differ after each commit.
-  version=$("$python" -c 'from importlib.metadata import version; print(version("raftkv"))')
-  if ! SETUPTOOLS_SCM_PRETEND_VERSION_FOR_RAFTKV=$version RAFTKV_COMPILED=1 RAFTKV_PROGRESS=$progress \
+  if ! RAFTKV_COMPILED=1 RAFTKV_PROGRESS=$progress \
     "$python" deploy/package/setup.py --quiet egg_info --egg-base build \
     build --build-lib build/new --build-temp build/objects >$log 2>&1; then
     say "raftkv could not be compiled, so the Python sources run: $log says why"

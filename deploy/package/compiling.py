@@ -14,7 +14,8 @@ from typing import Any
 from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 
-MYPY = "mypy>=2.5,<3"
+BUILD_REQUIRES = ["mypy>=2.5,<3", "lmdb>=3.0,<4"]
+"""mypyc needs lmdb's stubs: it crashes on an alias of a type that it cannot resolve (backend/handles.py)."""
 GROUP = "raftkv_compiled"
 
 # One group: calls between these modules are plain calls in C. A module that does not gain by it stays out.
@@ -117,7 +118,7 @@ def settings() -> dict[str, Any]:
     if os.environ.get("RAFTKV_COMPILED") != "1":
         return {}
     return {
-        "setup_requires": [MYPY],
+        "setup_requires": BUILD_REQUIRES,
         # The name stands for all modules until they are compiled, so that the wheel is one for this platform.
         "ext_modules": [Extension(f"{GROUP}__mypyc", [])],
         "cmdclass": {"build_ext": BuildExtensions},

@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from setuptools import Distribution, setup
+from setuptools.command.sdist import sdist
 
 HERE = Path(__file__).parent
 TOP = HERE.parents[1]
@@ -67,8 +68,17 @@ class WithOrigin(Distribution):
             self.metadata.long_description = with_whole_links(self.metadata.long_description, address)
 
 
+class SdistWithBackend(sdist):
+    """A source package must contain the build backend that its pyproject.toml names."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, [*files, *(str(path.relative_to(TOP)) for path in HERE.glob("*.py"))])
+
+
 if __name__ == "__main__":
     sys.path.insert(0, str(HERE))
     from compiling import settings
 
-    setup(distclass=WithOrigin, **settings())
+    arguments = settings()
+    arguments.setdefault("cmdclass", {})["sdist"] = SdistWithBackend
+    setup(distclass=WithOrigin, **arguments)

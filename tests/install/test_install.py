@@ -6,13 +6,14 @@ import subprocess
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from shutil import copytree, ignore_patterns
+from shutil import copytree, ignore_patterns, which
 
 import pytest
 from helpers.processes import START_S, clean_environment
 from helpers.waiting import wait_until
 
 from raftkv.testing._ports import HeldPort
+from raftkv.version import RAFTKV_VERSION
 
 ROOT = Path(__file__).parents[2]
 SOURCE = "https://git.example/raftkv/raftkv"
@@ -20,31 +21,35 @@ SOURCE = "https://git.example/raftkv/raftkv"
 
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory):
-    """Wheel and source package of a tagged copy of this repository."""
+    """Wheel and source package of a copy of this repository."""
     copy = tmp_path_factory.mktemp("release") / "raftkv"
     copytree(
         ROOT, copy, ignore=ignore_patterns(".git", ".*cache", ".venv", ".try", "__pycache__", "build", "*.egg-info")
     )
-    identity = ["-c", "user.name=Tester", "-c", "user.email=tester@localhost"]
-    for arguments in (
-        ["init", "--quiet"],
-        ["add", "--all"],
-        [*identity, "commit", "--quiet", "--message=Release"],
-        ["tag", "v9.8.7"],
-        ["remote", "add", "origin", SOURCE.replace("https://", "https://me:secret@") + ".git"],
-    ):
+    origin = SOURCE.replace("https://", "https://me:secret@") + ".git"
+    for arguments in (["init", "--quiet"], ["remote", "add", "origin", origin]):
         subprocess.run(["git", "-C", str(copy), *arguments], check=True)
     run(sys.executable, "-m", "build", "--no-isolation", "--outdir", copy.parent / "dist", copy)
     return copy.parent / "dist"
 
 
+@pytest.fixture(scope="module", params=["pure", "compiled"])
+def kind(request):
+    if request.param == "compiled" and not which("cc"):
+        pytest.skip("the compiled wheel needs a C compiler")
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def programs(packages, tmp_path_factory):
-    """Where the programs are after an installation of the wheel into a new environment."""
+def programs(kind, packages, tmp_path_factory):
+    """Where the programs are in a new environment. pip builds the compiled wheel itself, in isolation."""
     home = tmp_path_factory.mktemp("installed")
     run(sys.executable, "-m", "venv", "--without-pip", home)
-    wheel = packages / "raftkv-9.8.7-py3-none-any.whl"
-    run(sys.executable, "-m", "pip", f"--python={home / 'bin' / 'python'}", "install", "--quiet", wheel)
+    install = (sys.executable, "-m", "pip", f"--python={home / 'bin' / 'python'}", "install", "--quiet")
+    if kind == "pure":
+        run(*install, packages / f"raftkv-{RAFTKV_VERSION}-py3-none-any.whl")
+    else:
+        run("env", "RAFTKV_COMPILED=1", *install, "--no-cache-dir", packages / f"raftkv-{RAFTKV_VERSION}.tar.gz")
     return home / "bin"
 
 
@@ -78,7 +83,7 @@ def test_serve_and_put_work_in_an_empty_folder(programs, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # the first one builds and installs everything
-def test_what_is_installed(programs, tmp_path):
+def test_what_is_installed(kind, programs, tmp_path):
     program = """
 import importlib.metadata, json, sys
 from importlib.resources import files
@@ -90,7 +95,9 @@ missing = [name for name in data if not (files("raftkv") / name).is_file()]
 print(json.dumps({"version": raftkv.__version__, "loaded": loaded, "about": about, "missing": missing}))
 """
     found = json.loads(run(programs / "python", "-c", program, cwd=tmp_path))
-    assert found["version"] == found["about"]["version"] == "9.8.7"
+    assert found["version"] == found["about"]["version"] == RAFTKV_VERSION
+    assert json.loads(run(programs / "raftkv", "version", "-o", "json"))["compiled"] is (kind == "compiled")
+    assert not list(programs.glob("etcd*"))
     assert found["loaded"] == found["missing"] == []
     assert f"Source, {SOURCE}" in found["about"]["project_url"]
     assert f"({SOURCE}/blob/HEAD/docs/operations.md)" in found["about"]["description"]

@@ -8,11 +8,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from setuptools_scm import get_version
-
+from bench.revision import version_of_checkout
 from chaos.record import split
 from sim.bugs import Bug
-from sim.record import ROOT, Record, Run
+from sim.record import Record, Run
 
 SEEDS: Final = '<!-- recorded, seeds: begin; `make sim SIM="--write PAGE"` replaces what is between these marks -->'
 BUGS: Final = (
@@ -100,9 +99,7 @@ def write_bugs(path: Path, record: Record, bugs: Iterable[Bug], command: str) ->
 
 
 def _when() -> str:
-    # Not the version of the last `make setup`: the members run from the sources as they are now.
-    version = get_version(str(ROOT), version_scheme="release-branch-semver")
-    return f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC, version `{version}`."
+    return f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC, version `{version_of_checkout()}`."
 
 
 def _write(path: Path, begin: str, lines: list[str], command: str) -> None:

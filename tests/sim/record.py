@@ -89,11 +89,7 @@ def _digest() -> str:
     digest = sha256()
     for path in sorted(each for name in _SOURCES for each in (ROOT / name).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
-        if (
-            path.name != "_version.py"
-            and not path.name.startswith("test_")
-            and not name.startswith(_NEVER_RUN + _REPORTING)
-        ):
+        if not path.name.startswith("test_") and not name.startswith(_NEVER_RUN + _REPORTING):
             digest.update(f"{name}\0{''.join(code_of(path.read_text(encoding='utf-8')))}\0".encode())
     return digest.hexdigest()[:16]
 

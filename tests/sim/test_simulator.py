@@ -152,7 +152,6 @@ def test_a_failing_run_is_shrunk_to_a_short_story() -> None:
     assert run(Scenario.from_json(story.scenario.to_json())).trace_hash == story.trace_hash
 
 
-@pytest.mark.filterwarnings("ignore:Version scheme")  # setuptools-scm before 10 does not know the new name
 def test_a_page_continues_the_hunt_of_another_machine(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text(f"before\n{page.SEEDS}\n<!-- recorded: end -->\nafter\n")
@@ -169,7 +168,6 @@ def test_a_page_continues_the_hunt_of_another_machine(tmp_path: Path) -> None:
     assert sum(run.simulated_s for run in second.runs()) == pytest.approx(4 * 3600)
 
 
-@pytest.mark.filterwarnings("ignore:Version scheme")
 def test_a_page_adds_up_the_runs_of_earlier_sources(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text(f"{page.SEEDS}\n<!-- recorded: end -->\n")
