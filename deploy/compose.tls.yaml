@@ -10,6 +10,11 @@ x-tls: &tls
   ETCD_INITIAL_CLUSTER: "node1=https://node1.peer.internal:2381,\
     node2=https://node2.peer.internal:2382,\
     node3=https://node3.peer.internal:2383"
+  RAFTKV_MEMBER_URL: https://{name}:2379
+  # For `docker compose exec node1 raftkv ...`.
+  ETCDCTL_CACERT: /etc/raftkv/ca.pem
+  ETCDCTL_CERT: /etc/raftkv/cert.pem
+  ETCDCTL_KEY: /etc/raftkv/key.pem
   ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
   ETCD_CERT_FILE: /etc/raftkv/cert.pem
   ETCD_KEY_FILE: /etc/raftkv/key.pem

@@ -42,6 +42,8 @@ x-cluster: &cluster
     node2=http://node2.peer.internal:2382,\
     node3=http://node3.peer.internal:2383"
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-compose
+  # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
+  RAFTKV_MEMBER_URL: http://{name}:2379
 
 services:
   node1:
@@ -49,7 +51,6 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-      args: {VERSION: "${RAFTKV_VERSION:-0.0.0}"}
     environment:
       <<: *cluster
       ETCD_NAME: node1

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.checkup.view import Answer, NoAnswer, View, view_of
 from raftkv.cli.checkup.pages import read_pages
+from raftkv.cli.verbs.connection import endpoints_of_member
 from raftkv.cli.verbs.failures import VerbError, described, remedy
 from raftkv.cli.verbs.session import call
 from raftkv.client import EtcdError, PermissionDenied
@@ -45,14 +46,14 @@ def look(session: Session) -> View:
     # The member with the newest log has the newest list.
     members = max(lists, key=lambda each: each.status.raftAppliedIndex).members
     by_id = {each.status.header.member_id: each for each in ours}
-    urls = dict.fromkeys(url for each in members if each.ID not in by_id for url in each.clientURLs)
+    urls = dict.fromkeys(url for each in members if each.ID not in by_id for url in endpoints_of_member(each))
     more, more_silent = _ask_all(session, list(urls))
     for answer in more:
         if answer.status.header.cluster_id == cluster_id:
             by_id.setdefault(answer.status.header.member_id, answer)
     why = dict(more_silent)
     silence = {
-        each.ID: "; ".join(_why(url, why.get(url, "")) for url in each.clientURLs)
+        each.ID: "; ".join(_why(url, why.get(url, "")) for url in endpoints_of_member(each))
         for each in members
         if each.ID not in by_id
     }

@@ -6,6 +6,7 @@ run then.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -17,6 +18,7 @@ from raftkv.config.nearest import nearest
 
 if TYPE_CHECKING:
     from raftkv.client import Client
+    from raftkv.pb import rpc_pb2
 
 FORMATS: Final = ("simple", "json", "fields", "table", "protobuf")
 OWN_FORMATS: Final = ("text", "json")
@@ -87,6 +89,19 @@ def endpoints_of(given: Given) -> tuple[str, ...]:
         # Perhaps a script has not set its variable. The default may be another cluster than the one that is meant.
         raise VerbError("--endpoints is empty", "Name a member, or leave --endpoints out", EXIT_BAD_CONNECTION)
     return given["endpoints"] or DEFAULT_ENDPOINTS
+
+
+def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:
+    """The client URLs that it advertises, unless RAFTKV_MEMBER_URL says where members are reached from here.
+
+    Raises VerbError."""
+    template = os.environ.get("RAFTKV_MEMBER_URL")
+    if not template or not member.name:
+        return tuple(member.clientURLs)
+    if "{name}" not in template:
+        hint = "Write it like http://{name}:2379"
+        raise VerbError("RAFTKV_MEMBER_URL lacks {name}, so it is the same for all members", hint, EXIT_BAD_ARGUMENTS)
+    return (template.replace("{name}", member.name),)
 
 
 def _discovered(given: Given) -> tuple[str, ...]:

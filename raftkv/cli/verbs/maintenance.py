@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
 from raftkv.cli.output.stream import Format
+from raftkv.cli.verbs.connection import endpoints_of_member
 from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, described, exit_code, remedy
 from raftkv.cli.verbs.members import member_id
 from raftkv.cli.verbs.session import call
@@ -41,7 +42,7 @@ def _chosen(session: Session) -> tuple[str, ...]:
     if not session.flag("cluster"):
         return session.endpoints
     answer = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
-    return tuple(url for member in answer.members for url in member.clientURLs)
+    return tuple(url for member in answer.members for url in endpoints_of_member(member))
 
 
 def _ask_each(session: Session, what: str, ask: Callable[[str], T]) -> tuple[list[tuple[str, T]], int]:
@@ -92,7 +93,7 @@ def health(session: Session) -> int:
     if not sick:
         return 0
     session.out.flush()
-    complain("the cluster is not healthy", remedy(sick[0].error))
+    complain("unhealthy cluster", remedy(sick[0].error))
     return EXIT_FAILED
 
 
@@ -329,7 +330,22 @@ def _print_alarms(session: Session, answer: rpc_pb2.AlarmResponse) -> None:
     out.answer(answer, simple, pretty)
 
 
+def _defragment_stopped(session: Session) -> None:
+    from pathlib import Path
+
+    from raftkv.cli import defrag
+
+    data_dir, wal_dir = session.flag("data-dir"), session.flag("wal-dir")
+    if not data_dir or session.flag("cluster"):
+        raise VerbError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
+    defrag.defragment(Path(data_dir), Path(wal_dir) if wal_dir else None)
+
+
 def defragment(session: Session) -> int:
+    if session.given.has("data-dir") or session.given.has("wal-dir"):
+        _defragment_stopped(session)
+        return 0
+
     def ask(endpoint: str) -> float:
         began = time.monotonic()
         call(session.client_of(endpoint), DEFRAGMENT, rpc_pb2.DefragmentRequest())

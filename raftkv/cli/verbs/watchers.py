@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import text
 from raftkv.cli.output.stream import Format
+from raftkv.cli.verbs.connection import endpoints_of_member
 from raftkv.cli.verbs.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError, described, remedy
 from raftkv.cli.verbs.session import call
 from raftkv.client import Code, EtcdError, PermissionDenied
@@ -67,7 +68,7 @@ def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.Wa
             continue  # it has never started
         try:
             # A single member may be reachable only as --endpoints says, such as through a tunnel.
-            client = session.client if len(members) == 1 else session.client_of(*member.clientURLs)
+            client = session.client if len(members) == 1 else session.client_of(*endpoints_of_member(member))
             found.append((member.name, call(client, WATCHERS, request)))
         except PermissionDenied:
             raise
