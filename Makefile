@@ -17,7 +17,7 @@ TESTS  := $(if $(filter 1,$(COMPILED)),$(COMPILE) build && $(COMPILE) run $(BIN)
 
 .DEFAULT_GOAL := help
 
-.PHONY: help setup run cluster cluster-stop test test-all compiled bytecode compatibility lint format proto bench kubernetes chaos sim differential release-data docs clean
+.PHONY: help setup run cluster cluster-stop test test-all compiled bytecode compatibility lint format proto bench kubernetes kubeadm chaos sim differential release-data dist images smoke docs clean
 
 help:           ## Show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 14
@@ -82,6 +82,9 @@ bench: setup    ## Measure raftkv and the real etcd, and print the ratios (BENCH
 kubernetes: setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/kubernetes.md)
 	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench.kubernetes $(KUBERNETES)
 
+kubeadm: setup  ## Run kubeadm, real kubelets and the StatefulSet on the images (needs root on Debian; KUBEADM="--help" for more)
+	@PYTHONPATH=tests:. $(BIN)/python -m kubeadm $(KUBEADM)
+
 chaos: setup    ## Break a real three-member cluster for a minute, and check what clients saw (CHAOS="--help" for more)
 	@$(BIN)/python -m chaos $(CHAOS)
 
@@ -93,6 +96,23 @@ differential: setup ## Run random scripts on raftkv and the real etcd, and compa
 
 release-data: setup ## Store data of this release, for the tests of later ones (tests/releases)
 	@PYTHONPATH=tests/releases:tests:. $(BIN)/python -m make_archive
+
+dist: setup     ## Build the source package, the pure wheel and a compiled manylinux wheel into dist/
+	@$(BIN)/python -m pip install --quiet --group dist
+	@rm -rf dist build/wheel
+	@$(BIN)/python -m build --outdir dist
+	@RAFTKV_COMPILED=1 $(BIN)/python -m pip wheel --no-deps --no-cache-dir --wheel-dir build/wheel dist/*.tar.gz
+	@PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
+	@ls dist
+
+images:         ## Build the images raftkv:local and raftkv-etcd:local, and save them in build/images (needs Docker or root)
+	@mkdir -p build/images
+	@deploy/with-docker.sh sh -ec 'for image in raftkv raftkv-etcd; do \
+	  docker build -f deploy/Dockerfile --target $${image#raftkv-} -t $$image:local .; \
+	  docker save -o build/images/$$image.tar $$image:local; done'
+
+smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
+	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
 
 docs: setup     ## Generate docs/configuration.md, docs/metrics.md and the dashboard
 	@$(BIN)/python -m raftkv.config.docs > docs/configuration.md

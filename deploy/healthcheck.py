@@ -1,37 +1,49 @@
 """Checks the health of the member in this container: `healthcheck.py /livez`. Exit code 0 means healthy.
 
-Calls the first of ETCD_LISTEN_METRICS_URLS. If the member reads a configuration file, that file must have the same URL.
-Imports as little as possible, because it runs every few seconds.
+Finds the member's address as the member did: from the container's command, its environment and its configuration file.
 """
 
 import os
+import site
 import sys
 from http.client import HTTPConnection, HTTPException
-from urllib.parse import urlsplit
+from pathlib import Path
 
-DEFAULT = "http://127.0.0.1:2381"
 TIMEOUT_S = 9.0
-_ANYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
-def ask(page: str, listen_urls: str) -> str:
-    """What is wrong, or an empty text. `listen_urls`: comma-separated; the first must be http://."""
-    url = urlsplit((listen_urls or DEFAULT).split(",")[0].strip())
-    if url.scheme != "http" or not url.hostname:
-        return f"{url.geturl()} cannot be called: the first of ETCD_LISTEN_METRICS_URLS must be an http:// URL"
-    connection = HTTPConnection(_ANYWHERE.get(url.hostname, url.hostname), url.port or 80, timeout=TIMEOUT_S)
+def member_flags(command: list[str]) -> list[str]:
+    """The words after `serve` or `etcd` in a command, which may begin with an init or an interpreter."""
+    at = next((at for at, word in enumerate(command) if os.path.basename(word) in ("serve", "etcd")), len(command))
+    return command[at + 1 :]
+
+
+def problem_of(page: str, flags: list[str]) -> str:
+    """What is wrong, or an empty text."""
+    from raftkv.config import StartError, load
+
+    try:
+        config = load(flags, os.environ)
+    except StartError as why:
+        return str(why)
+    urls = (*config.listen_metrics_urls, *config.listen_client_http_urls, *config.listen_client_urls)
+    url = next((each for each in urls if each.scheme == "http"), None)
+    if url is None:
+        return "the health check needs an http:// URL in --listen-metrics-urls"
+    connection = HTTPConnection(_LOOPBACK.get(url.host, url.host), url.port, timeout=TIMEOUT_S)
     try:
         connection.request("GET", page)
         response = connection.getresponse()
         body = response.read(4096).decode(errors="replace")
     except (OSError, HTTPException) as failure:
-        return f"{url.geturl()}{page}: {failure}"
+        return f"{url}{page}: {failure}"
     finally:
         connection.close()
-    return "" if response.status == 200 else f"{url.geturl()}{page}: {response.status} {' '.join(body.split())}"
+    return "" if response.status == 200 else f"{url}{page}: {response.status} {' '.join(body.split())}"
 
 
 if __name__ == "__main__":
-    problem = ask(sys.argv[1], os.environ.get("ETCD_LISTEN_METRICS_URLS", ""))
-    if problem:
-        sys.exit(problem)
+    site.main()  # Compose files run this with -S
+    command = os.fsdecode(Path("/proc/1/cmdline").read_bytes()).split("\0")[:-1]
+    sys.exit(problem_of(sys.argv[1], member_flags(command)) or 0)

@@ -28,7 +28,7 @@ in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory
 # The backup comes through a pipe, because the user in the container may not be able to read the file.
 # shellcheck disable=SC2016
 MAKE='set -e
-cd "$ETCD_DATA_DIR"
+cd "${ETCD_DATA_DIR:-.}"
 umask 077
 trap "rm -f restored.db" EXIT
 rm -rf restored
@@ -37,10 +37,10 @@ raftkv snapshot restore restored.db --data-dir=restored --name="$ETCD_NAME" \
   --initial-advertise-peer-urls="$ETCD_INITIAL_ADVERTISE_PEER_URLS" --initial-cluster="$ETCD_INITIAL_CLUSTER" \
   --initial-cluster-token="restored-$0" --bump-revision=1000000000 --mark-compacted >/dev/null'
 # shellcheck disable=SC2016
-CLEAN='rm -rf "$ETCD_DATA_DIR/restored"'
+CLEAN='rm -rf "${ETCD_DATA_DIR:-.}/restored"'
 # shellcheck disable=SC2016
 SWAP='set -e
-cd "$ETCD_DATA_DIR"
+cd "${ETCD_DATA_DIR:-.}"
 if [ -e member ]; then mkdir "before-$0"; mv member "before-$0"; fi
 mv restored/member member
 rm -r restored'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Release test: starts a cluster with Compose, breaks it, and checks that no acknowledged write is lost.
+# Starts a cluster with Compose, breaks it, and checks that no acknowledged write is lost.
 #
 #   deploy/smoke.sh [3|5] [--tls]      exit code 0: passed; 1: failed; 2: cannot run here
 #
@@ -17,7 +17,7 @@
 #   SMOKE_BASE_PORT   the first of nine ports on 127.0.0.1; default 24790
 #   SMOKE_PATIENCE_S  timeout for each step; default 60
 #   COMPOSE, DOCKER   the commands; default `docker compose` and `docker`
-set -euo pipefail
+set -Eeuo pipefail
 cd "$(dirname "$0")"
 
 SIZE=3 TLS=
@@ -33,7 +33,6 @@ BASE_PORT=${SMOKE_BASE_PORT:-24790}
 PROJECT=raftkv-smoke
 export COMPOSE_PROFILES=${COMPOSE_PROFILES-monitoring}
 SCHEME=http
-WORK=$(mktemp -d)
 STARTED=$SECONDS
 ENOUGH_WRITES=10 # acknowledged writes during a fault that prove that the cluster works
 NODES=() ENDPOINTS=()
@@ -46,7 +45,7 @@ export RAFTKV_TOXIPROXY_PORT=$((BASE_PORT + 6)) RAFTKV_PROMETHEUS_PORT=$((BASE_P
 
 say() { printf '[%4d s] %s\n' $((SECONDS - STARTED)) "$*"; }
 cannot() { echo "smoke: cannot run here: $*" >&2; exit 2; }
-fail() { echo "smoke: FAILED: $*" >&2; exit 1; }
+fail() { echo "$*" >"$WORK/reason"; exit 1; } # `finish` prints it, as the last line
 
 FILES=(-f "$([ "$SIZE" = 3 ] && echo compose.yaml || echo "compose.$SIZE.yaml")")
 if [ "$TLS" ]; then
@@ -232,23 +231,30 @@ refuses_start() { # TEXT FLAGS...: a container that cannot start must print the 
 }
 
 finish() {
-  local code=$?
-  trap - EXIT INT TERM
+  local code=$? reason
+  trap - EXIT INT TERM ERR
+  reason=$(cat "$WORK/reason" 2>/dev/null || cat "$WORK/last-error" 2>/dev/null || echo "exit code $code")
   stop_writer
   if ((code != 0)); then
     compose logs --no-color >"$WORK/containers.log" 2>&1 || true
     compose ps -a || true
+    tail -3 "$WORK/client.log" >&2 2>/dev/null || true
     echo "smoke: the logs of the containers and errors of the clients are in $WORK" >&2
   fi
   compose down -v -t 5 >"$WORK/down.log" 2>&1 || cat "$WORK/down.log"
-  ((code != 0)) || rm -rf "$WORK"
-  exit $code
+  if ((code != 0)); then
+    echo "smoke: FAILED: $reason" >&2
+    exit 1
+  fi
+  rm -rf "$WORK"
 }
 
 # --- the run ---------------------------------------------------------------------------------------------------------
 
+WORK=$(mktemp -d)
 trap finish EXIT
-trap 'exit 130' INT TERM
+trap 'echo "line $LINENO: exit code $? of: $BASH_COMMAND" >"$WORK/last-error"' ERR
+trap 'fail interrupted' INT TERM
 touch "$WORK/acknowledged" "$WORK/writing"
 write_to_all_but
 
@@ -271,6 +277,9 @@ goes_on
 say "the members acknowledge writes"
 found=$(reached_by_their_own_addresses)
 ((found == SIZE)) || fail "$found of $SIZE members answer at their advertised client URLs"
+compose exec -T node2 raftkv endpoint health --cluster >"$WORK/health" 2>&1 </dev/null &&
+  [ "$(grep -c 'is healthy' "$WORK/health")" = "$SIZE" ] || fail "from inside a container: $(cat "$WORK/health")"
+say "from inside a container, all $SIZE members are healthy"
 
 for fault in kill pause disconnect partition mute; do try $fault; done
 
@@ -288,7 +297,7 @@ say "hash: $(sort -u "$WORK/hashes"), the same on all $SIZE"
 
 if [ "$ETCDCTL" ]; then
   ctl 0 snapshot save "$WORK/backup.db" >/dev/null 2>&1 || fail "no backup can be made"
-  put 0 smoke/later "written after the backup"
+  await "a write after the backup" put 0 smoke/later "written after the backup"
   ./restore.sh "$WORK/backup.db" -p $PROJECT "${FILES[@]}" >"$WORK/restore.log" 2>&1 || { tail -20 "$WORK/restore.log"; fail "the backup cannot be restored"; }
   for place in "${!NODES[@]}"; do
     await "${NODES[place]} holds every write of the backup" holds "$place"

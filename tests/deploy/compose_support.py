@@ -15,6 +15,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias
 
+import pytest
 import yaml
 
 DEPLOY: Final = Path(__file__).parents[2] / "deploy"
@@ -121,11 +122,16 @@ def aliases(service: Tree, network: str) -> list[str]:
 
 
 def image_environment() -> dict[str, str]:
-    """The ETCD_* settings that the image brings along."""
-    text = (DEPLOY / "Dockerfile").read_text().replace("\\\n", " ")
-    (line,) = (each for each in text.splitlines() if each.startswith("ENV ") and "ETCD_" in each)
-    words = (word.partition("=") for word in line.split()[1:])
-    return {name: value for name, _, value in words if name.startswith("ETCD_")}
+    """The variables with which the image configures a member."""
+    text = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
+    return dict(re.findall(r'(RAFTKV_DEFAULTS)="([^"]*)"', text))
+
+
+def skip_without_docker() -> None:
+    if compose_command() is None:
+        pytest.skip("needs Docker with Compose 2.24.4 or newer: there is no `docker compose` (`make smoke` sets it up)")
+    if subprocess.run(("docker", "info"), capture_output=True).returncode != 0:
+        pytest.skip("needs Docker: `docker info` reaches no daemon")
 
 
 def compose_command() -> list[str] | None:

@@ -53,7 +53,7 @@ def lasting(tree: Tree) -> dict[str, Tree]:
 def settings_of(service: Tree) -> Config:
     """As the member reads them: the image's environment, and over it that of the service."""
     given = image_environment() | {key: str(value) for key, value in service["environment"].items()}
-    assert set(given) <= KNOWN
+    assert {name for name in given if name.startswith("ETCD_")} <= KNOWN
     return load([], given)
 
 
@@ -174,7 +174,7 @@ def test_members_may_do_nothing_but_write_their_data(tree: Tree) -> None:
         assert service["security_opt"] == ["no-new-privileges:true"]
         assert service["init"] is True
         writable = [mount for mount in service["volumes"] if not mount.endswith(":ro")]
-        assert writable == [f"data{number_of(member)}:{image_environment()['ETCD_DATA_DIR']}"]
+        assert writable == [f"data{number_of(member)}:{settings_of(service).data_dir}"]
 
 
 def test_each_member_sees_its_own_key_alone() -> None:

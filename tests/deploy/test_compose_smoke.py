@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import subprocess
 
 import pytest
-from compose_support import DEPLOY, compose_command
+from compose_support import DEPLOY, skip_without_docker
 
 SMOKE = DEPLOY / "smoke.sh"
 MINUTES = 20
@@ -18,22 +20,32 @@ def smoke(*words: str, **environment: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.fixture
-def daemon() -> None:
-    if compose_command() is None:
-        pytest.skip("needs Docker with Compose 2.24.4 or newer: there is no `docker compose`")
-    if subprocess.run(("docker", "info"), capture_output=True).returncode != 0:
-        pytest.skip("needs Docker: `docker info` reaches no daemon")
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("daemon")
 @pytest.mark.timeout(60 * MINUTES)
 @pytest.mark.parametrize("words", [("3",), ("5",), ("3", "--tls")], ids=" ".join)
 def test_smoke(words: tuple[str, ...]) -> None:
+    skip_without_docker()
     done = smoke(*words)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.splitlines()[-1].startswith("smoke: PASSED in ")
+
+
+@pytest.mark.parametrize(
+    ("failing", "reason"), [("up", "the containers do not come up"), ("cp", "there are no certificates for clients")]
+)
+def test_the_last_line_of_a_failure_says_why(tmp_path, failing, reason):
+    compose = tmp_path / "compose"
+    compose.write_text(f'#!/bin/sh\ncase " $* " in *" {failing} "*) exit 3 ;; esac\n')
+    compose.chmod(0o755)
+    done = smoke("3", "--tls", DOCKER="true", COMPOSE=str(compose), TMPDIR=str(tmp_path))
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, f"smoke: FAILED: {reason}")
+
+
+def test_an_unexpected_failure_names_the_command(tmp_path):
+    (tmp_path / "touch").symlink_to(shutil.which("false"))
+    done = smoke("3", DOCKER="true", COMPOSE="true", TMPDIR=str(tmp_path), PATH=f"{tmp_path}:{os.environ['PATH']}")
+    assert done.returncode == 1
+    assert re.fullmatch(r"smoke: FAILED: line \d+: exit code 1 of: touch .*", done.stderr.splitlines()[-1])
 
 
 def test_it_says_what_it_needs() -> None:

@@ -43,7 +43,7 @@ def test_a_member_that_is_well(member: tuple[Server, str]) -> None:
     server.start()
     for page in ("/livez", "/readyz"):
         assert check(page, url) == (0, "")
-    assert check("/livez", f"{url.replace('127.0.0.1', '0.0.0.0')},http://10.1.2.3:4") == (0, "")
+    assert check("/livez", f"{url.replace('127.0.0.1', '0.0.0.0')},http://127.0.0.1:1") == (0, "")
 
 
 def test_a_member_without_a_quorum_is_alive_and_not_ready(member: tuple[Server, str]) -> None:
@@ -64,9 +64,7 @@ def test_nobody_is_there() -> None:
     assert (code, said) == (1, f"http://127.0.0.1:{port}/livez: [Errno 111] Connection refused\n")
 
 
-def test_what_it_cannot_ask() -> None:
-    code, said = check("/livez", "https://0.0.0.0:2381")
+def test_invalid_settings_are_reported() -> None:
+    code, said = check("/livez", "2381")
     assert code == 1
-    assert (
-        said == "https://0.0.0.0:2381 cannot be called: the first of ETCD_LISTEN_METRICS_URLS must be an http:// URL\n"
-    )
+    assert said.startswith("environment variable ETCD_LISTEN_METRICS_URLS: ")

@@ -1,0 +1,119 @@
+#!/usr/bin/env bash
+# Runs a command where Docker and Compose work.
+#
+#   deploy/with-docker.sh COMMAND...      exit code: the command's; 77: there is no Docker, and none can be set up
+#
+# If the machine has a running Docker, the command uses it. Otherwise, as root on Debian, this starts a temporary daemon
+# in a network namespace of its own, and runs the command there. That daemon has no registry and no route out. It gets
+# stand-ins for the base image (Debian with its Python) and for Toxiproxy's (built with Go), and builds install their
+# packages from a server inside the namespace. Images and downloads stay in ~/.cache/raftkv-docker.
+set -euo pipefail
+
+[ $# != 0 ] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; exit 2; }
+if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then exec "$@"; fi
+
+DEPLOY=$(cd "$(dirname "$0")" && pwd)
+CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv-docker
+BASE=$(sed -n 's/^ARG BASE=//p' "$DEPLOY/Dockerfile")
+TOXIPROXY=$(sed -n 's/^ *image: \(.*toxiproxy:.*\)/\1/p' "$DEPLOY/compose.yaml")
+BRIDGE=172.17.0.1 # the daemon's own address on its default network
+
+say() { echo "with-docker: $*" >&2; }
+cannot() { say "skipped: no Docker with Compose is running, and setting one up $*"; exit 77; }
+
+download() {
+  if ! hash dockerd mmdebstrap dpkg-scanpackages iptables ip 2>/dev/null; then
+    say "installing Docker"
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -qq --no-install-recommends \
+      docker.io mmdebstrap dpkg-dev iptables iproute2 >/dev/null
+  fi
+  if [ ! -e config/cli-plugins/docker-compose ]; then
+    # Debian 12 has only Compose 1, and Compose 5 needs a newer daemon than Debian's.
+    micromamba create -qy -p "$CACHE/compose" -c conda-forge --no-deps 'docker-compose>=2.24.4,<3' >/dev/null
+    install -D "$(find compose -type f -name docker-compose | head -1)" config/cli-plugins/docker-compose
+  fi
+  if [ ! -e base.tar ]; then
+    say "building the base image"
+    mkdir -p packages/debs
+    # As python:slim: with pip and Python's headers, without a compiler and without bytecode.
+    # shellcheck disable=SC2016
+    DEBS=$CACHE/packages/debs mmdebstrap --quiet --mode=root --variant=minbase --format=tar \
+      --include=python3,python3-pip,python3-venv,libpython3-dev \
+      --dpkgopt='path-exclude=/usr/share/'{man,doc,locale}'/*' \
+      --customize-hook='rm "$1"/usr/lib/python3*/EXTERNALLY-MANAGED; find "$1/usr" -name "*.pyc" -delete' \
+      --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -o Dir::Cache::archives="$DEBS" install \
+        --download-only --no-install-recommends gcc libc6-dev' \
+      "${BASE##*-}" base.part >/dev/null
+    (cd packages/debs && dpkg-scanpackages . >Packages 2>/dev/null)
+    mv base.part base.tar
+  fi
+  if [ ! -e "toxiproxy/${TOXIPROXY##*:}/cli" ]; then
+    say "building Toxiproxy"
+    CGO_ENABLED=0 GOBIN=$CACHE/toxiproxy/${TOXIPROXY##*:} \
+      go install github.com/Shopify/toxiproxy/v2/cmd/{server,cli}"@v${TOXIPROXY##*:}" 2> >(grep -v '^go: downloading' >&2)
+  fi
+  local python=${BASE#*:} lock
+  for lock in requirements requirements-build; do
+    python3 -m pip download -q --python-version "${python%%-*}" --only-binary :all: --no-deps --require-hashes \
+      -d packages/wheels -r "$DEPLOY/$lock.lock"
+  done
+}
+
+start() {
+  ip netns add "$NAMESPACE"
+  ip -n "$NAMESPACE" link set lo up
+  # With these DNS flags an unknown name fails at once.
+  "${INSIDE[@]}" dockerd --host "$DOCKER_HOST" --data-root "$CACHE/data" --exec-root "$RUN/exec" \
+    --pidfile "$RUN/pid" --bip $BRIDGE/16 --dns 127.0.0.1 --dns-opt timeout:1 --dns-opt attempts:1 \
+    >dockerd.log 2>&1 </dev/null 9>&- &
+  PIDS+=($!)
+  until docker info >/dev/null 2>&1; do
+    kill -0 $! 2>/dev/null || cannot "failed: $(tail -1 dockerd.log)"
+    sleep 0.5
+  done
+  "${INSIDE[@]}" python3 -m http.server -b $BRIDGE -d packages 8000 >/dev/null 2>&1 </dev/null 9>&- &
+  PIDS+=($!)
+}
+
+import_stand_ins() {
+  if ! docker image inspect "$BASE" >/dev/null 2>&1; then
+    docker import base.tar raftkv-debian >/dev/null
+    docker build -q -t "$BASE" - >/dev/null <<EOF
+FROM raftkv-debian
+ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+    PIP_NO_INDEX=1 PIP_FIND_LINKS=http://$BRIDGE:8000/wheels/ PIP_TRUSTED_HOST=$BRIDGE
+RUN rm -f /etc/apt/sources.list.d/* && echo 'deb [trusted=yes] http://$BRIDGE:8000/debs ./' >/etc/apt/sources.list
+EOF
+  fi
+  docker image inspect "$TOXIPROXY" >/dev/null 2>&1 ||
+    tar -C "toxiproxy/${TOXIPROXY##*:}" -c --transform 's/server/toxiproxy/;s/cli/toxiproxy-cli/' server cli |
+    docker import --change 'ENTRYPOINT ["/toxiproxy"]' - "$TOXIPROXY" >/dev/null
+}
+
+stop() {
+  kill "${PIDS[@]}" 2>/dev/null || true
+  wait "${PIDS[@]}" 2>/dev/null || true
+  umount "$RUN/exec/netns/default" 2>/dev/null || true
+  ip netns delete "$NAMESPACE" 2>/dev/null || true
+  rm -rf "$RUN"
+}
+
+[ "$(id -u)" = 0 ] || cannot "needs root"
+for program in apt-get go micromamba; do command -v $program >/dev/null || cannot "needs $program"; done
+mkdir -p "$CACHE"
+pushd "$CACHE" >/dev/null
+exec 9>lock
+flock -n 9 || { say "waiting for another user of $CACHE"; flock 9; }
+download
+RUN=$(mktemp -d) NAMESPACE=raftkv-docker-$$ PIDS=()
+INSIDE=(nsenter --net="/run/netns/$NAMESPACE")
+trap stop EXIT
+trap 'exit 130' INT TERM
+# Debian's client can use the daemon's own BuildKit; newer clients need a plugin for that.
+mkdir "$RUN/bin" && ln -s /usr/bin/docker "$RUN/bin"
+export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BUILDKIT=1 PATH=$RUN/bin:$PATH
+start
+import_stand_ins
+popd >/dev/null
+"${INSIDE[@]}" "$@" 9>&-
