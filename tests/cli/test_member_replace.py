@@ -6,11 +6,16 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from helpers.cluster import Cluster
 from helpers.forked_cli import ForkedCli
 from helpers.processes import RAFTKV, Server, clean_environment, free_port
+
+from raftkv.cli.verbs import member_replace
+from raftkv.client import Client
+from raftkv.pb import rpc_pb2
 
 
 @pytest.mark.parametrize(
@@ -27,6 +32,25 @@ def test_what_is_refused(cli: ForkedCli, member: Server, argv: str, code: int, m
     done = cli.run(("member", *argv.split()), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
+
+
+def test_the_leader_may_promote_the_learner_first(member: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With --learner-auto-promote, between the command's look at the members and its own request."""
+    real_call, methods = member_replace.call, []
+
+    def call(client, method, request):
+        methods.append(method)
+        response = real_call(client, method, request)
+        if len(methods) == 1:
+            response.members[0].isLearner = True
+        return response
+
+    monkeypatch.setattr(member_replace, "call", call)
+    monkeypatch.setattr(member_replace, "PAUSE_S", 0)
+    with Client(member.endpoint) as client:
+        (voter,) = real_call(client, member_replace.MEMBER_LIST, rpc_pb2.MemberListRequest()).members
+        member_replace._wait_until_it_votes(SimpleNamespace(flag={"wait": 60}.get), client, voter.ID, "m", print)
+    assert methods == [member_replace.MEMBER_LIST, member_replace.MEMBER_PROMOTE, member_replace.MEMBER_LIST]
 
 
 @pytest.mark.slow

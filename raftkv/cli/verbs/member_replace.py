@@ -36,7 +36,9 @@ PAUSE_S: Final = 1.0
 MEETING_S: Final = 20.0
 """Members that have only just met refuse changes for some seconds."""
 _ONLY_JUST_MET: Final = "unhealthy cluster"
-_NOT_YET: Final = (_ONLY_JUST_MET, "in sync with leader", "not enough started members")
+_CANNOT_PROMOTE: Final = "can only promote a learner member"
+"""It has not caught up, or --learner-auto-promote has just promoted it."""
+_NOT_YET: Final = (_ONLY_JUST_MET, _CANNOT_PROMOTE, "not enough started members")
 _CLIENT_PORT: Final = 2379
 
 
