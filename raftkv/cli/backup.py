@@ -288,7 +288,8 @@ def _restore(arguments: argparse.Namespace) -> int:
         raise _may_grow(arguments)
     target, generations = _catalog(arguments)
     remove_when_ended()
-    beside = arguments.snapshot if member is None else member.data_dir.absolute()
+    # Inside a data directory that exists: it may be a volume, and the only place with disk space or write access.
+    beside = arguments.snapshot if member is None else member.data_dir / "member"
     with (
         explained(f"cannot restore from {target}"),
         scratch_directory("restore", _place_beside(beside)) as scratch,

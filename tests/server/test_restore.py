@@ -256,6 +256,19 @@ def test_a_log_directory_with_files_is_left_alone(directory: Path, snapshot: Pat
     assert not (directory / "m1").exists()
 
 
+def test_a_failure_leaves_an_existing_log_directory_as_it_was(
+    directory: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupted(_directory: object) -> None:
+        raise KeyboardInterrupt
+
+    (directory / "wal" / "lost+found").mkdir(parents=True)
+    monkeypatch.setattr("raftkv.server.offline.restore._Directory.give_to_owner", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        restore(config(directory / "m1", wal_dir=directory / "wal"), snapshot)
+    assert [path.name for path in (directory / "wal").iterdir()] == ["lost+found"]
+
+
 def test_a_name_that_is_not_in_the_cluster(directory: Path, snapshot: Path) -> None:
     """CT-22, F-65."""
     settings = config(directory / "m1", initial_cluster="other=http://127.0.0.1:8000")

@@ -14,19 +14,20 @@ from raftkv.paths import contents
 
 
 @contextmanager
-def keeping_owner(*directories: Path) -> Iterator[None]:
-    """For new files in these directories. Each directory belongs to the user that the member runs as."""
+def keeping_owner(own: Path, *others: Path) -> Iterator[None]:
+    """For new files in these directories. The member has made `own`, so it shows which user the member runs as. The
+    others may be volumes that belong to root."""
+    model = own if os.path.isdir(own) else own.parent  # a lost store is made again, by root
     try:
         yield
     finally:
         if os.geteuid() == 0:  # others may not do it
-            for directory in directories:
+            for directory in (own, *others):
                 with suppress(OSError):  # the next start says what is wrong
-                    _give_to_owner(directory)
+                    _give_to(model.stat(), directory)
 
 
-def _give_to_owner(directory: Path) -> None:
-    owner = directory.stat()
+def _give_to(owner: os.stat_result, directory: Path) -> None:
     for path in contents(directory):
         if path.lstat().st_uid != owner.st_uid:
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

@@ -53,6 +53,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 MAX_REVISION: Final = (1 << 63) - 1
+_SCRATCH_PREFIX: Final = "raftkv-restore-"
+"""Of the directory in which `backup restore` builds the snapshot that it then restores."""
 _ROOM_BYTES: Final = 1 << 20
 """For the pages that writing the new identity copies: a few in each table."""
 
@@ -152,12 +154,17 @@ def check_new(config: Config) -> None:
     """Raises StartError if no new member can be made of these settings."""
     verify_bootstrap(config)
     data_dir = config.data_dir
-    if exists(data_dir) and (not is_directory(data_dir) or set(contents(data_dir)) - {config.wal_dir}):
+    if exists(data_dir) and (not is_directory(data_dir) or any(_is_data(config, path) for path in contents(data_dir))):
         raise StartError(
             f"{data_dir} is not an empty directory, and a restore never overwrites data",
             "Give a new directory with --data-dir, or remove this one if it is left over from an interrupted restore",
         )
     _check_new_log(config.wal_dir)
+
+
+def _is_data(config: Config, path: Path) -> bool:
+    """Whether this entry of the data directory prevents a restore."""
+    return path != config.wal_dir and not path.name.startswith(_SCRATCH_PREFIX)
 
 
 def _check_new_log(wal_dir: Path) -> None:
