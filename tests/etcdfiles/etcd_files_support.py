@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
+import pytest
 from helpers import stored_data
 from helpers.stored_data import Answers, differences
 
@@ -54,3 +60,32 @@ def changes(expected: Answers, actual: Answers, version: str) -> list[str]:
 def settings(data_dir: Path, *flags: str) -> Config:
     """Of a member to restore."""
     return load([f"--data-dir={data_dir}", *flags], {})
+
+
+def digests(directory: Path) -> dict[str, int | None]:
+    """Everything below it, and a checksum of each file."""
+    paths = directory.rglob("*")
+    return {str(path.relative_to(directory)): crc32(path.read_bytes()) if path.is_file() else None for path in paths}
+
+
+@contextmanager
+def crash_images(root: Path, target: Path) -> Iterator[list[Path]]:
+    """Copies of `root` as a kill would leave it, one for each set of names that it has meanwhile."""
+    images: list[Path] = []
+    seen: set[frozenset[Path]] = set()
+
+    def copying(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            if (names := frozenset(root.rglob("*"))) not in seen:
+                seen.add(names)
+                images.append(target / str(len(images)))
+                subprocess.run(["cp", "-a", "--sparse=always", root, images[-1]], check=True)
+            return function(*arguments, **keywords)
+
+        return call
+
+    target.mkdir()
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("mkdir", "rmdir", "link", "unlink", "rename", "fsync"):
+            patch.setattr(os, name, copying(getattr(os, name)))
+        yield images
