@@ -1,4 +1,4 @@
-"""`python -m raftkv` and the installed `raftkv` command."""
+"""`python -m raftkv` and the installed `raftkv` command, also through links named etcd, etcdctl or etcdutl."""
 
 import io
 import os
@@ -17,12 +17,17 @@ def main() -> int:
         sys.stdout.reconfigure(errors="surrogateescape")  # names of files may be no UTF-8
     # Imported after the handler is set: importing takes a while, and a container may be stopped meanwhile.
     try:
+        from raftkv.cli.command import program_name
         from raftkv.cli.main import run
     except KeyboardInterrupt:
         sys.stderr.write("raftkv: interrupted\n")
         return 128 + signal.SIGINT
 
-    return run(sys.argv[1:])
+    if program_name() == "raftkv":
+        return run(sys.argv[1:])
+    from raftkv.cli.drop_in import dispatch
+
+    return run(sys.argv[1:], dispatch)
 
 
 def _open_missing_streams() -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
 from raftkv.cli.command import EXIT_OK
-from raftkv.cli.verbs.flags import SWITCH
+from raftkv.cli.verbs.flags import SWITCH, TEXT, Flag
 from raftkv.config.errors import UsageError
 from raftkv.config.nearest import nearest
 
@@ -32,6 +32,23 @@ class Parser(argparse.ArgumentParser):
         action: argparse._SubParsersAction[Parser] = super().add_subparsers(**kwargs)
         self.verbs = action.choices
         return action
+
+    def ignore(self, flags: Iterable[Flag]) -> None:
+        """Accepts these flags too, unless it has them. They have no effect, and the help leaves them out."""
+        for flag in flags:
+            names = [f"--{flag.name}", *([f"-{flag.short}"] if flag.short else [])]
+            if names[0] not in self._option_string_actions:
+                action = "store_true" if flag.kind is SWITCH else "store"
+                self.add_argument(*names, action=action, dest="ignored", help=argparse.SUPPRESS)
+
+    def flags(self) -> dict[str, Flag]:
+        """Its long flags and those of its verbs, to tell which words are values."""
+        own = {
+            name[2:]: Flag(name[2:], "", SWITCH if action.nargs == 0 else TEXT)
+            for name, action in self._option_string_actions.items()
+            if name.startswith("--")
+        }
+        return own | {name: flag for verb in self.verbs.values() for name, flag in verb.flags().items()}
 
     def read(self, argv: Sequence[str]) -> argparse.Namespace | None:
         """None if the arguments asked for help, which has been printed."""

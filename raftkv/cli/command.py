@@ -26,3 +26,9 @@ def program_name() -> str:
     """The name that this process was started under, if it is one of etcd's programs; otherwise "raftkv"."""
     name = os.path.basename(sys.argv[0])  # importing pathlib would slow down every command
     return name if name in ("etcd", "etcdctl", "etcdutl") else "raftkv"
+
+
+def error_text(text: str, hint: str = "") -> str:
+    """The lines for stderr. etcd's tools begin theirs with "Error:", and scripts look for that."""
+    prefix = "Error: " if program_name() in ("etcdctl", "etcdutl") else "raftkv: "
+    return f"{prefix}{text}\n" + (f"{' ' * len(prefix)}{hint}\n" if hint else "")

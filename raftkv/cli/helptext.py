@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 from typing import Final
 
+from raftkv.cli.command import program_name
 from raftkv.config.settings import FeatureGate, Group, Setting, Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 
@@ -28,12 +29,17 @@ Examples:
   ETCD_AUTO_COMPACTION_RETENTION=1h raftkv serve
 """
 
+_ETCD_HEAD: Final = _HEAD.replace("raftkv serve", "etcd").replace(
+    ", and so are all defaults but that of --log-format.",
+    ".\nUnder this name, the defaults are --log-format=json and --convert-etcd-data=true.",
+)
+
 _TYPES: Final = {"urls": "url,…", "list": "text,…", "string": "text", "int": "number"}
 
 
 def serve_help() -> str:
     """The whole text, without colours: it may go to a pager or a file."""
-    parts = [_HEAD]
+    parts = [_ETCD_HEAD if program_name() == "etcd" else _HEAD]
     for group in Group:
         settings = [setting for setting in SETTINGS.values() if setting.group is group]
         parts.append(f"{group.value}:\n" + "".join(_describe(setting) for setting in settings))

@@ -5,14 +5,15 @@ from __future__ import annotations
 import importlib
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, program_name
+from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, error_text, program_name
 from raftkv.config.errors import StartError, UsageError
 
 if TYPE_CHECKING:
+    from raftkv.cli.verbs.flags import Flag
     from raftkv.cli.verbs.verb import Group, Verb
 
 _OVERVIEW: Final = """\
@@ -37,7 +38,7 @@ def _help(argv: Sequence[str]) -> int:
     if not argv or _SHORTHANDS.get(argv[0]) == "help":
         sys.stdout.write(overview())
         return EXIT_OK
-    command = _find(argv[0])
+    command = find(argv[0])
     if len(argv) > 1:
         return command.run([*argv[1:], "--help"])
     sys.stdout.write(command.usage())
@@ -51,11 +52,14 @@ def overview() -> str:
     sections = {"Commands": [(command.name, command.summary) for command in COMMANDS.values()]}
     for title, verbs in SECTIONS.items():
         sections[title] = [(verb.name, f"{verb.summary}.") for verb in verbs]
-    return _OVERVIEW.format(
-        commands="\n".join(
-            f"{title}:\n" + "".join(f"{_folded(f'  {name:<12}{summary}')}\n" for name, summary in lines)
-            for title, lines in sections.items()
-        )
+    return _OVERVIEW.format(commands=listing(sections))
+
+
+def listing(sections: Mapping[str, Sequence[tuple[str, str]]]) -> str:
+    """`sections`: title -> names and summaries of commands."""
+    return "\n".join(
+        f"{title}:\n" + "".join(f"{_folded(f'  {name:<12}{summary}')}\n" for name, summary in lines)
+        for title, lines in sections.items()
     )
 
 
@@ -101,16 +105,19 @@ _SHORTHANDS: Final[Mapping[str, str]] = {
 }
 
 
-def run(argv: Sequence[str]) -> int:
+def _dispatch(argv: Sequence[str]) -> int:
+    if not argv:
+        sys.stderr.write(overview())
+        return UsageError.exit_code
+    name, rest = command_first(argv)
+    return find(name).run(rest)
+
+
+def run(argv: Sequence[str], dispatch: Callable[[Sequence[str]], int] = _dispatch) -> int:
     """The exit code of `raftkv argv…`. Writes expected errors to stderr; raises only unexpected ones."""
     code = EXIT_OK
     try:
-        if program_name() == "raftkv":
-            code = _dispatch(argv)
-        else:
-            from raftkv.cli.drop_in import PROGRAMS
-
-            code = PROGRAMS[program_name()](argv, _dispatch)
+        code = dispatch(argv)
         sys.stdout.flush()
     except StartError as why:
         with suppress(BrokenPipeError):  # for example `raftkv get x 2>&1 | true`
@@ -128,19 +135,11 @@ def run(argv: Sequence[str]) -> int:
         remedy = remedy_for(failure)
         if not remedy:
             raise
-        sys.stderr.write(f"raftkv: the operating system refused a request: {failure}\n        {remedy}\n")
+        sys.stderr.write(error_text(f"the operating system refused a request: {failure}", remedy))
         return StartError.exit_code
     finally:
         _drop_unwritable_output()
     return code
-
-
-def _dispatch(argv: Sequence[str]) -> int:
-    if not argv:
-        sys.stderr.write(overview())
-        return UsageError.exit_code
-    name, rest = _command_first(argv)
-    return _find(_SHORTHANDS.get(name, name)).run(rest)
 
 
 def _drop_unwritable_output() -> None:
@@ -152,30 +151,48 @@ def _drop_unwritable_output() -> None:
 
 
 def _report(why: StartError, name: str) -> None:
-    sys.stderr.write(f"raftkv: {why.text}\n")
-    if why.hint:
-        sys.stderr.write(f"        {why.hint}\n")
+    sys.stderr.write(error_text(why.text, why.hint))
     if isinstance(why, UsageError) and "--help" not in why.hint:
+        if program_name() != "raftkv":
+            sys.stderr.write(f"See `{program_name()} --help`.\n")
+            return
         command, topic = (name, f" {name}") if name in COMMANDS else ("<command>", "")
         sys.stderr.write(f"Usage: raftkv {command} [arguments]; see `raftkv help{topic}`.\n")
 
 
-def _command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """The name of the command, and the other words. etcdctl's shared flags may come before the command."""
+def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """The name of the command, and the other words. As in etcdctl, its flags may come before it."""
     if not argv[0].startswith("-") or argv[0] in _SHORTHANDS:
-        return argv[0], argv[1:]
+        return _SHORTHANDS.get(argv[0], argv[0]), argv[1:]
     from raftkv.cli.verbs.connection import SHARED
+    from raftkv.cli.verbs.flags import are_flags
     from raftkv.cli.verbs.running import first_argument
 
-    at = first_argument(argv, SHARED)
-    if at is None or argv[0].lstrip("-").partition("=")[0] not in (*SHARED, "w", "o", "d"):
+    # Only the flags of a command tell whether a word is its name or a value, as in `--data-dir backup snapshot`.
+    names = (at for at, word in enumerate(argv) if not word.startswith("-"))
+    at = next((at for at in names if are_flags(argv[:at], _flags_of(argv[at]))), None)
+    if at is None and argv[0].lstrip("-").partition("=")[0] in (*SHARED, "w", "o", "d"):
+        at = first_argument(argv, SHARED)  # the command says what is wrong with the flags
+    if at is None:
         return argv[0], argv[1:]
-    if argv[at] == "snapshot" and at + 1 < len(argv):  # it has verbs of its own, and they have the flags
-        return argv[at], [argv[at + 1], *argv[:at], *argv[at + 2 :]]
     return argv[at], [*argv[:at], *argv[at + 1 :]]
 
 
-def _find(name: str) -> Command:
+def _flags_of(name: str) -> Mapping[str, Flag]:
+    """The flags that may come before a command of this name."""
+    from raftkv.cli.verbs.connection import SHARED
+    from raftkv.cli.verbs.tables import VERBS
+    from raftkv.cli.verbs.verb import find_by_beginning, flags_of
+
+    if name == "snapshot" or program_name() == "etcdutl":  # its commands take flags of `snapshot`
+        from raftkv.cli.snapshot import all_flags
+
+        return all_flags()
+    verb = None if name in COMMANDS else find_by_beginning(name, VERBS.values())
+    return SHARED if verb is None else flags_of(verb)
+
+
+def find(name: str) -> Command:
     command = COMMANDS.get(name)
     if command is not None:
         return command

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.cli.arguments import Parser
 from raftkv.cli.command import EXIT_OK, program_name
@@ -18,11 +18,12 @@ from raftkv.cli.output import gotext
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.target import HINT_UNAVAILABLE, add_target_flags, credentials_of, endpoint_of, use_environment
 from raftkv.cli.tls import given_tls_flags, tls_for
-from raftkv.cli.verbs.connection import SHARED
+from raftkv.cli.verbs.connection import SHARED, SHARED_FLAGS
+from raftkv.cli.verbs.flags import TEXT, Flag
 from raftkv.cli.verbs.running import first_argument
 from raftkv.config.errors import StartError, UsageError
 from raftkv.config.remedies import remedy_for
-from raftkv.paths import is_directory
+from raftkv.paths import exists, is_directory
 
 if TYPE_CHECKING:
     from raftkv.config import Config
@@ -85,8 +86,17 @@ revisions get the error "compacted", and clients then list everything again.
 """
 
 
+_OUTPUT_FLAGS: Final = ("-w", "-o", "--write-out", "--output")
+_FORMATS: Final = ("simple", "table", "json", "fields")
+
+OFFLINE_IGNORED: Final = (*SHARED_FLAGS, Flag("timeout", "", TEXT), Flag("initial-memory-map-size", "", TEXT))
+"""Flags without effect on commands that call no server. Runbooks repeat those of `save`; the others tune bbolt."""
+
+
 def make_parser() -> Parser:
-    parser = Parser(prog="raftkv snapshot", description=_DESCRIPTION)
+    is_raftkv = program_name() == "raftkv"
+    description = _DESCRIPTION if is_raftkv else _DESCRIPTION.partition("\n")[0]
+    parser = Parser(prog=f"{program_name()} snapshot", description=description)
     verbs = parser.add_subparsers(dest="verb", metavar="COMMAND", title="commands")
 
     def add(name: str, help_: str, description: str) -> Parser:
@@ -105,26 +115,31 @@ def make_parser() -> Parser:
     save.add_argument(
         "--format",
         choices=("raftkv", "etcd"),
-        default="raftkv" if program_name() == "raftkv" else "etcd",
-        help="raftkv: the store as it is, which is faster; etcd: what etcdutl and etcd can restore (raftkv)",
+        default="raftkv" if is_raftkv else "etcd",
+        help="raftkv: the store as it is, which is faster; etcd: what etcdutl and etcd can restore (%(default)s)",
     )
     status = add("status", "verify a snapshot and print its revision, size and number of keys", _STATUS)
-    help_ = "simple, table or json (table on a terminal, else simple)"
-    status.add_argument("-w", "-o", "--write-out", "--output", dest="output", choices=tuple(_PRINTERS), help=help_)
+    help_ = f"output format ({'table on a terminal, else ' if is_raftkv else ''}simple)"
+    status.add_argument(*_OUTPUT_FLAGS, dest="output", choices=_FORMATS, help=help_)
     hashkv = add("hashkv", "print the HashKV of a snapshot, to compare it with that of a member", _HASHKV)
     hashkv.add_argument(
         "--rev", type=_revisions, default=0, metavar="N", help="revision to compute the hash at (the newest)"
     )
-    hashkv.add_argument(
-        "-w", "-o", "--write-out", "--output", dest="output", choices=("simple", "json"), help="output format (simple)"
-    )
+    hashkv.add_argument(*_OUTPUT_FLAGS, dest="output", choices=_FORMATS, help="output format (simple)")
     restore = add("restore", "make a member of a new cluster from a snapshot", _RESTORE)
     skip = "do not verify the SHA-256 at the end; for plain copies of a data file, which have none"
     etcd_wal = "log directory of the stopped etcd, if it was started with --wal-dir"
     add_restore_flags(restore)
     restore.add_argument("--etcd-wal-dir", type=Path, metavar="DIR", help=etcd_wal)
     restore.add_argument("--skip-hash-check", action="store_true", help=skip)
+    for offline in (status, hashkv, restore):
+        offline.ignore(OFFLINE_IGNORED)
     return parser
+
+
+def all_flags() -> dict[str, Flag]:
+    """The flags of all verbs. Any of them may come before the verb."""
+    return make_parser().flags() | dict(SHARED)
 
 
 _MEMBER_FLAGS: Final[Mapping[str, tuple[str, str]]] = {
@@ -159,14 +174,27 @@ def usage() -> str:
 
 def run(argv: Sequence[str]) -> int:
     """The exit code. Raises StartError."""
-    at = first_argument(argv, SHARED)
-    if at:  # etcdctl's shared flags may come before the verb
+    at = first_argument(argv, all_flags())
+    if at:
         argv = [argv[at], *argv[:at], *argv[at + 1 :]]
     arguments = make_parser().read_verb(argv)
     if isinstance(arguments, int):
         return arguments
+    if arguments.verb != "save":
+        with explained(f"{arguments.file} cannot be read"):
+            _reject_missing_etcd_db(arguments.file)
     _VERBS[arguments.verb](arguments)
     return EXIT_OK
+
+
+def _reject_missing_etcd_db(file: Path) -> None:
+    """Runbooks for etcd name member/snap/db of a data directory. Raises StartError if raftkv has that directory."""
+    if file.name == "db" and not exists(file) and exists(file.parent / "data.mdb"):
+        data_dir = shlex.quote(str(file.absolute().parent.parent.parent))
+        raise StartError(
+            f"{file} does not exist: this is a data directory of raftkv",
+            f"Stop the member and save a snapshot to use instead: raftkv snapshot save FILE --data-dir={data_dir}",
+        )
 
 
 @contextmanager
@@ -247,7 +275,8 @@ def _save_online(arguments: argparse.Namespace) -> None:
                 size_bytes = save(None)  # ETCDCTL_USER is for clusters that need it
         except RpcError as failure:
             raise _refused(url, failure) from failure
-    _say(f"Snapshot saved at {arguments.file}: {size_bytes:,} bytes, the SHA-256 matches.")
+    details = f": {size_bytes:,} bytes, the SHA-256 matches." if program_name() == "raftkv" else ""
+    _say(f"Snapshot saved at {arguments.file}{details}")
 
 
 def _refused(url: Url, failure: Exception) -> StartError:
@@ -318,28 +347,43 @@ def _status(arguments: argparse.Namespace) -> None:
             sys.stderr.write(
                 "raftkv: this file has no checksum at its end: it can be read, but damage may go unnoticed\n"
             )
-        _PRINTERS[arguments.output or ("table" if sys.stdout.isatty() else "simple")](status)
+        form = arguments.output or ("table" if sys.stdout.isatty() and program_name() == "raftkv" else "simple")
+        if form == "table" and program_name() == "raftkv":
+            _print_table(status)
+            return
+        _print_as_etcdutl(
+            form,
+            _Column("hash", "Hash", "hash", status.hash, f"{status.hash:x}"),
+            _Column("revision", "Revision", "revision", status.revision),
+            _Column("totalKey", "Keys", "total keys", status.total_keys),
+            _Column("totalSize", "Size", "total size", status.size_bytes, gotext.size(status.size_bytes)),
+            _Column("version", "Version", "version", status.version),
+        )
 
 
-def _print_simple(status: SnapshotStatus) -> None:
-    """As etcdutl does."""
-    _say(f"{status.hash:x}, {status.revision}, {status.total_keys}, {gotext.size(status.size_bytes)}, {status.version}")
+class _Column(NamedTuple):
+    """One value, with the names that etcdutl's formats have for it."""
+
+    json_name: str
+    field_name: str
+    heading: str
+    value: int | str
+    text: str = ""
+    """In a line or a table, if not the plain value."""
 
 
-def _print_json(status: SnapshotStatus) -> None:
-    """etcdutl's names."""
-    fields = {
-        "hash": status.hash,
-        "revision": status.revision,
-        "totalKey": status.total_keys,
-        "totalSize": status.size_bytes,
-        "version": status.version,
-    }
-    _say(_as_json(fields))
+def _print_as_etcdutl(form: str | None, *columns: _Column) -> None:
+    cells = [each.text or str(each.value) for each in columns]
+    if form == "json":
+        _say(json.dumps({each.json_name: each.value for each in columns}, separators=(",", ":")))
+    elif form == "fields":
+        _say("\n".join(f'"{each.field_name}" : {each.value}' for each in columns))
+    elif form == "table":
+        from raftkv.cli.output.gotable import table_lines
 
-
-def _as_json(fields: Mapping[str, object]) -> str:
-    return json.dumps(fields, separators=(",", ":"))
+        _say("\n".join(table_lines([each.heading for each in columns], [cells])))
+    else:
+        _say(", ".join(cells))
 
 
 _WIDE: Final = 1000
@@ -368,13 +412,6 @@ def _print_table(status: SnapshotStatus) -> None:
     Screen(width=_WIDE).print(table)
 
 
-_PRINTERS: Final[Mapping[str, Callable[[SnapshotStatus], None]]] = {
-    "simple": _print_simple,
-    "table": _print_table,
-    "json": _print_json,
-}
-
-
 def _hashkv(arguments: argparse.Namespace) -> None:
     from raftkv.mvcc import MvccError
     from raftkv.server.offline.backup import snapshot_hash
@@ -384,12 +421,12 @@ def _hashkv(arguments: argparse.Namespace) -> None:
             result = snapshot_hash(arguments.file, arguments.rev, progress)
         except MvccError as refusal:
             raise StartError(f"{arguments.file} cannot be hashed at revision {arguments.rev}: {refusal}") from refusal
-    fields = {
-        "hash": result.hash,
-        "hashRevision": result.hash_revision,
-        "compactRevision": result.compact_revision,
-    }
-    _say(_as_json(fields) if arguments.output == "json" else ", ".join(map(str, fields.values())))
+    _print_as_etcdutl(
+        arguments.output,
+        _Column("hash", "Hash", "hash", result.hash),
+        _Column("hashRevision", "Hash revision", "hash revision", result.hash_revision),
+        _Column("compactRevision", "Compact revision", "compact revision", result.compact_revision),
+    )
 
 
 # --- restore ----------------------------------------------------------------------------------------------------------
@@ -432,7 +469,8 @@ def restore_from(arguments: argparse.Namespace, same: str) -> None:
             bump=arguments.bump_revision,
             progress=progress,
         )
-    _say(_describe_restored(config.data_dir, config.name, restored, same))
+    out = sys.stdout if program_name() == "raftkv" else sys.stderr  # etcd's tools print nothing to stdout
+    out.write(f"{_describe_restored(config.data_dir, config.name, restored, same)}\n")
 
 
 def _describe_restored(data_dir: Path, name: str, restored: Restored, same: str) -> str:
@@ -455,7 +493,7 @@ def _describe_restored(data_dir: Path, name: str, restored: Restored, same: str)
         )
     others = "" if size == 1 else f"Restore the others {same}, then start them all. "
     flags = f"--name={shlex.quote(name)} --data-dir={shlex.quote(str(data_dir))}"
-    lines.append(f"{others}Start it: raftkv serve {flags} ...")
+    lines.append(f"{others}Start it: {'raftkv serve' if program_name() == 'raftkv' else 'etcd'} {flags} ...")
     return "\n".join(lines)
 
 

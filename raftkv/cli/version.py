@@ -21,21 +21,16 @@ _GO_ARCH: Final[Mapping[str, str]] = {"x86_64": "amd64", "aarch64": "arm64", "AM
 
 def make_parser() -> Parser:
     # Here, because a server prints its version too.
-    from argparse import SUPPRESS
-
     from raftkv.cli.arguments import Parser
     from raftkv.cli.verbs.connection import SHARED_FLAGS
 
     parser = Parser(
-        prog="raftkv version",
+        prog=f"{program_name()} version",
         description="Prints the etcd version whose API is served, the versions of raftkv and Python, and whether "
         "raftkv is compiled.",
     )
     parser.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
-    for flag in SHARED_FLAGS:  # scripts for etcdctl give these to every command
-        if flag.name != "output":
-            names = [f"-{flag.short}"] if flag.short else []
-            parser.add_argument(*names, f"--{flag.name}", nargs=None if flag.kind.metavar else "?", help=SUPPRESS)
+    parser.ignore(SHARED_FLAGS)  # scripts for etcdctl give these to every command
     return parser
 
 
@@ -63,6 +58,13 @@ def as_text() -> str:
     """The first line is exactly that of etcd, or of the tool whose name the program has: scripts parse it."""
     if program_name() in ("etcdctl", "etcdutl"):
         return f"{program_name()} version: {ETCD_VERSION}\nAPI version: {CLUSTER_VERSION.rpartition('.')[0]}\n"
+    if program_name() == "etcd":
+        return (
+            f"etcd Version: {ETCD_VERSION}\n"
+            f"Git SHA: raftkv-{RAFTKV_VERSION}\n"
+            f"Go Version: none (Python {_python_version()}{', compiled' if IS_COMPILED else ''})\n"
+            f"Go OS/Arch: {sys.platform}/{_arch()}\n"
+        )
     return (
         f"etcd Version: {ETCD_VERSION}\n"
         f"raftkv Version: {RAFTKV_VERSION}\n"

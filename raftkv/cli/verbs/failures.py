@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from raftkv.cli.command import error_text
 from raftkv.config.errors import StartError
 
 EXIT_FAILED: Final = 1
@@ -89,7 +90,7 @@ _UNKNOWN_OUTCOME: Final = "It is not known whether this was done. Look before yo
 def complain(text: str, hint: str = "") -> None:
     """For a failure after which the command goes on, also when stderr has no reader."""
     with suppress(BrokenPipeError):
-        sys.stderr.write(f"raftkv: {text}\n" + (f"        {hint}\n" if hint else ""))
+        sys.stderr.write(error_text(text, hint))
 
 
 def remedy(text: str) -> str:

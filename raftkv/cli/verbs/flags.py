@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from raftkv.cli.command import program_name
 from raftkv.cli.verbs.failures import EXIT_FAILED, VerbError
 from raftkv.config.nearest import nearest
 
@@ -169,6 +170,14 @@ def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> Given:
     return Given(tuple(arguments), len(arguments), False, values, table)
 
 
+def are_flags(words: Sequence[str], table: Mapping[str, Flag]) -> bool:
+    """Whether the words are nothing but flags of the table, with valid values."""
+    try:
+        return not read(words, table, "").arguments
+    except VerbError:
+        return False
+
+
 def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:
     """Raises VerbError."""
     try:
@@ -183,8 +192,8 @@ def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:
 def _unknown(shown: str, name: str, table: Mapping[str, Flag], command: str) -> VerbError:
     match = nearest(name, [each.name for each in table.values() if not each.is_hidden])
     hint = f"Did you mean --{match}?" if match else _see(command)
-    return VerbError(f"unknown flag {shown} for `raftkv {command}`", hint)
+    return VerbError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
 
 
 def _see(command: str) -> str:
-    return f"See `raftkv {command} --help`"
+    return f"See `{program_name()} {command} --help`"

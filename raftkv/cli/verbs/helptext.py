@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.cli.command import program_name
 from raftkv.cli.verbs.connection import SHARED_FLAGS
 from raftkv.cli.verbs.flags import Flag
 from raftkv.cli.verbs.verb import Group, Verb
@@ -22,11 +23,15 @@ def usage(command: Verb | Group, words: str = "") -> str:
 
 
 def _of_verb(verb: Verb, words: str) -> str:
-    parts = [" ".join(f"Usage: raftkv {words} {verb.usage} [flags]".split()) + "\n", _filled(f"{verb.summary}.")]
+    parts = [
+        " ".join(f"Usage: {program_name()} {words} {verb.usage} [flags]".split()) + "\n",
+        _filled(f"{verb.summary}."),
+    ]
     if verb.details:
         parts.append(_filled(verb.details))
     if verb.examples:
-        parts.append("Examples:\n" + "".join(f"  {each}\n" for each in verb.examples))
+        examples = (each.replace("raftkv ", f"{program_name()} ") for each in verb.examples)
+        parts.append("Examples:\n" + "".join(f"  {each}\n" for each in examples))
     if verb.flags:
         parts.append("Flags:\n" + _flag_lines(verb.flags))
     parts.append("Flags of all commands that call a server:\n" + _flag_lines(SHARED_FLAGS))
@@ -44,12 +49,12 @@ def _of_group(group: Group, words: str) -> str:
     ]
     return "\n".join(
         (
-            f"Usage: raftkv {words} COMMAND [arguments]\n",
+            f"Usage: {program_name()} {words} COMMAND [arguments]\n",
             _filled(f"{group.summary}."),
             "Commands:",
             *lines,
             "",
-            _filled(f"`raftkv {words} COMMAND --help` explains a command."),
+            _filled(f"`{program_name()} {words} COMMAND --help` explains a command."),
         )
     )
 

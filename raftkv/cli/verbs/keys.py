@@ -6,6 +6,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.command import program_name
 from raftkv.cli.output.stream import Format
 from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
 from raftkv.cli.verbs.flags import NUMBER
@@ -119,7 +120,7 @@ def delete(session: Session) -> int:
     out, given = session.out, session.given
     request = delete_request(given)
     if request.range_end and not given["yes"]:
-        if can_ask():
+        if can_ask() and program_name() == "raftkv":  # etcdctl never asks
             if not _confirmed(session, request):
                 out.note("Nothing was deleted.")
                 return EXIT_FAILED

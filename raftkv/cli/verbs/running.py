@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.cli.verbs.connection import show_settings, with_environment
 from raftkv.cli.verbs.failures import VerbError, explained
 from raftkv.cli.verbs.flags import Flag, read
@@ -42,8 +42,8 @@ def _run_group(group: Group, argv: Sequence[str], words: str) -> int:
     verb = group.find(argv[at])
     if verb is None:
         match = nearest(argv[at], [each.name for each in group.verbs], 0.6)
-        hint = f"Did you mean {match}?" if match else f"See `raftkv {words} --help`"
-        raise VerbError(f"unknown command {argv[at]!r} of `raftkv {words}`", hint)
+        hint = f"Did you mean {match}?" if match else f"See `{program_name()} {words} --help`"
+        raise VerbError(f"unknown command {argv[at]!r} of `{program_name()} {words}`", hint)
     return run(verb, [*argv[:at], *argv[at + 1 :]], words)
 
 

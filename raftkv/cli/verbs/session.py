@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from raftkv.cli.command import program_name
 from raftkv.cli.output.stream import Format, Output
 from raftkv.cli.verbs.connection import connect, endpoints_of, login_of
 from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
@@ -79,7 +80,7 @@ def _form(given: Given, formats: frozenset[str]) -> Format:
     if output == "json":
         return Format.PROGRAMS
     if not given.has("write-out"):
-        return Format.PRETTY if sys.stdout.isatty() else Format.SIMPLE
+        return Format.PRETTY if sys.stdout.isatty() and program_name() == "raftkv" else Format.SIMPLE
     if wanted not in formats:
         known = ", ".join(sorted(formats))
         raise VerbError(

@@ -112,7 +112,11 @@ DEFRAG: Final = Verb(
     "",
     "Give free space in the stores back to the disk",
     "maintenance:defragment",
-    (_WHOLE_CLUSTER,),
+    (
+        _WHOLE_CLUSTER,
+        Flag("data-dir", "instead, the stopped member with this data directory", TEXT, metavar="DIR", completes="file"),
+        Flag("wal-dir", "its log directory, if not in --data-dir", TEXT, metavar="DIR", completes="file"),
+    ),
     formats=EVERY_FORMAT,
 )
 MOVE_LEADER: Final = Verb(
