@@ -18,15 +18,17 @@ import os
 import resource
 import socket
 import stat
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftkv.config import StartError
 from raftkv.config.lookup import look_up
 from raftkv.config.remedies import remedy_for
+from raftkv.config.urls import is_wildcard
 from raftkv.metrics import bounds
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.listener import BACKLOG, Listener, Scheduler
@@ -88,6 +90,8 @@ _PLAIN: Final = {"https": "http", "unixs": "unix"}
 def bind(config: Config) -> list[BoundUrl]:
     """Bind every listen URL. Done before any data is opened, so that a port in use is reported at once.
 
+    As in etcd, 0.0.0.0 and [::] both mean every address of IPv4 and of IPv6.
+
     Raises StartError.
     """
     wanted = (
@@ -96,11 +100,12 @@ def bind(config: Config) -> list[BoundUrl]:
         (Purpose.PROBES, config.listen_metrics_urls),
         (Purpose.PEER, config.listen_peer_urls),
     )
+    all_urls = [url for _, urls in wanted for url in urls]
     bound_urls: list[BoundUrl] = []
     for purpose, urls in wanted:
         for url, takes_plain in _merged(urls):
             try:
-                sock = _bound_socket(url, config)
+                sock = _bound_socket(url, all_urls, config.socket_reuse_port)
             except OSError as failure:
                 close(bound_urls)
                 raise _refusal(purpose, url, failure) from failure
@@ -136,26 +141,52 @@ def close(bound_urls: Iterable[BoundUrl]) -> None:
             Path(bound.url.path).unlink(missing_ok=True)
 
 
-def _bound_socket(url: Url, config: Config) -> socket.socket:
+def _bound_socket(url: Url, all_urls: Sequence[Url], reuse_port: bool) -> socket.socket:
     if url.is_unix:
         _remove_stale_socket(url.path)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        address: object = url.path
-    else:
-        found = look_up(url.host, url.port)
-        # `localhost` may have an IPv4 and an IPv6 address. Many tools use 127.0.0.1, so IPv4 comes first.
-        family, kind, protocol, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
-        sock = socket.socket(family, kind, protocol)
+        with _closed_on_error(sock):
+            sock.bind(url.path)
+        return sock
+    # A dual-stack socket would take the port from a URL of the other address family, as in 0.0.0.0:2379,[::1]:2379.
+    shares_port = any(url.port == each.port != 0 and (":" in each.host) != (":" in url.host) for each in all_urls)
+    if is_wildcard(url) and not shares_port:
+        try:
+            return _tcp_socket(socket.AF_INET6, ("::", url.port), reuse_port, dual_stack=True)
+        except OSError as failure:  # the kernel has no IPv6, or another program has the port in one family
+            fields = {"url": str(url), "reason": failure.strerror}
+            _log.info("cannot listen on both IPv4 and IPv6", extra={"kv": fields})
+    # `localhost` may have an IPv4 and an IPv6 address. Many tools use 127.0.0.1, so IPv4 comes first.
+    *preferred, last = sorted(look_up(url.host, url.port), key=lambda each: each[0] != socket.AF_INET)
+    for family, *_, address in preferred:
+        try:
+            return _tcp_socket(family, address, reuse_port)
+        except OSError as failure:
+            if failure.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                raise
+    return _tcp_socket(last[0], last[-1], reuse_port)
+
+
+def _tcp_socket(family: int, address: tuple[Any, ...], reuse_port: bool, *, dual_stack: bool = False) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    with _closed_on_error(sock):
         # Without it a restart fails until the connections of the last run have timed out.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if config.socket_reuse_port:
+        if reuse_port:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if address[0] == "::":  # the default depends on net.ipv6.bindv6only
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not dual_stack)
+        sock.bind(address)
+    return sock
+
+
+@contextmanager
+def _closed_on_error(sock: socket.socket) -> Iterator[None]:
     try:
-        sock.bind(address)  # type: ignore[arg-type]  # the kind of address that goes with the family
+        yield
     except OSError:
         sock.close()
         raise
-    return sock
 
 
 def _remove_stale_socket(path: str) -> None:

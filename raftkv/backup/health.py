@@ -95,11 +95,18 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
     if not colon or not (port.isascii() and port.isdigit() and len(port) <= 5) or int(port) > 65535:
         raise BackupError(f"{address!r} is not an address", "Write HOST:PORT, such as 127.0.0.1:2389")
 
+    is_dual_stack = host in ("0.0.0.0", "[::]") and socket.has_dualstack_ipv6()  # as the listen URLs of a member
+
     class Server(ThreadingHTTPServer):
-        address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        address_family = socket.AF_INET6 if is_dual_stack or ":" in host else socket.AF_INET
+
+        def server_bind(self) -> None:
+            if is_dual_stack:
+                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            super().server_bind()
 
     try:
-        server = Server((host.strip("[]"), int(port)), Handler)
+        server = Server(("::" if is_dual_stack else host.strip("[]"), int(port)), Handler)
     except OSError as failure:
         raise BackupError(f"cannot listen at {address}: {failure.strerror}") from failure
     threading.Thread(target=server.serve_forever, name="health", daemon=True).start()

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
+from raftkv.rpc.addresses import address_of
 from raftkv.rpc.calls.server_connection import ServerConnection
 from raftkv.rpc.calls.server_context import ServerContext
 from raftkv.rpc.deadlines import TICK_S
@@ -384,7 +385,11 @@ class _ServerProtocol(asyncio.Protocol):
         else:
             is_http2 = True
         transport, context = self._transport, self._context
-        peer, is_tls, common_name = _peer_name(transport), session is not None, _common_name(transport)
+        peer, is_tls, common_name = (
+            address_of(transport.get_extra_info("peername")),
+            session is not None,
+            _common_name(transport),
+        )
         now = self._loop.time()
         if is_http2:
             connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now)
@@ -522,14 +527,6 @@ def _has_arrived(transport: asyncio.Transport) -> bool:
         return False
     sock: Any = transport.get_extra_info("socket")
     return sock.family == socket.AF_UNIX or fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)) == bytes(4)
-
-
-def _peer_name(transport: asyncio.Transport) -> str:
-    name: Any = transport.get_extra_info("peername")
-    if not isinstance(name, tuple):
-        return ""
-    host, port = name[0], name[1]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _common_name(transport: asyncio.Transport) -> str | None:

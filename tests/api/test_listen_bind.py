@@ -14,6 +14,7 @@ from raftkv.api import serving
 from raftkv.api.serving import BoundUrl, Purpose, Serving
 from raftkv.config import StartError, load
 from raftkv.server.security.tls import MemberTls
+from raftkv.testing._ports import free_port
 
 
 @pytest.fixture
@@ -82,7 +83,7 @@ def test_a_port_that_was_taken_after_it_was_bound_is_named(doors: list[BoundUrl]
 
 
 def test_a_limit_is_not_taken_for_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    def no_more(_url: object, _config: object) -> socket.socket:
+    def no_more(*_arguments: object) -> socket.socket:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     monkeypatch.setattr(serving, "_bound_socket", no_more)
@@ -198,3 +199,46 @@ def test_a_socket_file_that_cannot_be_is_not_taken_for_another_server(path: str,
         bind(f"--listen-client-urls={ANY}", f"--listen-metrics-urls=unix://{path}")
     assert caught.value.text == f"cannot listen on unix://{path}: {problem}"
     assert caught.value.hint == "Choose another address with --listen-metrics-urls"
+
+
+needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this kernel has no IPv6")
+
+
+def accepts(bound: list[BoundUrl], host: str) -> bool:
+    for each in bound:
+        each.sock.listen()
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as client:
+        return client.connect_ex((host, bound[0].url.port)) == 0
+
+
+@needs_ipv6
+@pytest.mark.parametrize(
+    "hosts", [["0.0.0.0"], ["[::]"], ["0.0.0.0", "[::]"], ["0.0.0.0", "[::1]"], ["127.0.0.1", "[::]"]]
+)
+def test_wildcards_serve_both_families(doors: list[BoundUrl], hosts: list[str]) -> None:
+    port = free_port()
+    urls = [f"http://{host}:{port}" for host in hosts]
+    doors += bind(f"--listen-client-urls={','.join(urls)}")
+    assert [str(each.url) for each in doors[:-1]] == urls
+    assert accepts(doors, "127.0.0.1")
+    assert accepts(doors, "::1")
+
+
+def test_the_wildcard_is_ipv4_on_a_kernel_without_ipv6(doors: list[BoundUrl], monkeypatch: pytest.MonkeyPatch) -> None:
+    class WithoutIpv6(socket.socket):
+        def __init__(self, family: int, *more: int) -> None:
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
+            super().__init__(family, *more)
+
+    monkeypatch.setattr(socket, "socket", WithoutIpv6)
+    doors += bind("--listen-client-urls=http://0.0.0.0:0")
+    assert accepts(doors, "127.0.0.1")
+
+
+@needs_ipv6
+def test_the_wildcard_is_ipv4_if_another_program_has_the_ipv6_port(doors: list[BoundUrl]) -> None:
+    port = free_port()
+    with socket.create_server(("::1", port), family=socket.AF_INET6):
+        doors += bind(f"--listen-client-urls=http://0.0.0.0:{port}")
+        assert accepts(doors, "127.0.0.1")

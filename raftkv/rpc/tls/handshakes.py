@@ -11,8 +11,9 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 
+from raftkv.rpc.addresses import host_of
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.contexts import Tls
@@ -119,8 +120,7 @@ class Handshakes:
             self._unreported += 1
             return
         self._next_report_s = now + REPORT_EVERY_S
-        name: Any = layer.get_extra_info("peername")
-        fields = {"remote": str(name[0]) if isinstance(name, tuple) else "", "reason": why}
+        fields = {"remote": host_of(layer.get_extra_info("peername")), "reason": why}
         if self._unreported:
             fields["and_others"] = str(self._unreported)
             self._unreported = 0

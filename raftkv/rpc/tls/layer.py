@@ -16,6 +16,7 @@ from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, Final, Protocol, cast
 
+from raftkv.rpc.addresses import host_of
 from raftkv.rpc.tls.checks import check_peer
 from raftkv.rpc.tls.contexts import Tls, reason_of
 
@@ -279,8 +280,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._conclude(refusal)
 
     def _remote(self) -> str:
-        name: Any = self._transport.get_extra_info("peername")
-        return str(name[0]) if self._server_hostname is None and isinstance(name, tuple) else ""
+        return host_of(self._transport.get_extra_info("peername")) if self._server_hostname is None else ""
 
     def _on_checked(self, check: asyncio.Future[str | None]) -> None:
         if self._state is _State.CHECKING and not check.cancelled():
