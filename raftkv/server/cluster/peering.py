@@ -30,6 +30,7 @@ from raftkv.server.peers import (
     RefusedByCluster,
     RefusedWithOtherData,
 )
+from raftkv.server.peers.protocol import TEXT_REMOVED
 from raftkv.server.upkeep.log_readers import LogReaders
 from raftkv.version import CLUSTER_VERSION, RAFTKV_VERSION
 from raftkv.wire import encode_conf_state
@@ -395,8 +396,8 @@ def _as_heartbeat(message: Message) -> Message:
 
 def removed(member_id: int) -> Removed:
     return Removed(
-        f"member {member_id:x} has been permanently removed from the cluster and stops. To add it again, remove its "
-        "data directory, run etcdctl member add, and start it with --initial-cluster-state=existing"
+        f"{TEXT_REMOVED}, so {member_id:x} stops. To add it again, remove its data directory, run etcdctl member add, "
+        "and start it with --initial-cluster-state=existing"
     )
 
 

@@ -292,7 +292,10 @@ class Link:
                 return
             self.up_since_s = self._loop.time()
             self._addresses.found(self.url)
-            _log.info("connected to a member", extra={"kv": {"peer": f"{self.peer_id:x}"}})
+            # etcd's words: start scripts wait for them.
+            _log.info(
+                "established TCP streaming connection with remote peer", extra={"kv": {"peer": f"{self.peer_id:x}"}}
+            )
             self._owner.on_link_up(self.peer_id)
 
     def _refuse(self) -> None:
