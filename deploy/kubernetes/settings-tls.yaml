@@ -1,5 +1,8 @@
 # Use this instead of settings.yaml for TLS with the files of the Secret raftkv-tls (deploy/README.md).
 # Only for new clusters: members of an existing one would have to learn their new peer URLs first.
+#
+# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
+# `kubectl patch` (deploy/README.md), and `kubectl apply` keeps only the keys that its file does not have.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,6 +11,8 @@ metadata:
 data:
   SCHEME: https
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
+  # A new member joins without a vote, so it cannot endanger the quorum, and gets one when it has caught up.
+  ETCD_LEARNER_AUTO_PROMOTE: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
   # Less than half of the volume, because defragmenting and rebuilding copy the store.
@@ -21,3 +26,7 @@ data:
   ETCD_PEER_KEY_FILE: /etc/raftkv/tls/tls.key
   ETCD_PEER_TRUSTED_CA_FILE: /etc/raftkv/tls/ca.crt
   ETCD_PEER_CLIENT_CERT_AUTH: "true"
+  # For `kubectl exec POD -- raftkv ...`.
+  ETCDCTL_CERT: /etc/raftkv/tls/tls.crt
+  ETCDCTL_KEY: /etc/raftkv/tls/tls.key
+  ETCDCTL_CACERT: /etc/raftkv/tls/ca.crt

@@ -1,4 +1,7 @@
 # Settings that are the same for all members. Connections without TLS; settings-tls.yaml is the same with TLS.
+#
+# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
+# `kubectl patch` (deploy/README.md), and `kubectl apply` keeps only the keys that its file does not have.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,6 +10,8 @@ metadata:
 data:
   SCHEME: http
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
+  # A new member joins without a vote, so it cannot endanger the quorum, and gets one when it has caught up.
+  ETCD_LEARNER_AUTO_PROMOTE: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
   # Less than half of the volume, because defragmenting and rebuilding copy the store.

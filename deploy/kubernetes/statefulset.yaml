@@ -4,13 +4,16 @@ metadata:
   name: raftkv
   labels: {app.kubernetes.io/name: raftkv}
 spec:
-  # Do not change only this number: add and remove members with etcdctl (docs/operations.md).
+  # Do not change only this number: the cluster must be told of each member (deploy/README.md).
   replicas: 3
   serviceName: raftkv-members
   # A member is ready only when two are running, so Kubernetes must start them all at once.
   podManagementPolicy: Parallel
-  # One pod at a time, each ready before the next, so that the cluster keeps its quorum.
+  # Any change of the template restarts all pods, one at a time from the highest number down, even if a lower one has
+  # failed. So change it only while all are ready. What a repair or growth must change is in the ConfigMap.
   updateStrategy: {type: RollingUpdate}
+  # Longer than the five seconds that a member must be connected before the others accept a membership change.
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: raftkv}
   template:
@@ -49,7 +52,15 @@ spec:
         - name: raftkv
           # Built from deploy/Dockerfile. Add your registry and your version.
           image: raftkv:VERSION
-          command: [raftkv, serve]
+          # Kubernetes expands no variables in a ConfigMap, so the names in MEMBERS become URLs here.
+          command:
+            - sh
+            - -c
+            - |
+              for name in ${MEMBERS:-raftkv-0 raftkv-1 raftkv-2}; do
+                cluster="$cluster,$name=$SCHEME://$name.$DOMAIN:2380"
+              done
+              exec raftkv serve --initial-cluster="${cluster#,}"
           # Settings are environment variables. The ConfigMap has those that are the same for all members.
           envFrom:
             - configMapRef: {name: raftkv}
@@ -71,11 +82,8 @@ spec:
             - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$(SCHEME)://$(POD).$(DOMAIN):2380"}
             # Plain HTTP, so that the kubelet and Prometheus need no certificate.
             - {name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
-            - name: ETCD_INITIAL_CLUSTER
-              value: >-
-                raftkv-0=$(SCHEME)://raftkv-0.$(DOMAIN):2380,raftkv-1=$(SCHEME)://raftkv-1.$(DOMAIN):2380,raftkv-2=$(SCHEME)://raftkv-2.$(DOMAIN):2380
-            # `existing` for a member that replaces a lost one (docs/operations.md).
-            - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}
+            # For `kubectl exec POD -- raftkv ...`: with TLS, the certificate does not name 127.0.0.1.
+            - {name: ETCDCTL_ENDPOINTS, value: $(ETCD_ADVERTISE_CLIENT_URLS)}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
+from raftkv.cli.verbs.connection import SHARED_FLAGS
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
@@ -67,8 +69,8 @@ def value_of(entry: Object, pod_name: str, settings: Mapping[str, str], before: 
     return settings[reference["key"]]
 
 
-def environment(pod_name: str, settings_file: str) -> dict[str, str]:
-    settings: dict[str, str] = one(settings_file, "ConfigMap")["data"]
+def environment(pod_name: str, settings_file: str, **patched: str) -> dict[str, str]:
+    settings: dict[str, str] = one(settings_file, "ConfigMap")["data"] | patched
     assert all(isinstance(value, str) for value in settings.values()), "Kubernetes takes only texts"
     assert [each["configMapRef"]["name"] for each in container()["envFrom"]] == ["raftkv"]
     own: dict[str, str] = {}
@@ -77,10 +79,16 @@ def environment(pod_name: str, settings_file: str) -> dict[str, str]:
     return settings | own
 
 
-def config(pod_name: str, settings_file: str) -> Config:
-    program, command, *flags = container()["command"]
+def config(pod_name: str, settings_file: str, **patched: str) -> Config:
+    """Runs the container's script, up to the program that it starts. `patched`: keys added to the ConfigMap."""
+    *shell, script = container()["command"]
+    assert "$(" not in script, "the kubelet would expand it"
+    assert "$$" not in script, "the kubelet would make one $ of it"
+    variables = environment(pod_name, settings_file, **patched)
+    printed = subprocess.check_output([*shell, script.replace("exec ", "echo ")], env=variables, text=True)
+    program, command, *flags = printed.split()
     assert (program, command) == ("raftkv", "serve")
-    return load([*flags, *container().get("args", [])], environment(pod_name, settings_file))
+    return load(flags, variables)
 
 
 def pods() -> list[str]:
@@ -91,7 +99,9 @@ def pods() -> list[str]:
 def test_settings_are_known(settings_file: str) -> None:
     """Every variable is one of raftkv's, or is used by one; and raftkv has nothing to say about any of them."""
     told = environment("raftkv-0", settings_file)
-    assert {name for name in told if not name.startswith("ETCD_")} == {"POD", "NAMESPACE", "SCHEME", "DOMAIN"}
+    for_client = {f"ETCDCTL_{flag.name.upper().replace('-', '_')}" for flag in SHARED_FLAGS}
+    others = {name for name in told if not name.startswith("ETCD_")} - for_client
+    assert others == {"POD", "NAMESPACE", "SCHEME", "DOMAIN"}
     assert {name for name in told if name.startswith("ETCD_")} <= {env_name(name) for name in SPELLINGS}
     assert not any("$" in value for value in told.values()), "a reference to something that does not stand before it"
     assert config("raftkv-0", settings_file).notices == ()
@@ -115,6 +125,23 @@ def test_all_members_mean_the_same_cluster(settings_file: str) -> None:
 
 
 @pytest.mark.parametrize("settings_file", SETTINGS)
+def test_a_member_joins_by_the_config_map_alone(settings_file: str) -> None:
+    """A change of the pod template would restart the healthy members."""
+    names = [*pods(), "raftkv-3"]
+    joining = config("raftkv-3", settings_file, MEMBERS=" ".join(names), ETCD_INITIAL_CLUSTER_STATE="existing")
+    assert (list(joining.initial_cluster), joining.initial_cluster_state) == (names, "existing")
+    assert joining.initial_cluster["raftkv-3"] == joining.initial_advertise_peer_urls
+    assert joining.learner_auto_promote
+
+
+@pytest.mark.parametrize("settings_file", SETTINGS)
+def test_applying_the_settings_again_keeps_members_and_state(settings_file: str) -> None:
+    """`kubectl apply` resets every key that its file has."""
+    assert not {"MEMBERS", "ETCD_INITIAL_CLUSTER_STATE"} & one(settings_file, "ConfigMap")["data"].keys()
+    assert config("raftkv-0", settings_file).initial_cluster_state == "new"
+
+
+@pytest.mark.parametrize("settings_file", SETTINGS)
 def test_members_listen_where_the_ports_say(settings_file: str) -> None:
     told = config("raftkv-0", settings_file)
     listening = {
@@ -131,7 +158,7 @@ def test_tls_is_all_that_differs() -> None:
     plain, secure = (one(file, "ConfigMap")["data"] for file in SETTINGS)
     more = {name for name in secure if name not in plain}
     assert {name for name in plain if plain[name] != secure.get(name)} == {"SCHEME"}
-    files = [secure[name] for name in more if name.endswith("_FILE")]
+    files = [secure[name] for name in more if name.endswith("_FILE") or name.startswith("ETCDCTL_")]
     (mount,) = (each for each in container()["volumeMounts"] if each["name"] == "tls")
     assert {str(Path(file).parent) for file in files} == {mount["mountPath"]}
     told = config("raftkv-0", "settings-tls.yaml")
