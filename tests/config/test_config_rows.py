@@ -187,6 +187,7 @@ OWN = {
     "console",
     "audit-log-rotation-config-json",
     "config-file",
+    "convert-etcd-data",
     "learner-auto-promote",
     "rpc-server",
     "workers",
