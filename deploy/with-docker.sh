@@ -115,5 +115,6 @@ mkdir "$RUN/bin" && ln -s /usr/bin/docker "$RUN/bin"
 export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BUILDKIT=1 PATH=$RUN/bin:$PATH
 start
 import_stand_ins
+docker system prune --force --filter until=24h >/dev/null
 popd >/dev/null
 "${INSIDE[@]}" "$@" 9>&-

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -27,6 +26,7 @@ from raftkv.config.problems import Problems
 from raftkv.config.settings import MIB, SECOND_NS, env_name
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.config.tidy import tidy
+from raftkv.paths import exists
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024 * MIB
 _FILE_VARIABLE: Final = env_name("config-file")
@@ -108,7 +108,10 @@ def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
 def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
     """Images before 0.2.0 had no defaults beside a configuration file, so such a member's data is in NAME.etcd."""
     name = inputs.values["name"].value if "name" in inputs.values else SETTINGS["name"].default_value()
-    return os.path.exists(f"{name}.etcd/member")
+    try:
+        return exists(Path(f"{name}.etcd", "member"))
+    except OSError:
+        return True  # opening it reports the cause
 
 
 def _config_file(flags: Inputs, environ: Mapping[str, str]) -> Given | None:

@@ -108,8 +108,7 @@ def test_the_drop_in_serves_saves_and_restores_with_the_commands_of_etcd(etcd_im
     put(container, "/usr/local/bin/etcdctl")
     assert docker("exec", container, "etcd", "--version").startswith("etcd Version: 3.7.")
     docker("exec", container, "etcdctl", "snapshot", "save", "/tmp/s.db")
-    assert (
-        json.loads(docker("exec", container, "etcdutl", "snapshot", "status", "/tmp/s.db", "-w=json"))["revision"] > 1
-    )
+    status = docker("exec", container, "etcdutl", "snapshot", "status", "/tmp/s.db", "-w=json")
+    assert json.loads(status)["totalKey"] == 1
     docker("exec", container, "etcdutl", "--data-dir", "/tmp/restored", "snapshot", "restore", "/tmp/s.db")
     assert docker("exec", container, "ls", "/tmp/restored") == "member"
