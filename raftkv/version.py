@@ -12,7 +12,22 @@ ETCD_VERSION: Final = "3.7.4"
 """The etcd release whose API is served. Shown in `Status.version`, `/version` and `--version`."""
 
 CLUSTER_VERSION: Final = "3.7.0"
-"""The highest cluster version that this build supports. The version of a cluster is the lowest one of its members."""
+"""The highest cluster version that clients can see."""
+
+LOCAL_RESPONSES_VERSION: Final = "3.7.1"
+"""From this protocol version on, only the member that serves a client builds its response (apply/batch.py)."""
+
+PROTOCOL_VERSION: Final = LOCAL_RESPONSES_VERSION
+"""The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
+number counts changes to raftkv's own log, and clients see 0 there."""
 
 FIRST_CLUSTER_VERSION: Final = "3.6.0"
 """The cluster version of members that report none: those of the first release."""
+
+
+def version_parts(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split(".")))
+
+
+def etcd_version_of(protocol_version: str) -> str:
+    return f"{protocol_version.rpartition('.')[0]}.0"

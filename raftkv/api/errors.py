@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv import apply, auth, backend, lease, membership, mvcc
+from raftkv.apply.read_only_txn import TooManyRanges
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
@@ -26,6 +27,9 @@ KEY_NOT_FOUND: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key not found"
 VALUE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LEASE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
 TOO_MANY_OPS: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
+TXN_SCANS_TOO_MUCH: Final = Status(
+    Code.INVALID_ARGUMENT, "raftkv: the compares and deletes of this txn would scan too many keys; split it"
+)
 DUPLICATE_KEY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
 INVALID_SORT_OPTION: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 INVALID_CLIENT_API_VERSION: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid client api version")
@@ -166,7 +170,16 @@ def status_of(error: Exception) -> Status:
     """
     if isinstance(error, node.Forwarded):
         return Status(error.code, error.text)
+    if isinstance(error, apply.ResponseTooLarge):
+        return _too_large(f"the request was applied at revision {error.revision}, but its response", error.limit_bytes)
+    if isinstance(error, TooManyRanges):
+        return _too_large("the response of this txn", error.limit_bytes)
     return _BY_TYPE.get(type(error)) or Status(Code.UNKNOWN, str(error) or type(error).__name__)
+
+
+def _too_large(what: str, limit_bytes: int) -> Status:
+    remedy = "read the data with range requests, or raise --max-list-bytes-in-flight"
+    return Status(Code.RESOURCE_EXHAUSTED, f"raftkv: {what} would exceed {limit_bytes} bytes; {remedy}")
 
 
 def refuse(call: Call, status: Status) -> None:

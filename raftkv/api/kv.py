@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import TXN_SCANS_TOO_MUCH, refuse, status_of
 from raftkv.api.long_read import LongRead
 from raftkv.api.range_stream import RangeStream
 from raftkv.api.registry_counts import ROOT
@@ -24,6 +24,7 @@ from raftkv.api.txn_check import (
 from raftkv.apply import PUT_OVERHEAD_BYTES, Kind, ReadOnlyTxn, txn_cost
 from raftkv.apply.access import check_range as check_range_access
 from raftkv.apply.access import check_txn as check_txn_access
+from raftkv.apply.work import scans_too_much
 from raftkv.mvcc import MvccError, RangeQuery
 from raftkv.pb import rpc_pb2
 from raftkv.server.upkeep.list_budget import LARGE_BYTES
@@ -132,14 +133,20 @@ class KV:
         refused = check_txn(request, self._max_txn_ops)
         if refused is not None:
             refuse(call, refused)
-        elif deletes_interval(request):
-            self._context.propose_deletion(call, Kind.TXN, message)
         elif not is_read_only(request):
-            self._context.propose(call, Kind.TXN, message)
+            self._propose_txn(call, request, message)
         elif is_serializable(request):
             self._on_txn_confirmed((call, request), None)
         else:
             self._linearizable(self._on_txn_confirmed, (call, request))
+
+    def _propose_txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
+        if scans_too_much(self._store, self._backend.read(), request):
+            refuse(call, TXN_SCANS_TOO_MUCH)
+        elif deletes_interval(request):
+            self._context.propose_deletion(call, Kind.TXN, message)
+        else:
+            self._context.propose(call, Kind.TXN, message)
 
     def compact(self, call: Call, request: rpc_pb2.CompactionRequest, message: bytes) -> None:
         if request.physical:
@@ -228,7 +235,9 @@ class KV:
         call, request = asked
 
         def new_scan() -> ReadOnlyTxn:
-            return ReadOnlyTxn(self._store, self._backend.read(), request)
+            return ReadOnlyTxn(
+                self._store, self._backend.read(), request, self._parts.budget.max_txn_bytes(can_wait=True)
+            )
 
         header = self._context.header_now()
         scan = new_scan()

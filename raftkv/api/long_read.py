@@ -7,14 +7,15 @@ slices, and the answer in pieces. Knows nothing of requests: it is given a funct
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.api.errors import Status, refuse, status_of
+from raftkv.apply.read_only_txn import TooManyRanges
 from raftkv.backend import BackendError
 from raftkv.mvcc import MvccError
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import TooManyRequests
-from raftkv.server.upkeep.list_budget import LARGE_BYTES
+from raftkv.server.upkeep.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, IdentityCheck
@@ -26,9 +27,6 @@ if TYPE_CHECKING:
     from raftkv.server.slow_requests import SlowRequests
     from raftkv.server.upkeep.list_budget import BudgetShare, ListBudget
     from raftkv.server.upkeep.slices import Slices
-
-MAX_REPLY_BYTES: Final = 2**31 - 1
-"""What a gRPC message can hold."""
 
 
 class ReadParts(NamedTuple):
@@ -152,7 +150,7 @@ class LongRead:
             return False
         try:
             is_read = self._scan.step()
-        except MvccError as refusal:  # a transaction evaluates its compares before it knows what it reads
+        except (MvccError, TooManyRanges) as refusal:  # a transaction learns only step by step what it reads
             refuse(self._call, status_of(refusal))
             return False
         return not is_read or self._finish_reading(self._scan)

@@ -20,7 +20,9 @@ from raftkv.apply.applier import COPIES_OF_VALUE, Applier, PreparedEntry
 from raftkv.apply.batch import (
     AUTH_CHANGES,
     CLIENT_KINDS,
+    HASHED_RESPONSES,
     ITEM_BYTES,
+    LOCAL_RESPONSES,
     Batch,
     Kind,
     count_requests,
@@ -29,7 +31,7 @@ from raftkv.apply.batch import (
     encode_as_user,
     encode_batch,
 )
-from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
 from raftkv.apply.large_values import large_values
 from raftkv.apply.long_entry import LongEntry
 from raftkv.apply.member_change import MemberChange, encode_member_change
@@ -43,8 +45,10 @@ __all__ = [
     "CLIENT_KINDS",
     "COPIES_OF_VALUE",
     "CORRUPT",
+    "HASHED_RESPONSES",
     "ITEM_BYTES",
     "LEASE_GRANT_COST_BYTES",
+    "LOCAL_RESPONSES",
     "NOSPACE",
     "PUT_OVERHEAD_BYTES",
     "Alarms",
@@ -62,6 +66,7 @@ __all__ = [
     "PreparedEntry",
     "ReadOnlyTxn",
     "RecentHashes",
+    "ResponseTooLarge",
     "Result",
     "check_access",
     "check_alarm",

@@ -1,7 +1,7 @@
 """Applies committed log entries to the store, leases, members, alarms and users, and returns their results.
 
 The same entries give the same state and the same results on every member. So nothing here may depend on the time, on
-random numbers or on local settings.
+random numbers or on local settings. Only the bodies of responses are local: see `responder`.
 
 Every commit of the database includes the consistent index, the index of the last applied entry. After a crash, entries
 after it are applied again, so each entry takes effect exactly once.
@@ -18,15 +18,26 @@ from raftkv.apply import txn as transactions
 from raftkv.apply.access import Caller, check_access
 from raftkv.apply.alarms import CORRUPT, NOSPACE, Alarms
 from raftkv.apply.auth_changes import CHANGES, AuthChange
-from raftkv.apply.batch import AUTH_CHANGES, Batch, Kind, count_requests, decode_as_user, decode_batch
-from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.apply.batch import (
+    AUTH_CHANGES,
+    HASHED_RESPONSES,
+    LOCAL_RESPONSES,
+    Batch,
+    Kind,
+    count_requests,
+    decode_as_user,
+    decode_batch,
+)
+from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
 from raftkv.apply.growth import KeyCounter, put_bytes
 from raftkv.apply.large_values import plain_value_at
 from raftkv.apply.long_entry import LongEntry
 from raftkv.apply.member_change import change_members, decode_member_change, leave_joint, members_body
 from raftkv.apply.quota import txn_cost
+from raftkv.apply.responder import UNLIMITED, Responder
 from raftkv.apply.results import Applied, Result
-from raftkv.apply.state_hash import NO_EVENTS, EventSum, RecentHashes, mix, sum_of
+from raftkv.apply.state_hash import NO_EVENTS, EventSum, RecentHashes, mix, sum_of, without_responses
+from raftkv.apply.work import BYTES_PER_KEY, interval_work
 from raftkv.auth import AuthError, AuthStore, UserEmpty
 from raftkv.backend import Meta, NoSpaceError, SchemaError
 from raftkv.backend.schema import pack_consistent_index, pack_u64, unpack_consistent_index, unpack_u64
@@ -39,7 +50,7 @@ from raftkv.mvcc.writer import DELETE_BYTES
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.splice import framed, varint
 from raftkv.raft import ConfState, EntryType
-from raftkv.version import FIRST_CLUSTER_VERSION
+from raftkv.version import FIRST_CLUSTER_VERSION, LOCAL_RESPONSES_VERSION, etcd_version_of, version_parts
 from raftkv.wire import WireError, decode_conf_state, encode_conf_state
 
 if TYPE_CHECKING:
@@ -54,8 +65,8 @@ Handler: TypeAlias = Callable[[bytes], "tuple[int, bytes]"]
 Refuse: TypeAlias = Callable[[bytes], None]
 """Raises one of REFUSALS if the request must be refused."""
 
-REFUSALS: Final = (ApplyError, MvccError, LeaseError, MembershipError, AuthError)
-"""Errors that are results. Any other error in a handler stops the member."""
+REFUSALS: Final = (ApplyError, MvccError, LeaseError, MembershipError, AuthError, ResponseTooLarge)
+"""Errors that are results; the last is no refusal, and local. Any other error in a handler stops the member."""
 
 COPIES_OF_VALUE: Final = 2
 """Space for a value, relative to its size. Each value is stored once, but a large one can waste as much at the end of
@@ -63,9 +74,6 @@ its pages."""
 SMALLEST_PAGE_BYTES: Final = 4096
 PAGES_PER_REQUEST: Final = 4
 """Leaf pages that a put copies: in `current`, `history`, `events`, and one for a block counter or a lease."""
-
-BYTES_PER_KEY: Final = 2048
-"""Reading so many bytes of values takes at most as long as processing a key."""
 
 SLICE_REQUESTS: Final = 200
 """Short requests of a long entry that are applied in one step."""
@@ -109,8 +117,13 @@ class Applier:
         yet."""
         self.term = 0
         """Term of that entry."""
+        self.protocol_version = ""
+        """The highest version that all members support (`version.PROTOCOL_VERSION`). Empty until the leader has set
+        it."""
         self.cluster_version = ""
-        """Empty until the leader has set it."""
+        """The same, as clients see it."""
+        self.batch_format = HASHED_RESPONSES
+        """The newest format of entries that all members read."""
         self.conf_state = ConfState()
         """Raft's configuration after that entry. It always matches the list of members."""
         self.state_hash = 0
@@ -125,6 +138,9 @@ class Applier:
         results."""
         self.take_prepared: Callable[[Entry], PreparedEntry | None] = lambda _entry: None
         """Gives what was prepared for an entry. Never changes results."""
+        self.max_response_bytes: Callable[[Batch], int] = lambda _batch: 0
+        """How much the responses of a batch may hold. 0: no client waits for them at this member."""
+        self._responder = Responder(0)
         self.long_entry: Entry | None = None
         """`apply` has stopped at this entry, because the rest of it must be applied in steps. Call `begin_long`
         next."""
@@ -152,6 +168,7 @@ class Applier:
             Kind.AS_USER: self._as_user,
         }
         self._in_slices: dict[int, Callable[[bytes], Steps[tuple[int, bytes]]]] = {
+            Kind.PUT: self._put_in_slices,
             Kind.DELETE_RANGE: self._delete_in_slices,
             Kind.TXN: self._run_txn_in_slices,
             Kind.LEASE_REVOKE: self._revoke_in_slices,
@@ -290,6 +307,7 @@ class Applier:
             self._writer.compressed = {}
         else:
             batch, self._writer.compressed = prepared
+        self._responder = Responder(UNLIMITED if batch.format == HASHED_RESPONSES else self.max_response_bytes(batch))
         if self.max_work is not None and len(batch.requests) > self.max_work:
             self.long_entry, self._done_part = entry, _NOTHING_DONE
             return None
@@ -311,7 +329,7 @@ class Applier:
                     self.long_entry = entry
                     self._done_part = _DonePart(results, sum_of(self._writer.events[earlier_events:]))
                 return None
-        self._end_entry(entry, sum_of(self._writer.events[earlier_events:]), results)
+        self._end_entry(entry, sum_of(self._writer.events[earlier_events:]), _hashed(batch, results))
         return Applied(batch.proposer, batch.number, results)
 
     def _end_entry(self, entry: Entry, events_crc: int, results: Sequence[Result]) -> None:
@@ -335,11 +353,12 @@ class Applier:
         self._writer = writer = LongWriter(self._store, self._txn, events.add)
 
         def steps() -> Steps[Applied]:
-            applied = yield from self._requests_in_slices(entry, done.results.copy())
+            batch = decode_batch(entry.data)
+            applied = yield from self._requests_in_slices(entry, batch, done.results.copy())
             self._settle()
             self._join_store(seen, writer.spans)
             self._backend.release()
-            self._end_entry(entry, events.crc, applied.results)
+            self._end_entry(entry, events.crc, _hashed(batch, applied.results))
             return applied
 
         def give_up() -> None:
@@ -352,9 +371,8 @@ class Applier:
         seen.join(self._store, spans)
         self._store = seen
 
-    def _requests_in_slices(self, entry: Entry, results: list[Result]) -> Steps[Applied]:
+    def _requests_in_slices(self, entry: Entry, batch: Batch, results: list[Result]) -> Steps[Applied]:
         """results: those of the requests that are applied already."""
-        batch = decode_batch(entry.data)
         self._entry_term = entry.term
         answered_bytes = 0
         for number, (kind, message) in enumerate(batch.requests[len(results) :], 1):
@@ -391,12 +409,17 @@ class Applier:
         self._move_leases()
         self._writer.finish()
 
+    def _put_in_slices(self, message: bytes) -> Steps[tuple[int, bytes]]:
+        request = _put_request(message)
+        if request.ignore_value:  # it copies a value of any size
+            yield
+        return self._put_parsed(request)
+
     def _delete_in_slices(self, message: bytes) -> Steps[tuple[int, bytes]]:
         request = rpc_pb2.DeleteRangeRequest.FromString(message)
         self._reserve_deletes(request)
-        body = yield from in_slices.delete(self._writer, request, self._settle)
-        self._move_leases()
-        return self._writer.end(), body
+        body = yield from in_slices.delete(self._writer, request, self._responder, self._settle)
+        return self._respond(body)
 
     def _run_txn_in_slices(self, message: bytes) -> Steps[tuple[int, bytes]]:
         writer = self._writer
@@ -405,9 +428,8 @@ class Applier:
         self._reserve_txn(choice)
         if transactions.operations(choice) > 1:
             self._store.transactions += 1
-        body = yield from in_slices.run(writer, choice, self._settle)
-        self._move_leases()
-        return writer.end(), body
+        body = yield from in_slices.run(writer, choice, self._responder, self._settle)
+        return self._respond(body)
 
     def _revoke_in_slices(self, message: bytes) -> Steps[tuple[int, bytes]]:
         return (yield from self._end_lease_in_slices(rpc_pb2.LeaseRevokeRequest.FromString(message).ID))
@@ -454,32 +476,37 @@ class Applier:
     # --- key-value ----------------------------------------------------------------------------------------------------
 
     def _put(self, message: bytes) -> tuple[int, bytes]:
-        writer = self._writer
         value_at = plain_value_at(message) if len(message) > SMALLEST_PACKED_BYTES else 0
         if value_at:
-            writer.put(message[2 : 2 + message[1]], memoryview(message)[value_at:])
-            body = b""
-        else:
-            request = _put_request(message)
-            lease = request.lease
-            if lease and lease not in self._lessor:
-                raise LeaseNotFound
-            if request.ignore_value or request.ignore_lease:
-                body = transactions.put(writer, request)
-            else:
-                prev = writer.put(request.key, request.value, lease)
-                body = writer.frame(prev) if prev is not None and request.prev_kv else b""
+            self._writer.put(message[2 : 2 + message[1]], memoryview(message)[value_at:])
+            return self._respond(b"")
+        request = _put_request(message)
+        if request.ignore_value:
+            self._count_kept_value(request.key)
+        return self._put_parsed(request)
+
+    def _put_parsed(self, request: rpc_pb2.PutRequest) -> tuple[int, bytes]:
+        lease = request.lease
+        if lease and lease not in self._lessor:
+            raise LeaseNotFound
+        if request.ignore_value or request.ignore_lease or request.prev_kv:
+            return self._respond(transactions.put(self._writer, request, self._responder))
+        self._writer.put(request.key, request.value, lease)
+        return self._respond(b"")
+
+    def _respond(self, body: bytes) -> tuple[int, bytes]:
+        """Ends a put, delete or transaction. Raises ResponseTooLarge."""
+        writer = self._writer
         if writer.lease_moves:
             self._move_leases()
-        return writer.end(), body
+        return self._responder.respond(writer.end(), body)
 
     def _delete_range(self, message: bytes) -> tuple[int, bytes]:
         request, earlier_work = rpc_pb2.DeleteRangeRequest.FromString(message), self._work
         self._count_work(self._reserve_deletes(request))
-        body = transactions.delete(self._writer, request)
+        body = transactions.delete(self._writer, request, self._responder)
         self._count_answer(body, earlier_work)
-        self._move_leases()
-        return self._writer.end(), body
+        return self._respond(body)
 
     def _run_txn(self, message: bytes) -> tuple[int, bytes]:
         writer, earlier_work = self._writer, self._work
@@ -487,12 +514,13 @@ class Applier:
         if not transactions.is_plain_put(choice):  # which `growth` has counted, and which cannot be refused
             transactions.check(writer, self._store, self._lessor, choice)
             self._count_work(self._reserve_txn(choice))
+            for key in transactions.kept_values(choice):
+                self._count_kept_value(key)
             if transactions.operations(choice) > 1:
                 self._store.transactions += 1
-        body = transactions.run(writer, choice)
+        body = transactions.run(writer, choice, self._responder)
         self._count_answer(body, earlier_work)
-        self._move_leases()
-        return writer.end(), body
+        return self._respond(body)
 
     def _reserve_txn(self, choice: transactions.Choice) -> int:
         """Reserve space for all operations, since `growth` counts a transaction as one request. Returns the work that
@@ -504,7 +532,7 @@ class Applier:
                 passed += self._reserve_deletes(message)
             elif field == "request_txn":
                 passed += self._reserve_txn(message)
-            elif field == "request_range" and message.range_end:
+            elif field == "request_range" and message.range_end and self._responder.is_building:
                 with_values = not (message.keys_only or message.count_only)
                 passed += self._work_of(message.key, message.range_end, with_values=with_values)
         return passed
@@ -520,19 +548,21 @@ class Applier:
         requests must wait. `earlier_work`: before this request."""
         self._work = max(self._work, earlier_work + len(body) // BYTES_PER_KEY)
 
-    def _count_compare(self, compare: rpc_pb2.Compare) -> None:
-        with_values = transactions.needs_value(compare)
-        self._count_work(self._work_of(compare.key, compare.range_end, with_values=with_values))
+    def _count_compare(self, compare: rpc_pb2.Compare, value_bytes: int) -> None:
+        if compare.range_end:
+            with_values = transactions.needs_value(compare)
+            self._count_work(self._work_of(compare.key, compare.range_end, with_values=with_values))
+        else:
+            self._count_work(value_bytes // BYTES_PER_KEY)
+
+    def _count_kept_value(self, key: bytes) -> None:
+        """A put with `ignore_value` has a few bytes, but its event holds the whole value until `apply` returns."""
+        state = self._writer.get(key)
+        if state is not None:
+            self._count_work(len(state.value) // BYTES_PER_KEY)
 
     def _work_of(self, key: bytes, range_end: bytes, *, with_values: bool) -> int:
-        """An upper bound of the keys that are read in an interval. Values count like more keys, by the average size of
-        all stored events."""
-        passed = self._store.most_and_passed(key, range_end)[1]
-        if not with_values or not passed:
-            return passed
-        events = self._txn.stat(self._backend.tables.events)
-        stored_bytes = events["psize"] * (events["leaf_pages"] + events["overflow_pages"])
-        return passed + passed * stored_bytes // (events["entries"] * BYTES_PER_KEY)
+        return interval_work(self._store, self._txn, key, range_end, with_values=with_values)
 
     def _reserve_deletes(self, request: rpc_pb2.DeleteRangeRequest) -> int:
         """Reserve space for all keys of the range, since `growth` counts it as one. If the disk were full during the
@@ -543,7 +573,9 @@ class Applier:
         if not request.range_end:
             return 0
         self._backend.reserve_more(PAGES_PER_REQUEST * self._store.most_keys(request.key, request.range_end))
-        return self._work_of(request.key, request.range_end, with_values=request.prev_kv)
+        return self._work_of(
+            request.key, request.range_end, with_values=request.prev_kv and self._responder.is_building
+        )
 
     def pages_of_request(self, kind: int, message: bytes) -> int:
         """The most pages that one request may need. It must not be wrapped with its user (`Kind.AS_USER`)."""
@@ -660,14 +692,18 @@ class Applier:
         return self._writer.end(), members_body(self._members)
 
     def _set_cluster_version(self, message: bytes) -> tuple[int, bytes]:
-        for name in (Meta.CLUSTER_VERSION, Meta.STORAGE_VERSION):  # in etcd, the second one follows the first
-            self._txn.put(name, message, db=self._backend.tables.meta)
         self._set_version(message)
+        meta = self._backend.tables.meta
+        self._txn.put(Meta.CLUSTER_VERSION, message, db=meta)
+        self._txn.put(Meta.STORAGE_VERSION, self.cluster_version.encode("ascii"), db=meta)  # it follows, as in etcd
         return self._writer.end(), b""
 
-    def _set_version(self, version: bytes) -> None:
-        self.cluster_version = version.decode("ascii")
-        self._store.follows_36 = self.cluster_version == FIRST_CLUSTER_VERSION
+    def _set_version(self, raw: bytes) -> None:
+        version = self.protocol_version = raw.decode("ascii")
+        self.cluster_version = version and etcd_version_of(version)
+        self._store.follows_36 = version == FIRST_CLUSTER_VERSION
+        is_new = bool(version) and version_parts(version) >= version_parts(LOCAL_RESPONSES_VERSION)
+        self.batch_format = LOCAL_RESPONSES if is_new else HASHED_RESPONSES
 
     # --- users and their rights ---------------------------------------------------------------------------------------
 
@@ -721,6 +757,10 @@ class Applier:
 def _with_new_pages(keys: int, new_bytes: int) -> int:
     """The room for deleting so many keys, which adds `new_bytes` to the tables, counted in keys."""
     return keys + -(-COPIES_OF_VALUE * new_bytes // (PAGES_PER_REQUEST * ENTRY_BYTES))
+
+
+def _hashed(batch: Batch, results: Sequence[Result]) -> Sequence[Result]:
+    return results if batch.format == HASHED_RESPONSES else without_responses(results)
 
 
 def _unknown_kind(entry: Entry, kind: int) -> MalformedEntry:

@@ -2,11 +2,13 @@
 
 An entry's data, with big-endian integers:
 
-    version 1B = 1 | proposer member id 8B | batch number 8B | count 4B | count x (kind 1B, length 4B, request)
+    format 1B | proposer member id 8B | batch number 8B | count 4B | count x (kind 1B, length 4B, request)
 
 A request is the client's protobuf message, byte for byte. For requests that etcd's API does not have, it is a message
 of raftkv. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position
 in the batch.
+
+Both formats have this layout. They differ in what the state hash covers, and so in what each member must compute.
 """
 
 from __future__ import annotations
@@ -23,7 +25,10 @@ from raftkv.raft import EntryType
 if TYPE_CHECKING:
     from raftkv.raft import Entry
 
-BATCH_VERSION: Final = 1
+HASHED_RESPONSES: Final = 1
+"""The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""
+LOCAL_RESPONSES: Final = 2
+"""Only the proposer builds responses. Used once every member reads it (`Applier.batch_format`)."""
 
 
 class Kind(IntEnum):
@@ -115,6 +120,7 @@ class Batch(NamedTuple):
     number: int
     requests: list[tuple[int, bytes]]
     """(kind, message). Unknown kinds are kept here, and refused when they are applied."""
+    format: int = HASHED_RESPONSES
 
 
 _HEAD: Final = Struct(">BQQI")
@@ -124,9 +130,11 @@ HEAD_BYTES: Final = _HEAD.size
 ITEM_BYTES: Final = _ITEM.size
 
 
-def encode_batch(proposer: int, number: int, requests: Sequence[tuple[int, bytes]]) -> bytes:
+def encode_batch(
+    proposer: int, number: int, requests: Sequence[tuple[int, bytes]], batch_format: int = HASHED_RESPONSES
+) -> bytes:
     pack = _ITEM.pack
-    parts = [_HEAD.pack(BATCH_VERSION, proposer, number, len(requests))]
+    parts = [_HEAD.pack(batch_format, proposer, number, len(requests))]
     for kind, message in requests:
         parts.append(pack(kind, len(message)))
         parts.append(message)
@@ -152,11 +160,11 @@ def decode_batch(data: bytes) -> Batch:
             position += size
     except error as damage:
         raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from damage
-    if version != BATCH_VERSION:
-        raise MalformedEntry(f"an entry has format {version}; this raftkv reads format {BATCH_VERSION}: upgrade it")
+    if not HASHED_RESPONSES <= version <= LOCAL_RESPONSES:
+        raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {LOCAL_RESPONSES}: upgrade it")
     if position != len(data):
         raise MalformedEntry(f"the requests of an entry have {position} bytes, but the entry has {len(data)}")
-    return Batch(proposer, number, requests)
+    return Batch(proposer, number, requests, version)
 
 
 # --- requests with a user ---------------------------------------------------------------------------------------------

@@ -21,5 +21,14 @@ class CorruptAlarm(ApplyError):
     pass
 
 
+class ResponseTooLarge(Exception):
+    """The request succeeded, but this member does not build its response. Unlike a refusal, this is a local result."""
+
+    def __init__(self, limit_bytes: int, revision: int) -> None:
+        super().__init__(limit_bytes, revision)
+        self.limit_bytes = limit_bytes
+        self.revision = revision
+
+
 class MalformedEntry(Exception):
     """A committed entry cannot be read. It is damaged, or a newer version wrote it. The member must stop."""

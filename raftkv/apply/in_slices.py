@@ -14,6 +14,7 @@ from raftkv.apply import txn as transactions
 from raftkv.apply.txn import Choice
 
 if TYPE_CHECKING:
+    from raftkv.apply.responder import Responder
     from raftkv.apply.txn import View
     from raftkv.mvcc import Writer
     from raftkv.pb import rpc_pb2
@@ -27,20 +28,22 @@ SLICE_KEYS: Final = 1000
 """Keys that a compare reads in one step."""
 SLICE_BYTES: Final = 1 << 20
 """Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
+LARGE_VALUE_BYTES: Final = 16 << 10
+"""A step ends after the compare of a single value of this size."""
 
 
-def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, settle: Settle) -> Steps[bytes]:
+def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, settle: Settle) -> Steps[bytes]:
     if not request.range_end:
-        return transactions.delete(writer, request)
+        return transactions.delete(writer, request, responder)
     count, prev_kvs = 0, list[bytes]()
     for deleted in writer.delete_in_slices(request.key, request.range_end):
         count += len(deleted)
         settle()
         yield
-        if request.prev_kv:
+        if request.prev_kv and responder.is_building:
             read_bytes = 0
             for revision in deleted:
-                prev_kvs.append(transactions.prev_kvs(writer, (revision,)))
+                prev_kvs.append(transactions.prev_kv(writer, revision, responder))
                 read_bytes += len(prev_kvs[-1])
                 if read_bytes >= SLICE_BYTES:
                     read_bytes = 0
@@ -69,7 +72,10 @@ def choose(view: View, txn: rpc_pb2.TxnRequest) -> Steps[Choice]:
 def _holds(view: View, compare: rpc_pb2.Compare) -> Steps[bool]:
     """Each step looks for its first key anew, because the view may read from another transaction by then."""
     if not compare.range_end:
-        return transactions.holds(view, compare)
+        record = view.get(compare.key, with_value=transactions.needs_value(compare))
+        if record is not None and len(record.value) >= LARGE_VALUE_BYTES:
+            yield
+        return transactions.compare_key(compare, record)
     start, found = compare.key, 0
     while True:
         read_bytes = 0
@@ -86,19 +92,27 @@ def _holds(view: View, compare: rpc_pb2.Compare) -> Steps[bool]:
         yield
 
 
-def run(writer: Writer, choice: Choice, settle: Settle) -> Steps[bytes]:
+def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) -> Steps[bytes]:
     responses: list[bytes] = []
     for field, message in choice.steps:
         if field == "request_txn":
-            response = transactions.txn_response((yield from run(writer, message, settle)))
+            response = transactions.txn_response((yield from run(writer, message, responder, settle)))
         elif field == "request_delete_range":
-            response = transactions.delete_response(writer, (yield from delete(writer, message, settle)))
+            response = transactions.delete_response(writer, (yield from delete(writer, message, responder, settle)))
         elif field == "request_range":
-            scan = transactions.scan(writer, message)
-            while not scan.step():
-                yield
-            response = transactions.range_response(writer, scan.result())
+            response = yield from _range(writer, message, responder)
         else:
-            response = transactions.put_response(writer, message)
+            response = transactions.put_response(writer, message, responder)
+            if message.ignore_value:  # it has copied a value of any size
+                yield
         responses.append(response)
     return transactions.body(choice, responses)
+
+
+def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> Steps[bytes]:
+    if not responder.is_building:
+        return b""
+    scan = transactions.scan(writer, request)
+    while not scan.step() and responder.fits(scan.held_bytes):
+        yield
+    return transactions.range_response(writer, scan, responder)

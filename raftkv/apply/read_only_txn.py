@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.apply import in_slices
+from raftkv.apply.responder import UNLIMITED
 from raftkv.apply.txn import OP_RANGE, RESPONSES, SUCCEEDED, Snapshot, op_header
 from raftkv.mvcc import MvccError, RangeQuery, RangeScan
 from raftkv.mvcc.scan import SLICE_BYTES
@@ -27,6 +28,14 @@ MAX_WALKS: Final = 8
 """Most ranges that one step reads, not counting single keys."""
 
 
+class TooManyRanges(Exception):
+    """The ranges read so far exceed the limit, and more would follow."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        super().__init__(limit_bytes)
+        self.limit_bytes = limit_bytes
+
+
 class ReadOnlyTxn:
     """Used like a RangeScan: call `step()` until it returns True, then `pieces()`. It reads the state in which it was
     created."""
@@ -37,6 +46,7 @@ class ReadOnlyTxn:
         "_choosing",
         "_done_bytes",
         "_header",
+        "_max_bytes",
         "_pieces",
         "_replies",
         "_scans",
@@ -45,7 +55,9 @@ class ReadOnlyTxn:
         "_view",
     )
 
-    def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> None:
+    def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest, max_bytes: int = UNLIMITED) -> None:
+        """`max_bytes`: no further range begins beyond it. The last one may have any size, like a Range."""
+        self._max_bytes = max_bytes
         self._store = store
         self._view = Snapshot(store, txn)
         self._choosing: Steps[Choice] | None = in_slices.choose(self._view, request)
@@ -105,9 +117,12 @@ class ReadOnlyTxn:
     def step(self) -> bool:
         """Do one step. Returns True when everything is read; then call `pieces`.
 
-        Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision."""
+        Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision, and
+        TooManyRanges, but not in the first step."""
         if self._choosing is not None and not self._choose(self._choosing):
             return False
+        if self._done_bytes > self._max_bytes and not self.is_done:
+            raise TooManyRanges(self._max_bytes)
         walks, most_bytes = 0, self.held_bytes + SLICE_BYTES
         while not self.is_done:
             scan = self._scans[self._at]

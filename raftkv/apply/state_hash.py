@@ -6,7 +6,8 @@ keeps the last ones, which show where that was.
 
 The hash must not include anything local, such as the time, the grouping of entries into commits, or the progress of
 compaction. All members must compute it in the same way. Members of two versions would consider each other corrupt if
-you changed the computation, the bytes of a result, or the class name of a refusal.
+you changed the computation or the class name of a refusal, or the bytes of a response to an entry of the first format
+(`batch.HASHED_RESPONSES`). Of later entries' results only revisions and refusals count.
 
 It detects bugs and broken hardware, not attacks. So the data only goes through a CRC, which takes about 0.2 µs per put,
 and one digest per entry combines the parts.
@@ -23,6 +24,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from google_crc32c import extend
 from google_crc32c import value as crc32c
+
+from raftkv.apply.errors import ResponseTooLarge
 
 if TYPE_CHECKING:
     from raftkv.mvcc.watch import RevisionEvents
@@ -83,6 +86,17 @@ def mix(
     events_crc: see `sum_of`."""
     mixed = _MIX.pack(previous, index, term, revision, events_crc, _results_crc(results))
     return int.from_bytes(blake2b(mixed, digest_size=_HASH_BYTES).digest(), "big")
+
+
+def without_responses(results: Sequence[tuple[int, bytes] | Exception]) -> list[tuple[int, bytes] | Exception]:
+    """The results as a member has them that builds no responses."""
+    stripped: list[tuple[int, bytes] | Exception] = []
+    for result in results:
+        if isinstance(result, tuple):
+            stripped.append((result[0], b""))
+        else:
+            stripped.append((result.revision, b"") if isinstance(result, ResponseTooLarge) else result)
+    return stripped
 
 
 def _results_crc(results: Sequence[tuple[int, bytes] | Exception]) -> int:

@@ -3,8 +3,9 @@
 1. `choose` evaluates the compares against the state before the transaction. Its result is the tree of operations that
    will run.
 2. `check` looks for everything that could refuse one of them, in the same state. So a refused transaction has changed
-   nothing. All members check the ranges too, although only one of them answers the client.
-3. `run` runs the operations. None of them can fail any more. Ranges see the writes before them.
+   nothing. All members check the revisions of ranges, although only one of them reads the ranges.
+3. `run` runs the operations. None of them can fail any more. Ranges see the writes before them. The `Responder` says
+   whether ranges and previous values are read at all.
 
 The caller must validate the request, and adds the header of the response.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from raftkv.lease import LeaseNotFound
 from raftkv.mvcc import KeyNotFoundError, RangeQuery
@@ -21,6 +22,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.splice import framed, varint
 
 if TYPE_CHECKING:
+    from raftkv.apply.responder import Responder
     from raftkv.backend import ReadTxn
     from raftkv.lease import Lessor
     from raftkv.mvcc import KeyState, RangeResult, RangeScan, Store, Writer
@@ -37,6 +39,10 @@ _OP_TXN: Final = b"\x22"
 _DELETED: Final = b"\x10"
 _PREV_KVS_TAG: Final = b"\x1a"
 _EMPTY_HEADER: Final = b"\x0a\x00"
+
+
+CountCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
+"""Called before an interval is compared, and with its size after a single value was read. May raise an error."""
 
 
 class View(Protocol):
@@ -78,17 +84,14 @@ class Choice(NamedTuple):
     """(field of RequestOp, its message). For request_txn, the second is a nested Choice."""
 
 
-def choose(
-    view: View, txn: rpc_pb2.TxnRequest, before_interval: Callable[[rpc_pb2.Compare], None] | None = None
-) -> Choice:
-    """before_interval: called before the keys of a range are compared. It may raise an error."""
-    succeeded = all(holds(view, compare, before_interval) for compare in txn.compare)
+def choose(view: View, txn: rpc_pb2.TxnRequest, count: CountCompare | None = None) -> Choice:
+    succeeded = all(holds(view, compare, count) for compare in txn.compare)
     steps: list[tuple[str, Any]] = []
     for op in txn.success if succeeded else txn.failure:
         field = op.WhichOneof("request")
         assert field is not None, "validation refuses an empty operation"
         message = getattr(op, field)
-        steps.append((field, choose(view, message, before_interval) if field == "request_txn" else message))
+        steps.append((field, choose(view, message, count) if field == "request_txn" else message))
     return Choice(succeeded, steps)
 
 
@@ -113,6 +116,11 @@ def check(view: View, store: Store, lessor: Lessor, choice: Choice) -> None:
             _check_put(view, lessor, message, deletes, lease_first=not store.follows_36)
         else:
             store.check_readable(message.revision)
+
+
+def kept_values(choice: Choice) -> list[bytes]:
+    """The keys whose stored values are written again, however small the request is."""
+    return [put.key for field, put in _path(choice) if field == "request_put" and put.ignore_value]
 
 
 def _path(choice: Choice) -> Iterator[tuple[str, Any]]:
@@ -155,14 +163,15 @@ def _takes(delete: rpc_pb2.DeleteRangeRequest, key: bytes) -> bool:
 # --- compares ---------------------------------------------------------------------------------------------------------
 
 
-def holds(
-    view: View, compare: rpc_pb2.Compare, before_interval: Callable[[rpc_pb2.Compare], None] | None = None
-) -> bool:
+def holds(view: View, compare: rpc_pb2.Compare, count: CountCompare | None = None) -> bool:
     with_value = needs_value(compare)
     if not compare.range_end:
-        return compare_key(compare, view.get(compare.key, with_value=with_value))
-    if before_interval is not None:
-        before_interval(compare)
+        found = view.get(compare.key, with_value=with_value)
+        if with_value and found is not None and count is not None:
+            count(compare, len(found.value))
+        return compare_key(compare, found)
+    if count is not None:
+        count(compare, 0)
     any_key = False
     for record in view.states(compare.key, compare.range_end, with_value=with_value):
         any_key = True
@@ -211,9 +220,9 @@ def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
 # --- running ----------------------------------------------------------------------------------------------------------
 
 
-def run(writer: Writer, choice: Choice) -> bytes:
+def run(writer: Writer, choice: Choice, responder: Responder) -> bytes:
     """Run the chosen operations. Returns the body of the TxnResponse, without its header."""
-    return body(choice, [_RUN[field](writer, message) for field, message in choice.steps])
+    return body(choice, [_RUN[field](writer, message, responder) for field, message in choice.steps])
 
 
 def operations(choice: Choice) -> int:
@@ -239,13 +248,16 @@ def scan(writer: Writer, request: rpc_pb2.RangeRequest) -> RangeScan:
     return writer.scan(RangeQuery.from_request(request))
 
 
-def range_response(writer: Writer, result: RangeResult) -> bytes:
-    header = op_header(writer.revision)
+def range_response(writer: Writer, found: RangeScan, responder: Responder) -> bytes:
+    """`found` is done, or holds more than fits."""
+    if not responder.take(found.held_bytes):
+        return b""
+    header, result = op_header(writer.revision), found.result()
     return b"".join((OP_RANGE, varint(len(header) + len(result.body)), header, result.body))
 
 
-def put_response(writer: Writer, request: rpc_pb2.PutRequest) -> bytes:
-    body = put(writer, request)
+def put_response(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
+    body = put(writer, request, responder)
     return framed(_OP_PUT, op_header(writer.revision) + body)
 
 
@@ -257,40 +269,52 @@ def txn_response(body: bytes) -> bytes:
     return framed(_OP_TXN, _EMPTY_HEADER + body)  # etcd sends an empty header here, without a revision
 
 
-def _run_range(writer: Writer, request: rpc_pb2.RangeRequest) -> bytes:
-    return range_response(writer, writer.range(RangeQuery.from_request(request)))
+def _run_range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> bytes:
+    if not responder.is_building:
+        return b""
+    found = scan(writer, request)
+    while not found.step() and responder.fits(found.held_bytes):
+        pass
+    return range_response(writer, found, responder)
 
 
-_RUN: Final[dict[str, Callable[[Any, Any], bytes]]] = {
+_RUN: Final[dict[str, Callable[[Any, Any, Any], bytes]]] = {
     "request_range": _run_range,
     "request_put": put_response,
-    "request_delete_range": lambda writer, request: delete_response(writer, delete(writer, request)),
-    "request_txn": lambda writer, choice: txn_response(run(writer, choice)),
+    "request_delete_range": lambda writer, request, to: delete_response(writer, delete(writer, request, to)),
+    "request_txn": lambda writer, choice, to: txn_response(run(writer, choice, to)),
 }
 
 
-def put(writer: Writer, request: rpc_pb2.PutRequest) -> bytes:
+def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
     """Write a key. Returns the body of the PutResponse: the previous KeyValue, if requested."""
     prev = writer.put_with(
         request.key,
         None if request.ignore_value else request.value,
         None if request.ignore_lease else request.lease,
     )
-    return writer.frame(prev) if prev is not None and request.prev_kv else b""
+    return _previous(writer, prev, responder) if prev is not None and request.prev_kv else b""
 
 
-def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest) -> bytes:
+def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder) -> bytes:
     """Delete a range. Returns the body of the DeleteRangeResponse: the count and, if requested, the deleted
     KeyValues."""
     deleted = writer.delete_range(request.key, request.range_end)
-    return delete_body(len(deleted), [prev_kvs(writer, deleted)] if request.prev_kv else [])
+    return delete_body(len(deleted), [prev_kv(writer, each, responder) for each in deleted] if request.prev_kv else [])
 
 
 def delete_body(count: int, prev_kvs: list[bytes]) -> bytes:
     return b"".join([_DELETED, varint(count), *prev_kvs]) if count else b""
 
 
-def prev_kvs(writer: Writer, deleted: Sequence[bytes]) -> bytes:
-    """The KeyValues of these revisions. They are stored with the tag of field 2, and prev_kvs is field 3, so only the
-    first byte is replaced."""
-    return b"".join(_PREV_KVS_TAG + writer.frame(revision)[1:] for revision in deleted)
+def prev_kv(writer: Writer, revision: bytes, responder: Responder) -> bytes:
+    """One of `prev_kvs`. KeyValues are stored with the tag of field 2, and this is field 3."""
+    frame = _previous(writer, revision, responder)
+    return _PREV_KVS_TAG + frame[1:] if frame else b""
+
+
+def _previous(writer: Writer, revision: bytes, responder: Responder) -> bytes:
+    if not responder.is_building:
+        return b""
+    frame = writer.frame(revision)
+    return frame if responder.take(len(frame)) else b""

@@ -325,7 +325,7 @@ class _Replay:
 
 def _first_requests(entry: Entry, count: int) -> Entry:
     batch = decode_batch(entry.data)
-    data = encode_batch(batch.proposer, batch.number, batch.requests[:count])
+    data = encode_batch(batch.proposer, batch.number, batch.requests[:count], batch.format)
     return Entry(entry.term, entry.index, entry.type, data)
 
 

@@ -60,6 +60,7 @@ from raftkv.wal import WalError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from raftkv.apply import Batch
     from raftkv.config import Config
     from raftkv.raft import Status as RaftStatus
     from raftkv.rpc.tls.contexts import Tls
@@ -155,7 +156,9 @@ class Node:
     def _make_consensus(self, booted: Booted) -> None:
         clock = self.loop.time
         # First numbers are random and not taken from the clock, which may have been set back since the last start.
-        self.proposals = Proposals(self.member_id, secrets.randbits(62), clock, self.slow_requests)
+        self.proposals = Proposals(
+            self.member_id, secrets.randbits(62), clock, self.slow_requests, lambda: self.applier.batch_format
+        )
         self.rawnode = RawNode(self._raft_config(), booted.storage, random.SystemRandom())
         self.reads = Reads(self.rawnode, secrets.randbits(62), self.slow_requests)
         self.ready_loop = ReadyLoop(self.loop, self.rawnode, booted.storage, booted.wal, self.proposals, self.life.fail)
@@ -180,6 +183,7 @@ class Node:
         self.watch_catch_up = WatchCatchUp(self.hub, self.backend, self.slices)
         self.wake_watchers = self.watch_catch_up.wake
         self.list_budget = ListBudget(config.max_list_bytes_in_flight)
+        self.applier.max_response_bytes = self._max_response_bytes
         self.quota = Quota(self.backend, config.quota_backend_bytes)
         self.checkpoints = Checkpoints(
             loop, self.backend, booted.wal, self.durations.apply, booted.storage.first_needed_on_disk, fail
@@ -382,6 +386,10 @@ class Node:
             self.durations.wal_fsync.observe(result.sync_s)
         if self._wal.preallocate_failed and not self.quota.has_full_disk:
             self.space.check()  # at once: a small segment may be full before the next regular check
+
+    def _max_response_bytes(self, batch: Batch) -> int:
+        is_awaited = batch.proposer == self.member_id and self.proposals.is_waiting(batch.number)
+        return self.list_budget.max_txn_bytes(can_wait=False) if is_awaited else 0
 
     def _newest_time_s(self) -> int | None:
         span = times.span_s(self.backend.read(), self.backend.tables)

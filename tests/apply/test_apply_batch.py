@@ -15,10 +15,10 @@ REQUESTS = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=40)), max_
 TWO_PUTS = encode_batch(7, 9, [(Kind.PUT, b"first"), (Kind.PUT, b"")])
 
 
-@given(proposer=U64, number=U64, requests=REQUESTS)
-def test_round_trip(proposer: int, number: int, requests: list[tuple[int, bytes]]) -> None:
-    data = encode_batch(proposer, number, requests)
-    assert decode_batch(data) == (proposer, number, requests)
+@given(proposer=U64, number=U64, requests=REQUESTS, batch_format=st.integers(1, 2))
+def test_round_trip(proposer: int, number: int, requests: list[tuple[int, bytes]], batch_format: int) -> None:
+    data = encode_batch(proposer, number, requests, batch_format)
+    assert decode_batch(data) == (proposer, number, requests, batch_format)
     assert count_requests(data) == len(requests)
     assert len(data) == HEAD_BYTES + sum(ITEM_BYTES + len(message) for _, message in requests)
 
@@ -58,8 +58,8 @@ def test_bytes_after_the_last_request_are_refused() -> None:
 
 
 def test_error_for_a_newer_format_asks_for_an_upgrade() -> None:
-    with pytest.raises(MalformedEntry, match="has format 2; this raftkv reads format 1: upgrade it"):
-        decode_batch(b"\x02" + TWO_PUTS[1:])
+    with pytest.raises(MalformedEntry, match="has format 3; this raftkv reads up to 2: upgrade it"):
+        decode_batch(b"\x03" + TWO_PUTS[1:])
 
 
 def test_impossible_count_is_refused() -> None:

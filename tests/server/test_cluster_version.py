@@ -3,23 +3,25 @@
 import pytest
 
 from raftkv.server.cluster.cluster_version import due_version
-from raftkv.version import CLUSTER_VERSION
 from raftkv.version import FIRST_CLUSTER_VERSION as FIRST
+from raftkv.version import PROTOCOL_VERSION
 
 
 @pytest.mark.parametrize(
     ("current", "others", "due"),
     [
-        ("", [], CLUSTER_VERSION),
-        ("", [None, None], CLUSTER_VERSION),
+        ("", [], PROTOCOL_VERSION),
+        ("", [None, None], PROTOCOL_VERSION),
         ("", [None, FIRST], FIRST),
-        (CLUSTER_VERSION, [CLUSTER_VERSION, None], None),
-        (CLUSTER_VERSION, [CLUSTER_VERSION, FIRST], FIRST),
-        (FIRST, [CLUSTER_VERSION, FIRST], None),
-        (FIRST, [CLUSTER_VERSION, None], None),
-        (FIRST, [CLUSTER_VERSION, CLUSTER_VERSION], CLUSTER_VERSION),
-        (FIRST, [], CLUSTER_VERSION),
-        (CLUSTER_VERSION, ["3.10.0"], None),
+        (PROTOCOL_VERSION, [PROTOCOL_VERSION, None], None),
+        (PROTOCOL_VERSION, [PROTOCOL_VERSION, FIRST], FIRST),
+        (FIRST, [PROTOCOL_VERSION, FIRST], None),
+        (FIRST, [PROTOCOL_VERSION, None], None),
+        (FIRST, [PROTOCOL_VERSION, PROTOCOL_VERSION], PROTOCOL_VERSION),
+        (PROTOCOL_VERSION, [PROTOCOL_VERSION, "3.7.0"], "3.7.0"),
+        ("3.7.0", [PROTOCOL_VERSION, None], None),
+        (FIRST, [], PROTOCOL_VERSION),
+        (PROTOCOL_VERSION, ["3.10.0"], None),
     ],
 )
 def test_the_lowest_member_decides(current: str, others: list[str | None], due: str | None) -> None:

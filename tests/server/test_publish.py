@@ -14,7 +14,7 @@ from raftkv.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.errors import DataForgotten, ProposalLost, Removed, RequestTimedOut, Stopped
-from raftkv.version import CLUSTER_VERSION
+from raftkv.version import PROTOCOL_VERSION
 
 ME, OTHER = 1, 2
 APPLIED = (0, b"")
@@ -90,7 +90,7 @@ def test_it_says_its_name_its_urls_and_which_data_it_has() -> None:
         assert node.kinds == [Kind.PUBLISH, Kind.CLUSTER_VERSION]
         record = peer_pb2.MemberRecord.FromString(node.proposed[0][1])
         assert (record.ID, record.name, list(record.clientURLs), record.data_id) == (ME, "m1", ["http://c:1"], 77)
-        assert node.proposed[1][1] == CLUSTER_VERSION.encode()
+        assert node.proposed[1][1] == PROTOCOL_VERSION.encode()
 
     play(story)
 

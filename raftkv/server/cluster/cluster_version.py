@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.apply import Kind
-from raftkv.version import CLUSTER_VERSION
+from raftkv.version import PROTOCOL_VERSION, version_parts
 
 if TYPE_CHECKING:
     from raftkv.apply import Applier
@@ -39,7 +39,7 @@ class ClusterVersion:
             return
         self._last_check_s = now
         if self._leads():
-            due = due_version(self._applier.cluster_version, self._member_versions())
+            due = due_version(self._applier.protocol_version, self._member_versions())
             if due is not None:
                 self._propose(Kind.CLUSTER_VERSION, due.encode("ascii"), _forget_result, None)
 
@@ -48,14 +48,10 @@ def due_version(current: str, others: Collection[str | None]) -> str | None:
     """The version to propose in place of `current`, or None. `others`: the version of each other member, None while it
     is unknown. With an unknown one the version may go down or be set for the first time, but not up: that member may be
     older."""
-    lowest = min((CLUSTER_VERSION, *filter(None, others)), key=_parts)
-    if lowest == current or (current and None in others and _parts(lowest) > _parts(current)):
+    lowest = min((PROTOCOL_VERSION, *filter(None, others)), key=version_parts)
+    if lowest == current or (current and None in others and version_parts(lowest) > version_parts(current)):
         return None
     return lowest
-
-
-def _parts(version: str) -> tuple[int, ...]:
-    return tuple(map(int, version.split(".")))
 
 
 def _forget_result(_context: None, _result: Any) -> None:

@@ -32,7 +32,7 @@ from raftkv.server.peers import (
 )
 from raftkv.server.peers.protocol import TEXT_REMOVED
 from raftkv.server.upkeep.log_readers import LogReaders
-from raftkv.version import CLUSTER_VERSION, RAFTKV_VERSION
+from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 from raftkv.wire import encode_conf_state
 
 if TYPE_CHECKING:
@@ -337,7 +337,7 @@ class Peering:
             version=RAFTKV_VERSION,
             leader=self._rawnode.lead,
             term=self._rawnode.term,
-            cluster_version=CLUSTER_VERSION,
+            cluster_version=PROTOCOL_VERSION,
             clock_ms=int(time.time() * 1000),
         )
 

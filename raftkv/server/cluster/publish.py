@@ -16,7 +16,7 @@ from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
 from raftkv.server.cluster.peering import forgotten, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
-from raftkv.version import CLUSTER_VERSION
+from raftkv.version import PROTOCOL_VERSION
 
 if TYPE_CHECKING:
     from raftkv.apply import Applier
@@ -62,7 +62,7 @@ class Publisher:
         await self._apply(Kind.PUBLISH, self._own.SerializeToString())
         while not self._applier.cluster_version:
             if self._rawnode.lead == self._own.ID:
-                first = due_version("", self._cluster_versions()) or CLUSTER_VERSION
+                first = due_version("", self._cluster_versions()) or PROTOCOL_VERSION
                 await self._apply(Kind.CLUSTER_VERSION, first.encode("ascii"))
             else:
                 await self._pause()

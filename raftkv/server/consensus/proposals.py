@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from raftkv.apply import ITEM_BYTES, encode_batch
+from raftkv.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
 from raftkv.metrics import new_histogram
 from raftkv.server.errors import RequestTimedOut
 
@@ -38,6 +38,7 @@ LARGE_BYTES: Final = 2048
 
 class Proposals:
     __slots__ = (
+        "_batch_format",
         "_bytes",
         "_clock",
         "_in_flight",
@@ -52,7 +53,12 @@ class Proposals:
     )
 
     def __init__(
-        self, member_id: int, first_number: int, clock: Callable[[], float], slow: SlowRequests | None = None
+        self,
+        member_id: int,
+        first_number: int,
+        clock: Callable[[], float],
+        slow: SlowRequests | None = None,
+        batch_format: Callable[[], int] = lambda: HASHED_RESPONSES,
     ) -> None:
         """`clock` gives seconds of a monotonic clock. `slow` is told how long batches took.
 
@@ -62,6 +68,7 @@ class Proposals:
         self._member_id = member_id
         self._clock = clock
         self._slow = slow
+        self._batch_format = batch_format
         self._next_number = first_number
         self._requests: list[tuple[int, bytes]] = []
         self._waiters: list[tuple[Finish, Any]] = []
@@ -115,7 +122,7 @@ class Proposals:
         self._next_number += 1
         self._in_flight[number] = (self._clock(), waiters)
         self.batch_requests.observe(len(requests))
-        return number, encode_batch(self._member_id, number, requests)
+        return number, encode_batch(self._member_id, number, requests, self._batch_format())
 
     def register(self, finish: Finish, context: Any) -> int:
         """A batch number for a request that gets a log entry of its own."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import bcrypt
 from google.protobuf.message import DecodeError
 
-from raftkv.apply.batch import Kind, encode_as_user, encode_batch
+from raftkv.apply.batch import LOCAL_RESPONSES, Kind, encode_as_user, encode_batch
 from raftkv.auth import Identity
 from raftkv.lease.ttl import granted_ttl_s
 from raftkv.mvcc import Store
@@ -87,7 +87,7 @@ def _batches(entries: Iterable[etcdfiles_pb2.Entry]) -> Iterator[list[Entry]]:
 def translate(entry: etcdfiles_pb2.Entry) -> Entry:
     """The same entry for raftkv; without data if it changes nothing here. Raises DecodeError."""
     requests = list(_requests(entry)) if entry.type == etcdfiles_pb2.Entry.NORMAL else []
-    return Entry(entry.term, entry.index, data=encode_batch(0, 0, requests) if requests else b"")
+    return Entry(entry.term, entry.index, data=encode_batch(0, 0, requests, LOCAL_RESPONSES) if requests else b"")
 
 
 def _requests(entry: etcdfiles_pb2.Entry) -> Iterator[tuple[int, bytes]]:

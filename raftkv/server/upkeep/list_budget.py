@@ -17,6 +17,10 @@ from raftkv.server.errors import TooManyRequests
 
 LARGE_BYTES: Final = 64 << 10
 """A reply up to this size needs no share and never waits."""
+MIN_TXN_BYTES: Final = 32 << 20
+"""The responses of transactions and writes may have this size, however small or full the budget is."""
+MAX_REPLY_BYTES: Final = 2**31 - 1
+"""What a gRPC message can hold."""
 MAX_WAITING: Final = 1000
 """Replies in the queue. More are refused with TooManyRequests, which clients see as RESOURCE_EXHAUSTED."""
 STALLED_S: Final = 10.0
@@ -97,6 +101,14 @@ class ListBudget:
     def waiting(self) -> int:
         """Replies that wait for room, to begin or to continue."""
         return len(self._waiting) + self._growing
+
+    def max_txn_bytes(self, *, can_wait: bool) -> int:
+        """The largest response of a transaction or write: half the budget, because assembling it takes a copy. A write
+        cannot wait for the budget, so for it only the free part counts."""
+        if not self.limit_bytes:
+            return MAX_REPLY_BYTES
+        free_bytes = self.limit_bytes - (0 if can_wait else self.in_flight_bytes)
+        return min(max(free_bytes // 2, MIN_TXN_BYTES), MAX_REPLY_BYTES)
 
     def ask(self, size_bytes: int) -> BudgetShare:
         """A share for a reply that may become this large. Raises TooManyRequests.
