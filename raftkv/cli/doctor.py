@@ -22,8 +22,8 @@ from raftkv.cli.doctor_latency import Finding, Latencies, milliseconds
 from raftkv.cli.output import gotext
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
+from raftkv.config.durations import parse_duration
 from raftkv.config.errors import StartError, UsageError
-from raftkv.config.kinds import parse_duration
 from raftkv.config.urls import Url, with_scheme
 from raftkv.paths import exists, is_directory
 

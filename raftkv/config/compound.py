@@ -10,9 +10,10 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from raftkv.config.durations import parse_duration
 from raftkv.config.errors import ConfigError
 from raftkv.config.inputs import Given
-from raftkv.config.kinds import parse_bool, parse_duration, parse_list
+from raftkv.config.kinds import parse_bool, parse_list
 from raftkv.config.model import AuthToken, AutoCompaction, LogRotation
 from raftkv.config.nearest import nearest
 from raftkv.config.numbers import parse_int

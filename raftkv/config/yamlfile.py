@@ -14,9 +14,10 @@ from typing import Any, Final
 
 import yaml
 
+from raftkv.config.durations import parse_duration
 from raftkv.config.errors import ConfigError
 from raftkv.config.inputs import SPELLINGS, Inputs, Notice, Spelling, unknown_name_hint
-from raftkv.config.kinds import COMMAS, DURATION, JSON, LIST, Kind, parse_bool, parse_duration
+from raftkv.config.kinds import COMMAS, DURATION, JSON, LIST, Kind, parse_bool
 from raftkv.config.nearest import nearest
 from raftkv.config.numbers import parse_int
 from raftkv.config.problems import Problems

@@ -63,7 +63,20 @@ def test_lists_grow() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "seconds"), [("5s", 5), ("300ms", 0.3), ("1m30s", 90), ("1.5h", 5400), ("0", 0), ("2us", 2e-6)]
+    ("text", "seconds"),
+    [
+        ("5s", 5),
+        ("300ms", 0.3),
+        ("1m30s", 90),
+        ("1.5h", 5400),
+        ("0", 0),
+        ("2us", 2e-6),
+        (".5s", 0.5),
+        ("7d", 604800),
+        ("1d12h", 129600),
+        ("5 min", 300),
+        ("9999999h", 2**63 / 1e9),
+    ],
 )
 def test_durations(text: str, seconds: float) -> None:
     assert given(f"--wait={text}")["wait"] == pytest.approx(seconds)
@@ -79,8 +92,12 @@ def test_durations(text: str, seconds: float) -> None:
         (("--rev=1_000",), "--rev: '1_000' is not a whole number"),
         (("--rev=9223372036854775808",), "--rev: '9223372036854775808' is too large"),
         (("--prefix=maybe",), "--prefix: 'maybe' is neither true nor false"),
-        (("--wait=5",), "--wait: '5' is not a duration such as 5s, 300ms or 1m30s"),
-        (("--wait=5x",), "--wait: '5x' is not a duration such as 5s, 300ms or 1m30s"),
+        (("--wait=5",), "--wait: '5' is not a duration: the unit is missing; write 5s for seconds"),
+        (
+            ("--wait=5x",),
+            "--wait: '5x' is not a duration; write numbers with units d, h, m, s, ms, us, ns, like 100ms, 1m30s or 7d",
+        ),
+        (("--wait=-5s",), "--wait: '-5s' is negative"),
     ],
 )
 def test_what_is_wrong(words: tuple[str, ...], message: str) -> None:

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.config import AuthToken, AutoCompaction, ConfigError, LogRotation, load
-from raftkv.config.kinds import format_duration, parse_bool, parse_duration, parse_int, parse_list
+from raftkv.config.durations import format_duration, parse_duration
+from raftkv.config.kinds import parse_bool, parse_int, parse_list
 from raftkv.config.urls import Url, parse_urls
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.cli.command import program_name
 from raftkv.cli.verbs.failures import EXIT_FAILED, VerbError
+from raftkv.config.durations import parse_seconds
 from raftkv.config.nearest import nearest
 
 
@@ -24,7 +25,6 @@ class Kind(NamedTuple):
 
 _TRUE: Final = frozenset({"1", "t", "true"})
 _FALSE: Final = frozenset({"0", "f", "false"})
-_UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def _switch(text: str) -> bool:
@@ -43,27 +43,6 @@ def _number(text: str) -> int:
     return value
 
 
-def _duration_s(text: str) -> float:
-    """Go's syntax: 5s, 1m30s, 300ms."""
-    rest, total = text, 0.0
-    while rest:
-        digits = len(rest) - len(rest.lstrip("0123456789."))
-        after = rest[digits:]
-        unit = after[: len(after) - len(after.lstrip("nuµmsh"))]
-        if unit not in _UNITS_S and unit[:1] in _UNITS_S:
-            unit = unit[:1]
-        try:
-            total += float(rest[:digits]) * _UNITS_S[unit]
-        except (ValueError, KeyError):
-            break
-        rest = after[len(unit) :]
-    if rest or not text:
-        if text == "0":
-            return 0.0
-        raise ValueError(f"{text!r} is not a duration such as 5s, 300ms or 1m30s")
-    return total
-
-
 def _list(text: str) -> tuple[str, ...]:
     return tuple(each.strip() for each in text.split(",") if each.strip())
 
@@ -71,7 +50,7 @@ def _list(text: str) -> tuple[str, ...]:
 SWITCH: Final = Kind("", _switch, False)
 TEXT: Final = Kind("TEXT", str, "")
 NUMBER: Final = Kind("N", _number, 0)
-DURATION: Final = Kind("TIME", _duration_s, 0.0)
+DURATION: Final = Kind("TIME", parse_seconds, 0.0)
 LIST: Final = Kind("TEXT,...", _list, ())
 
 

@@ -23,7 +23,7 @@ from jwt.algorithms import HMACAlgorithm
 
 from raftkv.auth import Identity, InvalidAuthToken
 from raftkv.config import StartError
-from raftkv.config.kinds import parse_duration
+from raftkv.config.durations import parse_duration
 from raftkv.config.model import AuthToken
 from raftkv.server.errors import NodeError
 
