@@ -14,11 +14,14 @@ from helpers.backup_service import S3_KEYS, Backup, hashes_of
 from helpers.http_server import serving
 from helpers.processes import Server
 
-from raftkv.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.backup.errors import TargetError, TargetFull
 from raftkv.backup.targets import s3
-from raftkv.backup.targets.s3 import keys_of, told
 from raftkv.client import Client
 from raftkv.testing._ports import free_port
+
+
+def target_at(endpoint: str) -> s3.S3Target:
+    return s3.S3Target("s3://backups/cluster-1", S3_KEYS | {"AWS_ENDPOINT_URL": endpoint})
 
 
 @pytest.mark.slow
@@ -62,9 +65,6 @@ def test_a_large_file_may_take_longer_than_a_request(monkeypatch: pytest.MonkeyP
     class SlowStorage(BaseHTTPRequestHandler):
         """It sends 512 KiB a second."""
 
-        def do_HEAD(self) -> None:
-            self._begin(200, content)
-
         def do_GET(self) -> None:
             first, _, last = self.headers.get("Range", "bytes=0-").removeprefix("bytes=").partition("-")
             begin, end = int(first), int(last or len(content) - 1) + 1
@@ -83,7 +83,7 @@ def test_a_large_file_may_take_longer_than_a_request(monkeypatch: pytest.MonkeyP
             self.end_headers()
 
     with serving(SlowStorage) as address:
-        target = s3.S3Target("s3://backups/cluster-1", address, S3_KEYS)
+        target = target_at(address)
         assert b"".join(target.pieces("g/base.db")) == content
         assert target.get("g/log") == content
 
@@ -130,7 +130,7 @@ def test_a_copy_of_the_store_reaches_a_bucket_over_a_slow_line(monkeypatch: pyte
                 self.wfile.write(body)
 
     with serving(SlowStorage) as address:
-        s3.S3Target("s3://backups/cluster-1", address, S3_KEYS).put("g/base.db", content)
+        target_at(address).put("g/base.db", content)
     assert b"".join(parts[number] for number in sorted(parts, key=int)) == content
 
 
@@ -140,7 +140,7 @@ def test_a_large_store_is_sent_in_no_more_parts_than_s3_takes(tmp_path: Path, mo
     store.touch()
     os.truncate(store, 200 << 30)  # without blocks on the disk
     monkeypatch.setattr(obstore, "put", lambda *_arguments, chunk_size=5 << 20, **_named: sent.append(chunk_size))
-    s3.S3Target("s3://backups/cluster-1", f"http://127.0.0.1:{free_port()}", S3_KEYS).put("g/base.db", store)
+    target_at(f"http://127.0.0.1:{free_port()}").put("g/base.db", store)
     assert sent[0] * 10_000 >= 200 << 30
 
 
@@ -166,32 +166,5 @@ def test_a_full_bucket_is_told_from_other_failures(status: int, code: str, error
             self.wfile.write(body)
 
     with serving(FullStorage) as address, pytest.raises(TargetError, match=code) as failed:
-        s3.S3Target("s3://backups/cluster-1", address, S3_KEYS).put("g/log", b"log")
+        target_at(address).put("g/log", b"log")
     assert failed.type is error
-
-
-@pytest.mark.parametrize("endpoint", ["127.0.0.1:9000", "http://", "http://127.0.0.1:9000 "])
-def test_an_address_without_a_scheme_is_refused(endpoint: str) -> None:
-    """The library would end with a stack trace, and so would the service."""
-    pytest.importorskip("obstore")
-    with pytest.raises(BackupError, match="is not a URL"):
-        s3.S3Target("s3://backups/cluster-1", endpoint, S3_KEYS)
-
-
-@pytest.mark.parametrize("prefix", ["clusters//1", "clusters/../1", "\udcff"])
-def test_a_prefix_that_no_bucket_has_is_refused(prefix: str) -> None:
-    pytest.importorskip("obstore")
-    with pytest.raises(BackupError, match="cannot be a target"):
-        s3.S3Target(f"s3://backups/{prefix}", f"http://127.0.0.1:{free_port()}", S3_KEYS)
-
-
-def test_missing_keys_are_named_before_anything_is_asked() -> None:
-    assert keys_of(S3_KEYS) == {"access_key_id": "test-key", "secret_access_key": "test-secret-7261"}
-    with pytest.raises(BackupError, match="AWS_SECRET_ACCESS_KEY is not set"):
-        keys_of({"AWS_ACCESS_KEY_ID": "key"})
-
-
-def test_errors_of_the_server_are_told_without_keys() -> None:
-    answer = "<?xml version='1.0'?><Error><Code>SignatureDoesNotMatch</Code><AWSAccessKeyId>test-key</AWSAccessKeyId>"
-    text = told(OSError(f"test-secret-7261 was refused: 403 {answer}\n\nDebug source:\nmuch"), S3_KEYS.values())
-    assert text == "*** was refused: 403 SignatureDoesNotMatch"

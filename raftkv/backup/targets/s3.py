@@ -1,88 +1,85 @@
 """A bucket of S3-compatible storage as a target, through the library obstore.
 
-The keys come from the environment only. So they are in no process list, and no message has them. obstore would look for
-other credentials by itself, also on the network: it gets those that were found here, and never searches.
+Settings and credentials come from the environment only, so they are in no process list.
 """
 
 from __future__ import annotations
 
+import logging
 import os
+import random
 import re
-from collections.abc import Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from raftkv.backup.catalog import is_generation
 from raftkv.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.backup.targets.s3_failures import Failure, failure_of
+from raftkv.backup.targets.s3_settings import read_settings
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+_log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
 _PLACE: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
-_ENDPOINT: Final = re.compile(r"https?://[!-~]+", re.IGNORECASE)
-_FULL: Final = re.compile(r"<Code>\w*(QuotaExceeded|StorageFull)</Code>")
-"""As Ceph and MinIO say it. Amazon's S3 is never full."""
 TIMEOUT: Final = "60s"
-"""For a whole request with its answer."""
+"""For a whole request with its response."""
 PIECE_BYTES: Final = 16 << 20
-"""A large file is fetched in so many requests, because each must end in time."""
+"""A large file is fetched in ranges of this size: each request must end in time, and only a failed one is repeated."""
 PART_BYTES: Final = 5 << 20
-"""A large file is sent in such parts, for the same reason. S3 takes no smaller ones."""
+"""A large file is sent in such parts, for the same reasons. S3 takes no smaller ones."""
 PARTS_AT_ONCE: Final = 2
 """They share the line. With more of them, none would end in time on a slow one."""
-MOST_PARTS: Final = 10_000
+MAX_PARTS: Final = 10_000
 """S3 takes no more for one file."""
-RETRY_S: Final = 10
-"""The service repeats what failed, and says so. The library only bridges a moment."""
-
-
-def keys_of(environ: Mapping[str, str]) -> dict[str, str]:
-    """Raises BackupError if they are missing."""
-    names = {"access_key_id": "AWS_ACCESS_KEY_ID", "secret_access_key": "AWS_SECRET_ACCESS_KEY"}
-    missing = [variable for variable in names.values() if not environ.get(variable)]
-    if missing:
-        raise BackupError(
-            f"{' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} not set, so S3 would refuse this service",
-            "Set them in its environment",
-        )
-    keys = {name: environ[variable] for name, variable in names.items()}
-    if environ.get("AWS_SESSION_TOKEN"):
-        keys["session_token"] = environ["AWS_SESSION_TOKEN"]
-    return keys
+RETRY_S: Final = 120.0
+"""How long a read, or a part of an upload, is retried. Other writes fail at once: the service repeats them."""
+FIRST_BACKOFF_S: Final = 0.25
+MAX_BACKOFF_S: Final = 8.0
 
 
 class S3Target:
-    def __init__(self, place: str, endpoint: str = "", environ: Mapping[str, str] = os.environ) -> None:
+    def __init__(self, place: str, environ: Mapping[str, str] = os.environ) -> None:
         """Raises BackupError."""
+        place = place.rstrip("\r\n")
         match = _PLACE.fullmatch(place)
         if match is None:
-            raise BackupError(f"{place} does not name a bucket", "Write s3://BUCKET/PREFIX")
-        keys = keys_of(environ)
+            raise BackupError(f"{place!r} does not name a bucket", "Write s3://BUCKET/PREFIX")
+        settings = read_settings(environ)
         try:
             import obstore
             from obstore.store import S3Store
         except ImportError as why:
             raise BackupError("S3 needs the library obstore", "Install it with: pip install obstore") from why
-        endpoint = endpoint or environ.get("AWS_ENDPOINT_URL_S3") or environ.get("AWS_ENDPOINT_URL") or ""
-        if endpoint and not _ENDPOINT.fullmatch(endpoint):
-            raise BackupError(
-                "the address of the S3 server is not a URL", "Write for example AWS_ENDPOINT_URL=https://s3.example.com"
-            )
-        options: dict[str, Any] = {**keys, **({"endpoint": endpoint} if endpoint else {})}
-        self._secrets: Final = tuple(keys.values())
+        self._secrets: Final = settings.secrets
         self._place: Final = place.rstrip("/")
         self._library: Final[Any] = obstore
+        self._has_responded = False
+        """Until then a failed connection means a wrong address rather than an outage, and is not retried."""
+        options: Any = {"timeout": TIMEOUT, "allow_http": settings.is_plain_http}
+        if settings.ca_bundle is not None:
+            options["root_certificate"] = settings.ca_bundle
+        store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None, client_options=options)
         try:
-            store = S3Store(
-                match[1],
-                prefix=(match[2] or "").strip("/") or None,
-                region=environ.get("AWS_REGION") or environ.get("AWS_DEFAULT_REGION") or "us-east-1",
-                client_options={"timeout": TIMEOUT, "allow_http": endpoint.startswith("http://")},
-                retry_config={"max_retries": 2, "retry_timeout": _seconds(RETRY_S)},
-                **options,
-            )
+            with _aws_variables(settings.variables):
+                # These retries only bridge a connection that the server has closed while it was idle.
+                self._store: Final[Any] = store(retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)})
+                # Only the library can repeat a single part.
+                self._multipart_store: Final[Any] = store(
+                    retry_config={"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
+                )
         except ValueError as why:
-            raise BackupError(f"{place} cannot be a target: {told(why, self._secrets)}", "Change its prefix") from None
-        self._store: Final[Any] = store
+            text = failure_of(why, self._secrets).text
+            raise BackupError(f"{place!r} cannot be a target: {text}", "Change its prefix") from None
+        except obstore.exceptions.BaseError as why:
+            raise BackupError(f"an AWS_* variable is invalid: {failure_of(why, self._secrets).text}") from None
 
     def __str__(self) -> str:
         return self._place
@@ -91,28 +88,44 @@ class S3Target:
         """Two services do no harm: they write the same log, and files of any of them fit together."""
 
     def names(self) -> list[str]:
-        with self._explained("list"):
-            return sorted(str(each["path"]) for page in self._library.list(self._store) for each in page)
+        return self._retried("list", self._list)
+
+    def _list(self) -> list[str]:
+        """Objects of other programs are avoided, not just filtered: there may be millions, and obstore rejects a whole
+        page for one key with `//`, `..` or a control character."""
+        try:
+            directories = self._library.list_with_delimiter(self._store)["common_prefixes"]
+            listings = [self._library.list(self._store, each) for each in filter(is_generation, directories)]
+        except self._library.exceptions.InvalidPathError:
+            listings = [self._library.list(self._store, offset="0")]  # PREFIX//x and PREFIX/./x sort before that
+        paths = (str(each["path"]) for listing in listings for page in listing for each in page)
+        return sorted(path for path in paths if path.count("/") == 1 and is_generation(path.partition("/")[0]))
 
     def put(self, name: str, data: bytes | Path) -> None:
         with self._explained("write to"):
             size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
-            part_bytes = max(PART_BYTES, size_bytes // MOST_PARTS + 1)
-            self._library.put(self._store, name, data, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+            part_bytes = max(PART_BYTES, size_bytes // MAX_PARTS + 1)
+            store = self._multipart_store if size_bytes > part_bytes else self._store
+            self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
 
     def get(self, name: str) -> bytes:
-        with self._explained("read"):
-            answer = self._library.get(self._store, name)
-            if answer.meta["size"] <= PIECE_BYTES:
-                return bytes(answer.bytes())
         return b"".join(self.pieces(name))
 
     def pieces(self, name: str) -> Iterator[bytes]:
-        with self._explained("read"):
-            size_bytes = self._library.head(self._store, name)["size"]
-            for at in range(0, size_bytes, PIECE_BYTES):
-                end = min(at + PIECE_BYTES, size_bytes)
-                yield bytes(self._library.get_range(self._store, name, start=at, end=end))
+        size_bytes, whole = self._retried("read", partial(self._get_if_small, name))
+        if whole is not None:
+            yield whole
+            return
+        for at in range(0, size_bytes, PIECE_BYTES):
+            end = min(at + PIECE_BYTES, size_bytes)
+            yield bytes(self._retried("read", partial(self._library.get_range, self._store, name, start=at, end=end)))
+
+    def _get_if_small(self, name: str) -> tuple[int, bytes | None]:
+        """Size and content. Not with HEAD: its response has no body, and so no error code."""
+        response = self._library.get(self._store, name)
+        self._has_responded = True
+        size_bytes = response.meta["size"]
+        return size_bytes, bytes(response.bytes()) if size_bytes <= PIECE_BYTES else None
 
     def delete(self, names: Iterable[str]) -> None:
         paths = list(names)
@@ -120,28 +133,49 @@ class S3Target:
             with self._explained("delete from"):
                 self._library.delete(self._store, paths)
 
+    def _retried(self, doing: str, request: Callable[[], T]) -> T:
+        """Exponential backoff with jitter. Not the library's, which is silent, cannot be interrupted, and would also
+        retry a wrong address or an untrusted certificate."""
+        deadline_s, backoff_s = time.monotonic() + RETRY_S, FIRST_BACKOFF_S
+        with self._explained(doing):
+            while True:
+                try:
+                    return request()
+                except self._library.exceptions.BaseError as error:
+                    failure = failure_of(error, self._secrets)
+                    if not self._may_pass(failure) or time.monotonic() >= deadline_s:
+                        raise
+                if backoff_s == FIRST_BACKOFF_S:
+                    _log.warning("cannot %s %s: %s. Retrying for up to %.0f s", doing, self, failure.text, RETRY_S)
+                time.sleep(random.uniform(backoff_s / 2, backoff_s))
+                backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+
+    def _may_pass(self, failure: Failure) -> bool:
+        return failure.is_transient or (failure.is_network and self._has_responded)
+
     @contextmanager
     def _explained(self, doing: str) -> Iterator[None]:
         try:
             yield
-        except (self._library.exceptions.BaseError, OSError, TimeoutError) as failure:
-            error = TargetFull if _FULL.search(str(failure)) else TargetError
-            raise error(f"cannot {doing} {self}: {told(failure, self._secrets)}") from None
+        except BaseException as error:
+            # A panic of Rust is no Exception, and its class cannot be imported.
+            is_panic = type(error).__name__ == "PanicException"
+            if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError)):
+                raise
+            failure = failure_of(error, self._secrets)
+            kind = TargetFull if failure.is_full else TargetError
+            raise kind(f"cannot {doing} {self}: {failure.text}", failure.hint) from None
+        self._has_responded = True
 
 
-def _seconds(count: int) -> Any:
-    from datetime import timedelta
-
-    return timedelta(seconds=count)
-
-
-def told(failure: BaseException, secrets: Iterable[str]) -> str:
-    """What went wrong, in one line. The library adds the state of the request, and a server may name the key that it
-    refuses."""
-    text = " ".join(str(failure).partition("\n\nDebug source:")[0].split())
-    text, _, answer = text.partition("<?xml")
-    if match := re.search(r"<Code>(\w+)</Code>", answer):
-        text += match[1]
-    for secret in secrets:
-        text = text.replace(secret, "***")
-    return text[:300] or type(failure).__name__
+@contextmanager
+def _aws_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """obstore reads the environment when a store is made, and arguments cannot unset what it finds there."""
+    saved = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(saved)

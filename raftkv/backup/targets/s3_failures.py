@@ -1,0 +1,82 @@
+"""What an exception of obstore means. It has no fields: status, error code and cause are only in its text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from html import unescape
+from typing import Final, NamedTuple
+
+_TRANSIENT_STATUSES: Final = (408, 429, 500, 502, 503, 504)
+_REGION: Final = "Set AWS_REGION to the region of the bucket"
+_HINTS: Final[Mapping[str, str]] = {
+    "AccessDenied": "The credentials need permission to list, read, write and delete there",
+    "AuthorizationHeaderMalformed": _REGION,
+    "ExpiredToken": "Renew AWS_SESSION_TOKEN, or use a role",
+    "IllegalLocationConstraintException": _REGION,
+    "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID, and AWS_ENDPOINT_URL if the server is not Amazon's",
+    "NoSuchBucket": "Create the bucket, or check its name and AWS_ENDPOINT_URL",
+    "RequestTimeTooSkewed": "Correct the clock of this machine",
+    "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",
+}
+_MAX_TEXT_CHARS: Final = 300
+
+
+class Failure(NamedTuple):
+    text: str
+    """One line without secrets."""
+    hint: str = ""
+    is_transient: bool = False
+    """The server is overloaded or restarting."""
+    is_network: bool = False
+    """No complete response arrived."""
+    is_full: bool = False
+
+
+def failure_of(error: BaseException, secrets: Iterable[str]) -> Failure:
+    summary, _, debug = str(error).partition("\n\nDebug source:")
+    # The query of a request to STS has the web identity token.
+    summary = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary)
+    found = _classified(summary, debug)
+    text = " ".join("".join(each if each.isprintable() else " " for each in found.text).split())
+    for secret in secrets:  # a server may quote the key that it rejects
+        text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", text)
+    return found._replace(text=text[:_MAX_TEXT_CHARS] or type(error).__name__)
+
+
+def _classified(summary: str, debug: str) -> Failure:
+    server = _search(r"https?://([^/\s]+)", summary) or "the server"
+    if status := re.search(r"status code: ((\d{3})[^:]*)", summary):
+        code = _search(r"<Code>([\w.]+)</Code>", summary)
+        message = unescape(_search(r"<Message>([^<]*)</Message>", summary)).rstrip(". ")
+        response = f"{status[2]} {code}" if code else status[1]
+        return Failure(
+            f"{server} responded with {response}" + (f" ({message})" if message else ""),
+            _HINTS.get(code, ""),
+            is_transient=int(status[2]) in _TRANSIENT_STATUSES or code == "RequestTimeout",
+            is_full=code.endswith(("QuotaExceeded", "StorageFull")),  # Ceph and MinIO; Amazon's S3 is never full
+        )
+    if "redirect without LOCATION" in summary:
+        return Failure(f"{server} responded with a redirect (PermanentRedirect): the region is wrong", _REGION)
+    if "invalid path" in summary:
+        key = _search(r'Path "(.*?)"(?::| contained)', summary)
+        return Failure(f"the object key {key!r} cannot be listed", "Delete that object, or use another prefix")
+    if "InvalidCertificate" in debug:
+        reason = _search(r"InvalidCertificate\W+(?:Other\w*\W+)*(\w+)", debug)
+        return Failure(
+            f"the certificate of {server} is not trusted ({reason})",
+            "It must be valid for that name, and its CA must be in the file AWS_CA_BUNDLE or the system's trust store",
+        )
+    if "InvalidContentType" in debug:
+        return Failure(f"{server} does not speak TLS", "Check the scheme and the port of AWS_ENDPOINT_URL")
+    if "HTTP error" in summary:
+        cause = "timed out" if "Timeout" in debug else _search(r'(?:message|error): "([^"]+)"', debug)
+        return Failure(
+            f"the connection to {server} failed: {cause or 'closed before the response ended'}", is_network=True
+        )
+    return Failure(summary)
+
+
+def _search(pattern: str, text: str) -> str:
+    match = re.search(pattern, text, re.DOTALL)
+    return match[1] if match else ""
