@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from raftkv.api.admission import Handlers
     from raftkv.api.context import ApiContext
     from raftkv.apply import Applier
+    from raftkv.backend import Backend
     from raftkv.mvcc import Store
     from raftkv.raft import MemoryStorage
     from raftkv.rpc.service import Call
@@ -38,6 +39,7 @@ class Backup:
         self,
         context: ApiContext,
         log: MemoryStorage,
+        backend: Backend,
         applier: Applier,
         store: Store,
         cluster_id: int,
@@ -47,6 +49,7 @@ class Backup:
     ) -> None:
         self.context = context
         self.log = log
+        self.backend = backend
         self.applier = applier
         self.store = store
         self.cluster_id = cluster_id
@@ -165,13 +168,15 @@ class EntryStream:
 
     def _send(self, entries: bytes, last: int) -> None:
         service = self._service
+        # A torn store has revisions of an entry that is not complete yet, and so not in the backup.
+        is_current = last == service.applier.index and not service.backend.is_torn
         piece = backup_pb2.LogPiece(
             cluster_id=service.cluster_id,
             index=self._index,
             term=self._term,
             entries=entries,
             state_hash=service.applier.hashes.at(last) or 0,
-            revision=service.store.current_revision if last == service.applier.index else 0,
+            revision=service.store.current_revision if is_current else 0,
             time=int(time.time()),
         )
         self._has_room = self.call.send(piece.SerializeToString())

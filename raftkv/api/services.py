@@ -76,6 +76,7 @@ class Services:
         backup = Backup(
             context,
             node.log,
+            node.backend,
             node.applier,
             node.store,
             node.cluster_id,

@@ -6,8 +6,9 @@ import secrets
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
-from raftkv.backend import DamagedError, store_facts
+from raftkv.backend import DamagedError, Meta, store_facts
 from raftkv.backend.copies.saved_store import SavedStore
+from raftkv.backend.schema import unpack_u64
 from raftkv.backup.catalog import FORMAT, Base
 from raftkv.backup.errors import DamagedBackup
 from raftkv.mvcc import Store, times
@@ -35,6 +36,7 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
         store.load(saved.txn)
         span = None if saved.tables.times is None else times.span_s(saved.txn, saved.tables)
         revision = store.current_revision
+        state_hash = unpack_u64(saved.txn.get(Meta.STATE_HASH, bytes(8), saved.tables.meta))
     return Base(
         format=FORMAT,
         cluster_id=f"{facts.cluster_id:x}",
@@ -46,6 +48,7 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
         size_bytes=path.stat().st_size,
         sha256=_sha256(path),
         name=f"{generation}/base-{facts.consistent_index:020}-{secrets.token_hex(4)}.db",
+        state_hash=state_hash,
     )
 
 

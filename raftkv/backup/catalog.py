@@ -1,14 +1,15 @@
 """What a target holds, and which part of it restores a moment.
 
-    20261221T160000Z-1f2e3d4c/                        a generation: one log without gaps
+    20261221T160000Z-1f2e3d4c/                        a generation: one history, as a log without gaps
         base-<index>-<random>.db                      a copy of the store that contains the log up to <index>
         base-<index>-<random>.json                    what it is; written last, so a base without it is incomplete
         log-<first index>-<last index>                entries of the log
         status.json                                   up to when the backup is known to be complete
 
-A new generation begins when the log of the members no longer reaches back to the last entry of the old one. A moment is
-restored from a base before it and the entries behind that base. Files may overlap: two services may write to one
-target, and small files are joined to larger ones.
+A new generation begins unless the cluster proves that its log continues the old one (position.py). So two generations
+may be of different histories, with the same revisions; users see each one as a history of its own. A moment is restored
+from a base before it and the entries behind that base. Files may overlap: two services may write to one target, and
+small files are joined to larger ones.
 """
 
 from __future__ import annotations
@@ -20,12 +21,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftkv.backup import logfile
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.backup.position import Position
 
 if TYPE_CHECKING:
     from raftkv.backup.targets import Target
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""Format 1 stores no state hashes outside the contents, and one of its generations may mix two histories."""
 _GENERATION: Final = r"(?P<generation>\d{8}T\d{6}Z-[0-9a-f]{8})"
 _LOG: Final = re.compile(_GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
 _BASE: Final = re.compile(_GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
@@ -53,6 +57,14 @@ class Base(NamedTuple):
     sha256: str
     name: str
     """Of the file with the store."""
+    state_hash: int = 0
+    """After entry `last_index`. 0: not known, in format 1."""
+    origin: int = 0
+    """The state hash at which its generation began. 0: not known, in format 1."""
+
+    @property
+    def position(self) -> Position:
+        return Position(self.last_index, self.term, self.state_hash)
 
     @property
     def made_s(self) -> int:
@@ -71,6 +83,18 @@ class Status(NamedTuple):
     """Until then everything is in the backup, in seconds since 1970."""
     last_index: int = 0
     revision: int = 0
+    verified: int = 0
+    """When the service's last successful restore drill began."""
+
+
+class Span(NamedTuple):
+    """A part of a generation of which every moment can be restored. A generation has several if files are missing."""
+
+    bases: list[Base]
+    revision: int
+    """The newest one."""
+    complete_s: int
+    """Until then it has everything."""
 
 
 class DamagedBase(NamedTuple):
@@ -91,6 +115,8 @@ class Generation:
     status: Status = field(default_factory=lambda: Status())
     stores: list[tuple[int, str]] = field(default_factory=list)
     """(index, name) of all files with stores, also of incomplete bases."""
+    ends: list[Status] = field(default_factory=list)
+    """What the last log file of each span says. The status is written less often. Set by `read_restorable`."""
     damaged: list[DamagedBase] = field(default_factory=list)
     lost_later: DamagedBackup | None = None
     """A later generation cannot be restored because of this. So the newest moment of this one is not the newest."""
@@ -119,15 +145,40 @@ class Generation:
         stores = {name for _, name in self.stores}
         return any(base.name in stores and self.reach(base.last_index) >= index for base in self.bases)
 
+    def spans(self) -> list[Span]:
+        """Ascending by index."""
+        stores = {name for _, name in self.stores}
+        left = [base for base in self.bases if base.name in stores]
+        found: list[Span] = []
+        while left:
+            first, last = left[0].last_index, self.reach(left[0].last_index)
+            bases = [base for base in left if base.last_index <= last]
+            known = [each for each in (self.status, *self.ends) if first <= each.last_index <= last]
+            revision = max([bases[-1].revision, *(each.revision for each in known)])
+            found.append(Span(bases, revision, max([bases[-1].made_s, *(each.confirmed for each in known)])))
+            left = left[len(bases) :]
+        return found
+
+    @property
+    def is_format_1(self) -> bool:
+        """Then only a replay shows whether its files belong to one history."""
+        return any(base.format == 1 for base in self.bases)
+
     @property
     def revision(self) -> int:
-        """Up to here everything is in the backup; there must be a base. There may be more behind it."""
-        return max(self.status.revision, self.bases[-1].revision)
+        """The newest one that was written, also if a file before it is missing now. There must be a base."""
+        return max(self.bases[-1].revision, *(each.revision for each in (self.status, *self.ends)))
 
     @property
     def complete_s(self) -> int:
         """The same as a time."""
-        return max(self.status.confirmed, self.bases[-1].made_s)
+        return max(self.bases[-1].made_s, *(each.confirmed for each in (self.status, *self.ends)))
+
+    def includes(self, revision: int | None, time_s: int | None) -> bool:
+        """Whether this revision or this time is between its beginning and its end."""
+        if revision is not None:
+            return self.bases[0].revision <= revision <= self.revision
+        return time_s is not None and self.bases[0].made_s <= time_s <= self.complete_s
 
     @property
     def last_index(self) -> int:
@@ -147,7 +198,7 @@ class Generation:
         """It went on beside the one that began later, and has more of the log. If it had ended before, the cluster went
         back to an earlier entry, and the later one has what counts."""
         end, later_end = (max(each.last_index, each.bases[-1].last_index) for each in (self, later))
-        return end > later_end and self.complete_s > later.bases[0].taken
+        return end > later_end and self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
 
 
 def read_catalog(target: Target) -> list[Generation]:
@@ -191,6 +242,8 @@ def read_catalog(target: Target) -> list[Generation]:
 def read_restorable(target: Target) -> list[Generation]:
     """As `restorable`. Raises TargetError, BackupError, and DamagedBackup if nothing can be restored because of it."""
     generations = read_catalog(target)
+    for generation in generations:
+        generation.ends = [_end_of(target, generation, span.bases[0]) for span in generation.spans()]
     found = restorable(generations)
     damaged = [each for generation in generations if not generation.bases for each in generation.damaged]
     if damaged and not found:
@@ -198,6 +251,24 @@ def read_restorable(target: Target) -> list[Generation]:
     if damaged and damaged[-1].name > found[-1].name:
         found[-1].lost_later = damaged[-1].why
     return found
+
+
+def _end_of(target: Target, generation: Generation, base: Base) -> Status:
+    """The newest revision in the log files behind this base. Raises TargetError."""
+    for log in reversed(generation.chain(base.last_index)):
+        if log.last == generation.status.last_index:
+            return generation.status
+        try:
+            summary = logfile.summary_of(target.get(log.name), log.name)
+        except DamagedBackup:
+            continue  # `verify` reports it
+        except TargetError:
+            if log.name in target.names():
+                raise
+            continue  # a running service has joined it to a larger file, and is further by now anyway
+        if summary.revision:
+            return Status(summary.time, log.last, summary.revision)
+    return Status()
 
 
 def restorable(generations: Iterable[Generation]) -> list[Generation]:
@@ -236,14 +307,15 @@ def _numbers(found: dict[str, Any], names: Iterable[str]) -> dict[str, int]:
 
 
 def _base_of(found: dict[str, Any], name: str) -> Base:
-    if type(found.get("format")) is int and found["format"] != FORMAT:
-        raise BackupError(f"{name} has format {found.get('format')}; this raftkv reads format {FORMAT}: upgrade it")
-    expected = {"cluster_id": str, "sha256": str}
-    fields = {"name": f"{name.removesuffix('.json')}.db"} | {each: found.get(each) for each in Base._fields[:-1]}
-    for each, value in fields.items():
-        if each != "name" and type(value) is not expected.get(each, int):
+    if type(found.get("format")) is int and not 1 <= found["format"] <= FORMAT:
+        raise BackupError(f"{name} has format {found['format']}; this raftkv reads up to format {FORMAT}: upgrade it")
+    expected = {"cluster_id": str, "sha256": str, "name": str}
+    defaults = Base._field_defaults if found.get("format") == 1 else {}
+    fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
+    for each in Base._fields:
+        if type(fields.get(each)) is not expected.get(each, int):
             raise DamagedBackup(f"{name} is damaged: it has no {each}")
-    return Base(**fields)  # type: ignore[arg-type]
+    return Base(**{each: fields[each] for each in Base._fields})
 
 
 # --- what a restore needs ---------------------------------------------------------------------------------------------
@@ -262,7 +334,8 @@ def plan(generations: Sequence[Generation], *, revision: int | None = None, time
     later: Base | None = None
     for at, generation in reversed(list(enumerate(generations))):
         is_earlier = time_s is not None and time_s < generation.bases[0].taken
-        if is_earlier and any(each.has_time(time_s) for each in generations[:at]):
+        went_back = any(each.revision > generation.bases[0].revision for each in generations[:at])
+        if is_earlier and (went_back or any(each.has_time(time_s) for each in generations[:at])):
             # This one lacks what was written until then if the cluster went back in between.
             later = generation.bases[0]
             continue
@@ -296,11 +369,13 @@ def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
         # An earlier one may go on: two services may have begun one each.
         ended = generation.complete_s < newest_s if generation.bases else generation.name < newest
         is_over = ended and generation.name != newest
-        oldest = max((base.last_index for base in old[generation.name]), default=-1)
-        gone = [base for base in generation.bases if is_over or base.last_index < oldest]
+        # The base from which the kept moments are restored. In an idle cluster several have the same index.
+        oldest, oldest_s = max(((base.last_index, base.made_s) for base in old[generation.name]), default=(-1, 0))
+        gone = [base for base in generation.bases if is_over or (base.last_index, base.made_s) < (oldest, oldest_s)]
         names += [f"{base.name.removesuffix('.db')}.json" for base in gone]
         names += [each.name for each in generation.damaged if is_over or each.last_index < oldest]
-        names += [name for index, name in generation.stores if is_over or index < oldest]
+        unused = {base.name for base in gone}
+        names += [name for index, name in generation.stores if is_over or index < oldest or name in unused]
         names += [each.name for each in generation.logs if is_over or each.last <= oldest]
         if is_over and generation.status.confirmed:
             names.append(f"{generation.name}/status.json")

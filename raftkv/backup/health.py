@@ -24,6 +24,9 @@ _FAMILIES: Final = (
     gauge("raftkv_backup_waiting_bytes", "Log entries that are not in the target yet."),
     counter("raftkv_backup_written_bytes_total", "Bytes written to the target."),
     counter("raftkv_backup_failures_total", "Failed attempts to read the cluster or to write the target."),
+    gauge("raftkv_backup_verify_interval_seconds", "Time between two restore drills; 0 if none are scheduled."),
+    gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill began; 0 if none did."),
+    gauge("raftkv_backup_verify_failed", "1 if the last restore drill failed."),
 )
 
 
@@ -39,6 +42,9 @@ class Health:
             "raftkv_backup_waiting_bytes": lambda: self.waiting_bytes,
             "raftkv_backup_written_bytes_total": lambda: self.written_bytes,
             "raftkv_backup_failures_total": lambda: self.failures,
+            "raftkv_backup_verify_interval_seconds": lambda: self.verify_every_s,
+            "raftkv_backup_verified_timestamp_seconds": lambda: self.verified_s,
+            "raftkv_backup_verify_failed": lambda: int(self.verify_failed),
         }
         self._exposition: Final = Exposition(_FAMILIES, readers)
         self.confirmed_s = 0
@@ -53,6 +59,10 @@ class Health:
         self.written_bytes = 0
         self.waiting_bytes = 0
         self.failures = 0
+        self.verify_every_s = 0.0
+        self.verified_s = 0
+        """When the last successful restore drill began."""
+        self.verify_failed = False
 
     @property
     def behind_s(self) -> float:

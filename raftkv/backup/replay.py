@@ -6,7 +6,7 @@ members had, or there is an error.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -15,14 +15,15 @@ from raftkv.apply import Kind, count_requests, decode_batch, encode_batch
 from raftkv.backend import Backend
 from raftkv.backend.copies.snapshot_file import open_snapshot
 from raftkv.backup import bases, logfile
-from raftkv.backup.catalog import plan, read_catalog
+from raftkv.backup.catalog import Plan, plan, read_catalog
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
 from raftkv.backup.scratch import scratch_directory
 from raftkv.mvcc import Store, times
+from raftkv.paths import sync_directory
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.server.offline.applying import apply_offline, load_applier
-from raftkv.server.offline.backup import save_store
+from raftkv.server.offline.backup import save_store, snapshot_hash
 from raftkv.server.offline.restore import copy_store
 from raftkv.wire import WireError, decode_entries
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftkv.apply import Result
-    from raftkv.backup.catalog import Base, Generation, LogName, Plan
+    from raftkv.backup.catalog import Base, Generation, LogName
     from raftkv.backup.targets import Target
     from raftkv.pb import backup_pb2
 
@@ -48,6 +49,8 @@ class Moment(NamedTuple):
 
     revision: int | None = None
     time_s: int | None = None
+    last_index: int | None = None
+    """Instead of these: the state after this entry."""
 
 
 class Replayed(NamedTuple):
@@ -59,10 +62,27 @@ class Replayed(NamedTuple):
     is_final: bool
     """The backup has something later, so every restore of this moment gives the same. Else it may grow: users, leases
     and times come without a new revision."""
+    history: str = ""
+    """The name of the generation."""
 
 
-class _EndsEarlier(BackupError):
-    """The log ends before the wanted revision."""
+class State(NamedTuple):
+    """Of a store that is being replayed."""
+
+    last_index: int
+    revision: int
+    state_hash: int
+
+
+class _Diverged(DamagedBackup):
+    """The log leads to another state than the members had."""
+
+    def __init__(self, name: str, good: State) -> None:
+        super().__init__(
+            f"{name} does not continue the history before it: the state is not the one that the members had",
+            f"Up to revision {good.revision} everything is there: --to={good.revision}",
+        )
+        self.good = good
 
 
 def make_snapshot(
@@ -73,39 +93,91 @@ def make_snapshot(
     progress: Callable[[int, int], None] | None = None,
 ) -> Replayed:
     """Write a snapshot of that moment to `path`. `progress`: (files done, files in all). Raises BackupError."""
-    found = plan(generations, revision=moment.revision, time_s=moment.time_s)
+    candidates = [each for each in generations if each.includes(moment.revision, moment.time_s)]
+    if len(candidates) > 1:
+        return _agreed(target, candidates, moment, path, progress)
+    found = plan(candidates or generations, revision=moment.revision, time_s=moment.time_s)
     if found is None:
         raise _too_early(target, generations)
     if moment == Moment() and (damage := found.generation.lost_later) is not None:
         raise DamagedBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
     try:
         return _replayed(target, found, moment, path, progress)
-    except _EndsEarlier:
-        # Perhaps the cluster was made anew from an earlier revision, and only the log before that has this one.
-        first = found.generation.bases[0].revision
-        earlier = [each for each in generations[: generations.index(found.generation)] if each.revision >= first]
-        if plan(earlier, revision=moment.revision) is None:
+    except _Diverged as diverged:
+        if diverged.good.revision != moment.revision:
             raise
-        with suppress(_EndsEarlier):
-            return make_snapshot(target, earlier, moment, path, progress)
-        raise
+        return _replayed(target, found, Moment(last_index=diverged.good.last_index), path, progress)
+
+
+def _agreed(
+    target: Target,
+    candidates: Sequence[Generation],
+    moment: Moment,
+    path: Path,
+    progress: Callable[[int, int], None] | None,
+) -> Replayed:
+    """Several generations have the moment. They may be parts of one history: the keys decide."""
+    choices = " or ".join(f"--history={each.name}" for each in candidates)
+    hint = f"See `raftkv backup list`, and choose one: {choices}"
+    states = set()
+    with scratch_directory("replay", path.parent) as directory:
+        snapshot = directory / "snapshot"
+        for each in candidates:
+            try:
+                made = make_snapshot(target, [each], moment, snapshot, progress)
+            except DamagedBackup as damage:
+                raise DamagedBackup(f"several histories have that moment, and {damage.text}", hint) from damage
+            states.add((made.revision, snapshot_hash(snapshot).hash))
+            if len(states) > 1:
+                raise BackupError("several histories have that moment, with different contents", hint)
+        snapshot.replace(path)
+    sync_directory(path.parent)
+    return made
 
 
 def _replayed(
     target: Target, found: Plan, moment: Moment, path: Path, progress: Callable[[int, int], None] | None
 ) -> Replayed:
-    with scratch_directory("replay", path.parent) as directory:
-        found = found._replace(base=_fetch_base(target, found, directory / "base"))
-        Backend.open(directory / "store").close()
-        copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
-        (directory / "base").unlink()
-        replay = _Replay(directory / "store", moment, partial(_taken_back, target, found.generation.name))
-        try:
+    with scratch_directory("replay", path.parent) as scratch:
+        found = found._replace(base=_fetch_base(target, found, scratch / "base"))
+        with closing(_open(target, found, moment, scratch)) as replay:
             _replay_log(target, found, replay, progress)
-            _check_reached(replay, found)
-            return replay.save(path)
-        finally:
-            replay.close()
+            if moment.last_index is None:
+                _check_reached(replay, found)
+            if found.generation.is_format_1 and replay.checked.last_index < replay.index:
+                # The last entries may be of another history. Only the next hash tells, which is behind the moment.
+                replay_from(target, found.generation, found.base, None, scratch, proves=replay.index)
+            return replay.save(path)._replace(history=found.generation.name)
+
+
+def replay_from(
+    target: Target,
+    generation: Generation,
+    base: Base,
+    last_index: int | None,
+    work_dir: Path | None,
+    *,
+    proves: int | None = None,
+) -> tuple[State, State]:
+    """Restore this base in scratch space, and apply the log up to `last_index` or its end; (first state, last state).
+    `proves`: stop earlier, at the first hash that confirms this entry.
+
+    Raises DamagedBackup, TargetError, BackendError, OSError."""
+    found = Plan(generation, base, None)
+    with scratch_directory("replay", work_dir) as scratch:
+        bases.fetch(target, base, scratch / "base")
+        with closing(_open(target, found, Moment(last_index=last_index), scratch)) as replay:
+            first, replay.proves = replay.state, proves
+            _replay_log(target, found, replay, None)
+            return first, replay.state
+
+
+def _open(target: Target, found: Plan, moment: Moment, directory: Path) -> _Replay:
+    """The base must be in the directory already."""
+    Backend.open(directory / "store").close()
+    copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
+    (directory / "base").unlink()
+    return _Replay(directory / "store", moment, partial(_taken_back, target, found.generation.name))
 
 
 def _fetch_base(target: Target, found: Plan, path: Path) -> Base:
@@ -146,7 +218,10 @@ def _replay_log(target: Target, found: Plan, replay: _Replay, progress: Callable
             progress(done, done + len(logs))
         name = logs[0].name
         try:
-            pieces = logfile.decode(target.get(name), name)
+            data = target.get(name)
+            if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
+                raise DamagedBackup(f"{name} is of another history than {found.base.name}")
+            pieces = logfile.decode(data, name)
         except DamagedBackup as damage:
             if replay.has_revision:
                 return
@@ -197,18 +272,20 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
     if replay.is_done or replay.has_revision:
         return
     wanted, revision = replay.moment, replay.revision
+    spans = [each.complete_s for each in found.generation.spans() if found.base in each.bases]
+    complete_s = max(replay.complete_s, found.base.made_s, *spans)
+    is_whole = replay.index >= found.generation.reach(found.base.last_index)
+    if is_whole and wanted.time_s is not None and wanted.time_s <= complete_s:
+        return
     if replay.index < found.generation.last_index:
         raise DamagedBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(replay))
-    complete_s = max(found.generation.status.confirmed, found.base.taken, replay.complete_s)
-    if wanted.time_s is not None and wanted.time_s <= complete_s:
-        return
     if found.gap_before is not None:
         raise BackupError(
             f"the backup has no log between revision {revision} and revision {found.gap_before.revision}",
             "Restore one of these two, or another moment",
         )
     if wanted.revision is not None:
-        raise _EndsEarlier(f"the backup ends at revision {revision}", "Restore that one, or an earlier one")
+        raise BackupError(f"the backup ends at revision {revision}", "Restore that one, or an earlier one")
     if wanted.time_s is not None:
         raise BackupError(
             f"the backup ends {wanted.time_s - complete_s:,} seconds before that time, at revision {revision}",
@@ -225,14 +302,22 @@ class _Replay:
         self._taken_back = taken_back
         self._right_from = 0
         """The times of entries before this one are wrong."""
-        self.is_done = False
-        """The next request would be too late."""
+        self.proves: int | None = None
+        """Stop at the first hash that confirms this entry."""
         self.complete_s = 0
         """Until then the applied pieces have everything."""
         self._entries = 0
         self._backend = backend = Backend.open(directory, quota_bytes=None)
         self._store = Store(backend.tables)
         self._applier = load_applier(backend, self._store)
+        self.checked = self.state
+        """The last state whose hash was compared, or the base."""
+        self.is_done = self.index == moment.last_index
+        """The next request would be too late."""
+
+    @property
+    def state(self) -> State:
+        return State(self.index, self.revision, self._applier.state_hash)
 
     @property
     def index(self) -> int:
@@ -263,19 +348,15 @@ class _Replay:
             if self.is_done:
                 return
             if piece.state_hash and entries[-1].index == self._applier.index:
-                self._check_hash(piece.state_hash, name)
+                if piece.state_hash != self._applier.state_hash:
+                    raise _Diverged(name, self.checked)
+                self.checked = self.state
+                self.is_done = self.proves is not None and self.index >= self.proves
             if piece.revision:  # else more entries follow
                 self.complete_s = piece.time
 
-    def _check_hash(self, expected: int, name: str) -> None:
-        if self._applier.state_hash != expected:
-            raise DamagedBackup(
-                f"after entry {self._applier.index}, in {name}, the state is not the one that the members had",
-                "Restore an earlier moment, and report this",
-            )
-
     def _apply_entry(self, entry: Entry) -> None:
-        revision, time_s = self.moment
+        revision, time_s, last_index = self.moment
         if entry.type is EntryType.NORMAL and entry.data:
             if time_s is not None:
                 self._apply_until(entry, time_s)
@@ -284,6 +365,7 @@ class _Replay:
                 self._apply_carefully(entry, revision)
                 return
         self._apply_whole(entry)
+        self.is_done = entry.index == last_index
 
     def _apply_until(self, entry: Entry, time_s: int) -> None:
         """The entry may have a time after which nothing counts."""

@@ -1,4 +1,4 @@
-"""Reads a whole backup, and compares all checksums."""
+"""Checks a whole backup: the checksum of every file, that the files fit together, and on request that they restore."""
 
 from __future__ import annotations
 
@@ -7,11 +7,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.backup import bases, logfile
 from raftkv.backup.catalog import Base, read_catalog, read_restorable
 from raftkv.backup.errors import DamagedBackup, TargetError
+from raftkv.backup.replay import replay_from
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
 
-    from raftkv.backup.catalog import Generation, LogName
+    from raftkv.backup.catalog import Generation, LogName, Span
+    from raftkv.backup.position import Position
+    from raftkv.backup.replay import State
     from raftkv.backup.targets import Target
 
 
@@ -21,22 +25,39 @@ _OTHERS_MAY_BE_GOOD: Final = "Another copy of the store may still be good"
 class Verified(NamedTuple):
     files: int
     size_bytes: int
+    restored: int = 0
+    """How many bases were restored, each with the log behind it."""
+
+
+class _File(NamedTuple):
+    """What a file with a good checksum says about itself."""
+
+    size_bytes: int
+    origin: int
+    positions: tuple[Position, ...]
 
 
 def verify(
-    target: Target, generations: Sequence[Generation], progress: Callable[[int, int], None] | None = None
+    target: Target,
+    generations: Sequence[Generation],
+    progress: Callable[[int, int], None] | None = None,
+    *,
+    full: bool = False,
+    work_dir: Path | None = None,
 ) -> Verified:
-    """`progress`: (files done, files in all). Raises DamagedBackup, TargetError."""
+    """`progress`: (files done, files in all). `full`: also restore everything, below `work_dir`. Generations of format
+    1 always are, since nothing else shows that their files fit together.
+
+    Raises DamagedBackup, TargetError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
         if each.damaged:
             raise DamagedBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
-    sizes: dict[str, int] = {}
-    """Name of a file that is good -> its size in bytes."""
+    good: dict[str, _File] = {}
     left = _files(generations)
     while left:
         file = left.pop(0)
         try:
-            sizes[file.name] = _check(target, file)
+            good[file.name] = _read(target, file)
         except TargetError:
             if file.name in target.names():
                 raise
@@ -45,14 +66,19 @@ def verify(
             files = _files(generations)
             if file in files:
                 raise DamagedBackup(f"{file.name} is missing", _OTHERS_MAY_BE_GOOD) from None
-            left = [each for each in files if each.name not in sizes]
+            left = [each for each in files if each.name not in good]
         if progress is not None:
-            progress(len(sizes), len(sizes) + len(left))
+            progress(len(good), len(good) + len(left))
     for generation in generations:
-        if generation.has_gap:
-            raise DamagedBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
+        _check_chain(generation, good)
+    restored = sum(
+        _restore(target, generation, span, work_dir)
+        for generation in generations
+        if full or generation.is_format_1
+        for span in generation.spans()
+    )
     files = _files(generations)
-    return Verified(len(files), sum(sizes[each.name] for each in files))
+    return Verified(len(files), sum(good[each.name].size_bytes for each in files), restored)
 
 
 def _files(generations: Sequence[Generation]) -> list[Base | LogName]:
@@ -63,10 +89,51 @@ def _files(generations: Sequence[Generation]) -> list[Base | LogName]:
     return files
 
 
-def _check(target: Target, file: Base | LogName) -> int:
-    """Its size in bytes."""
-    if not isinstance(file, Base):
-        data = target.get(file.name)
-        logfile.decode(data, file.name)
-        return len(data)
-    return sum(map(len, bases.pieces(target, file)))
+def _read(target: Target, file: Base | LogName) -> _File:
+    if isinstance(file, Base):
+        return _File(sum(map(len, bases.pieces(target, file))), file.origin, (file.position,))
+    data = target.get(file.name)
+    summary = logfile.summary_of(data, file.name)
+    first, last = summary.before.last_index + 1, summary.after.last_index
+    if (first, last) != (file.first, file.last):
+        raise DamagedBackup(f"{file.name} has the entries {first} to {last}, not those in its name")
+    return _File(len(data), summary.origin, (summary.before, summary.after))
+
+
+def _check_chain(generation: Generation, good: Mapping[str, _File]) -> None:
+    """Each log file begins at the position at which the one before it ends, so they agree on it if they are of one
+    history."""
+    if generation.has_gap:
+        raise DamagedBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
+    first = generation.bases[0]
+    seen: dict[int, tuple[Position, str]] = {}
+    for file in _files([generation]):
+        if good[file.name].origin != first.origin:
+            raise DamagedBackup(f"{file.name} is of another history than {first.name}", _OTHERS_MAY_BE_GOOD)
+        for position in good[file.name].positions:
+            known, other = seen.setdefault(position.last_index, (position, file.name))
+            if position.contradicts(known):
+                raise DamagedBackup(
+                    f"{file.name} does not fit {other}: they differ at entry {position.last_index}", _OTHERS_MAY_BE_GOOD
+                )
+
+
+def _restore(target: Target, generation: Generation, span: Span, work_dir: Path | None) -> int:
+    """Restore each base, and apply the log up to the next one, where it must arrive at that one's state. Returns how
+    many were restored."""
+    reached: State | None = None
+    restored = 0
+    for base, until in zip(span.bases, [*(each.last_index for each in span.bases[1:]), None], strict=True):
+        try:
+            first, last = replay_from(target, generation, base, until, work_dir)
+            if reached not in (None, first):
+                raise DamagedBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
+            if last.last_index < until if until is not None else last.revision < span.revision:
+                raise DamagedBackup(f"the log behind {base.name} ends early, at revision {last.revision}")
+        except (DamagedBackup, TargetError):
+            if any(base in each.bases for each in read_catalog(target)):
+                raise
+            reached = None  # a running service has deleted it meanwhile, because it was too old
+        else:
+            reached, restored = last, restored + 1
+    return restored

@@ -7,10 +7,12 @@ import asyncio
 import json
 import os
 import shlex
+import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,7 +33,8 @@ if TYPE_CHECKING:
     from raftkv.cli.verbs.flags import Given
     from raftkv.client import AsyncClient
 
-_CLIENT_FLAGS: Final = ("endpoints", "user", "cacert", "cert", "key", "insecure-skip-tls-verify")
+_CLIENT_FLAGS: Final = ("endpoints", "user", "cacert", "cert", "key", "insecure-skip-tls-verify", "command-timeout")
+_STDOUT: Final = "-"
 
 _DESCRIPTION = """\
 Keeps a backup that is never more than seconds old, and restores any moment of it.
@@ -50,10 +53,14 @@ and makes a new one every day. If a member, the leader or TARGET fails, it goes 
 With authentication on, the user root is needed. Write its password to ETCDCTL_PASSWORD or to a file: a password on the
 command line could be read by every user of this machine.
 """
-_LIST = "Prints which revisions and times can be restored."
+_LIST = """\
+Prints which revisions and times can be restored, the newest last. If the cluster was recreated or restored, or the log
+has a gap, there are several histories, each with a name for `restore --history`.
+"""
 _VERIFY = """\
-Reads all files and compares their checksums. The exit code is 1 if one is damaged or missing, or if the backup is older
-than --max-age.
+Reads all files, compares their checksums, and checks that they form one unbroken chain for each history. With --full it
+also restores every snapshot in scratch space, applies the log behind it, and compares the state hashes with those that
+the members had. The exit code is 1 if anything is corrupt or missing, or if the backup is older than --max-age.
 """
 _RESTORE = """\
 Makes the data directory of one member of a new cluster from the backup, as it was at a revision or at a time. The flags
@@ -78,24 +85,30 @@ def make_parser() -> Parser:
     run.add_argument("--user", metavar="NAME", help="user to log in as")
     run.add_argument("--password-file", metavar="FILE", help="file with the password of that user")
     add_tls_flags(run)
+    run.add_argument("--command-timeout", metavar="TIME", help="how long to try to reach a member each time (5s)")
     run.add_argument("--once", action="store_true", help="end when the backup is complete, for cron")
     run.add_argument("--every", type=_duration, default=1.0, metavar="TIME", help="how often to write (1s)")
     run.add_argument(
         "--base-every", type=_duration, default=86400.0, metavar="TIME", help="how often to copy the store (24h)"
     )
     run.add_argument(
-        "--keep", type=_duration, default=7 * 86400.0, metavar="TIME", help="how far back to keep every moment (168h)"
+        "--keep", type=_duration, default=7 * 86400.0, metavar="TIME", help="how far back to keep every moment (7d)"
     )
-    run.add_argument("--work-dir", type=Path, metavar="DIR", help="room for one copy of the store (the system's)")
+    run.add_argument("--verify-every", type=_duration, metavar="TIME", help="how often to run `verify --full` (never)")
+    work_dir = "scratch space for snapshots ($TMPDIR)"
+    run.add_argument("--work-dir", type=Path, metavar="DIR", help=work_dir)
     run.add_argument("--listen-metrics", metavar="HOST:PORT", help="serve /metrics and /health there")
     listing = add("list", "print which moments can be restored", _LIST)
     listing.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
-    verify = add("verify", "read everything, and compare the checksums", _VERIFY)
+    verify = add("verify", "check that the backup is whole, or that it restores", _VERIFY)
+    verify.add_argument("--full", action="store_true", help="also restore everything, and compare the state hashes")
+    verify.add_argument("--work-dir", type=Path, metavar="DIR", help=work_dir)
     verify.add_argument("--max-age", type=_duration, metavar="TIME", help="fail if the backup is older, such as 5m")
     restore = add("restore", "make a member of a new cluster, as of a revision or a time", _RESTORE)
     help_ = "a revision, or a time such as '10 minutes ago' or 2026-12-21T14:00Z (the newest moment)"
     restore.add_argument("--to", metavar="REVISION|TIME", help=help_)
-    restore.add_argument("--snapshot", type=Path, metavar="FILE", help="only write a snapshot file")
+    restore.add_argument("--history", metavar="NAME", help="which of those that `list` prints, if there are several")
+    restore.add_argument("--snapshot", metavar="FILE", help="only write a snapshot file; - for standard output")
     add_restore_flags(restore)
     restore.set_defaults(etcd_wal_dir=None, skip_hash_check=False)
     return parser
@@ -131,6 +144,7 @@ def _say(text: str) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    from raftkv.backup.drill import run_drills
     from raftkv.backup.health import Health, serve_health
     from raftkv.backup.scratch import remove_when_ended
     from raftkv.backup.service import Schedule, Service
@@ -138,8 +152,14 @@ def _run(arguments: argparse.Namespace) -> int:
     from raftkv.config import logs
     from raftkv.config.model import LogConfig
 
+    if arguments.once and arguments.verify_every:
+        raise UsageError(
+            "--verify-every needs a service that keeps running", "After --once, run `backup verify --full`"
+        )
     target, health = open_target(arguments.target), Health()
     schedule = Schedule(arguments.every, arguments.base_every, arguments.keep)
+    health.verify_every_s = arguments.verify_every or 0
+    drills = partial(run_drills, arguments.target, health, arguments.work_dir) if arguments.verify_every else None
     handlers = logs.setup(LogConfig(level="info", format="auto", outputs=("stderr",), rotation=None))
     server = serve_health(health, arguments.listen_metrics) if arguments.listen_metrics else None
 
@@ -147,7 +167,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
     async def work() -> None:
         async with _client(arguments) as client:
-            await Service(client, target, schedule, health, arguments.work_dir).run(once=arguments.once)
+            await Service(client, target, schedule, health, arguments.work_dir).run(once=arguments.once, drills=drills)
 
     try:
         asyncio.run(work())
@@ -190,6 +210,8 @@ def _login(arguments: argparse.Namespace, given: Given) -> Login:
     password = own_password if colon else given["password"]
     if arguments.password_file is not None:
         password = password_in(arguments.password_file)
+        if not name:
+            sys.stderr.write("raftkv: --password-file has no effect without --user\n")
     if name and not password:
         raise UsageError("--user: the password is missing", "Write it to ETCDCTL_PASSWORD or --password-file")
     return Login(name, password) if name else Login(None, None)
@@ -218,38 +240,51 @@ def _list(arguments: argparse.Namespace) -> int:
                 sys.stderr.write(f"raftkv: {damage.text}\n")
         if generation.has_gap:
             sys.stderr.write(f"raftkv: {generation.name} has a gap in its log, so some moments cannot be restored\n")
+        if generation.is_format_1:
+            sys.stderr.write(
+                f"raftkv: an earlier release wrote {generation.name}: check that it restores with `backup verify`\n"
+            )
+    spans = [(each, span) for each in generations for span in each.spans()]
     if arguments.output == "json":
         rows = [
             {
-                "from_revision": each.bases[0].revision,
-                "from_time": each.bases[0].taken,
-                "to_revision": each.revision,
-                "to_time": each.complete_s,
-                "copies": [base._asdict() for base in each.bases],
+                "history": each.name,
+                "from_revision": span.bases[0].revision,
+                "from_time": span.bases[0].made_s,
+                "to_revision": span.revision,
+                "to_time": span.complete_s,
+                "copies": [base._asdict() for base in span.bases],
                 "log_files": len(each.logs),
             }
-            for each in generations
+            for each, span in spans
         ]
         _say(json.dumps(rows))
         return EXIT_OK
-    if not generations:
+    if not spans:
         _say(f"{target} has no complete backup.")
-    for each in generations:
-        first, until = each.bases[0], _time(each.complete_s)
-        _say(f"revisions {first.revision} to {each.revision}, from {_time(first.taken)} to {until} or later")
+    for each, span in spans:
+        first, history = span.bases[0], f", history {each.name}" if len(generations) > 1 else ""
+        times = f"from {_time(first.made_s)} to {_time(span.complete_s)} or later"
+        _say(f"revisions {first.revision} to {span.revision}, {times}{history}")
     return EXIT_OK
 
 
 def _verify(arguments: argparse.Namespace) -> int:
+    from raftkv.backup.scratch import remove_when_ended
     from raftkv.backup.verify import verify
 
     target, generations = _catalog(arguments)
     if not generations:
         raise StartError(f"{target} has no complete backup", "Start one: raftkv backup run")
     age_s = time.time() - generations[-1].complete_s  # before the work: a large backup takes longer than --max-age
-    with progress_bar("verifying") as progress:
-        verified = verify(target, generations, progress)
-    _say(f"{verified.files} files with {verified.size_bytes:,} bytes are as they were written.")
+    remove_when_ended()
+    with explained(f"cannot restore from {target} in scratch space"), progress_bar("verifying") as progress:
+        verified = verify(target, generations, progress, full=arguments.full, work_dir=arguments.work_dir)
+    if arguments.full and not verified.restored:
+        raise StartError("every snapshot expired before it was restored", "Try again, or raise --keep of the service")
+    _say(f"{verified.files} files with {verified.size_bytes:,} bytes are as they were written, and fit together.")
+    if verified.restored:
+        _say(f"Restored {verified.restored} of the snapshots with the log behind them: the state hashes match.")
     if arguments.max_age is not None and age_s > arguments.max_age:
         raise StartError(f"the backup is {age_s:.0f} s old", "Look at the log of `raftkv backup run`")
     if arguments.max_age is not None and age_s < -arguments.max_age:
@@ -286,34 +321,65 @@ def _restore(arguments: argparse.Namespace) -> int:
     has_others = member is not None and len(member.initial_cluster) > 1
     if has_others and arguments.to is None:
         raise _may_grow(arguments)
+    is_piped = arguments.snapshot == _STDOUT
+    if is_piped and sys.stdout.isatty():
+        raise UsageError("--snapshot=-: standard output is a terminal", "Redirect it, or name a file")
+    if member is None:
+        _warn_of_member_flags(arguments)
     target, generations = _catalog(arguments)
+    chosen = _chosen(generations, arguments.history)
     remove_when_ended()
+    file = None if member is not None or is_piped else Path(arguments.snapshot)
     # Inside a data directory that exists: it may be a volume, and the only place with disk space or write access.
-    beside = arguments.snapshot if member is None else member.data_dir / "member"
+    beside = file if member is None else member.data_dir / "member"
     with (
         explained(f"cannot restore from {target}"),
-        scratch_directory("restore", _place_beside(beside)) as scratch,
+        scratch_directory("restore", beside and _place_beside(beside)) as scratch,
     ):
-        path = arguments.snapshot or scratch / "snapshot.db"
+        path = file or scratch / "snapshot.db"
         with progress_bar("replaying") as progress:
-            made = make_snapshot(target, generations, wanted, path, progress)
+            made = make_snapshot(target, chosen, wanted, path, progress)
         if has_others and not made.is_final:
             raise _may_grow(arguments)
-        written = f", written {_time(made.time_s)}" if made.time_s else ""
-        _say(f"Revision {made.revision}{written}. {made.entries:,} entries of the log were applied.")
-        if arguments.snapshot is None:
+        if is_piped:
+            with path.open("rb") as snapshot:
+                shutil.copyfileobj(snapshot, sys.stdout.buffer)
+            sys.stdout.buffer.flush()
+        history = made.history if len(generations) > 1 else ""
+        details = (f", written {_time(made.time_s)}" if made.time_s else "") + (history and f", of history {history}")
+        report = sys.stderr if is_piped else sys.stdout
+        report.write(f"Revision {made.revision}{details}. {made.entries:,} entries of the log were applied.\n")
+        if member is not None:
             arguments.file = path
-            restore_from(arguments, f"with --to={_again(wanted)}")
-        elif arguments.bump_revision or arguments.mark_compacted:
-            sys.stderr.write(
-                "raftkv: the file has the revisions of that moment. When you restore members from it, give "
-                "--bump-revision and --mark-compacted to `raftkv snapshot restore`\n"
-            )
+            restore_from(arguments, f"with --to={_again(wanted)}{history and f' --history={history}'}")
     return EXIT_OK
+
+
+def _chosen(generations: list[Generation], history: str | None) -> list[Generation]:
+    if history is None:
+        return generations
+    for each in generations:
+        if each.name == history:
+            each.lost_later = None  # the newest moment of this one is wanted, whatever came later
+            return [each]
+    raise StartError(f"the backup has no history {history!r}", "`raftkv backup list -o json` prints their names")
+
+
+def _warn_of_member_flags(arguments: argparse.Namespace) -> None:
+    """--snapshot makes no member."""
+    flags = Parser()
+    add_restore_flags(flags)
+    given = [name for name, action in flags.options().items() if getattr(arguments, action.dest, None)]
+    if given:
+        sys.stderr.write(
+            f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(given)} to "
+            "`raftkv snapshot restore`\n"
+        )
 
 
 def _may_grow(arguments: argparse.Namespace) -> StartError:
     to = "" if arguments.to is None else f" --to={shlex.quote(arguments.to)}"
+    to += "" if arguments.history is None else f" --history={shlex.quote(arguments.history)}"
     return StartError(
         "the backup may still grow at that moment, and members with different states refuse each other",
         f"Write it to one file: raftkv backup restore {shlex.quote(arguments.target)}{to} --snapshot=FILE. Then "

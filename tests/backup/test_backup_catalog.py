@@ -18,6 +18,7 @@ import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import nullcontext
+from functools import reduce
 from hashlib import sha256
 from http.server import ThreadingHTTPServer
 from pathlib import Path
@@ -35,6 +36,7 @@ from raftkv.backup import service as service_module
 from raftkv.backup.catalog import Base, Generation, LogName, Status, expired, plan, read_catalog, read_restorable
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
 from raftkv.backup.health import HEALTHY_S, Health, serve_health
+from raftkv.backup.position import Position, position_after
 from raftkv.backup.replay import Moment, _check_reached, _taken_back, make_snapshot
 from raftkv.backup.service import Schedule, Service
 from raftkv.backup.targets import Target, open_target
@@ -54,8 +56,8 @@ GENERATION = "20261221T000000Z-00000000"
 def _put_base(target: Target, index: int, taken_s: int = 1, generation: str = GENERATION) -> None:
     """A complete copy of the store with 5 bytes."""
     name = f"{generation}/base-{index:020}-00000000"
-    fields = {"format": 1, "cluster_id": "c", "last_index": index, "term": 3, "revision": 7, "time": 1}
-    fields |= {"taken": taken_s}
+    fields = {"format": 2, "cluster_id": "c", "last_index": index, "term": 3, "revision": 7, "time": 1}
+    fields |= {"taken": taken_s, "state_hash": 0, "origin": 0}
     target.put(f"{name}.db", b"store")
     digest = sha256(b"store").hexdigest()
     target.put(f"{name}.json", json.dumps(fields | {"size_bytes": 5, "sha256": digest}).encode())
@@ -64,6 +66,15 @@ def _put_base(target: Target, index: int, taken_s: int = 1, generation: str = GE
 def _log(first: int, last: int, generation: str = GENERATION) -> str:
     """The name of its file."""
     return f"{generation}/log-{first:020}-{last:020}"
+
+
+def _piece(piece: backup_pb2.LogPiece, generation: str = GENERATION) -> service_module._Piece:
+    summary = logfile.Summary(0, Position(piece.index, piece.term), position_after(piece), piece.revision, piece.time)
+    return service_module._Piece(generation, summary, piece)
+
+
+def _encode(pieces: list[backup_pb2.LogPiece]) -> bytes:
+    return logfile.encode(reduce(logfile.Summary.followed_by, (_piece(each).summary for each in pieces)), pieces)
 
 
 def _service(target: Any, write_every_s: float = 1) -> Service:
@@ -78,7 +89,7 @@ def _generation(number: int, *bases: tuple[int, int], logs: tuple[tuple[int, int
     made = Generation(name, logs=[LogName(*each, f"{name}/log-{each[0]}-{each[1]}") for each in logs])
     for index, day in bases:
         file = f"{name}/base-{index}.db"
-        made.bases.append(Base(1, "c", index, 1, index, day * DAY_S, day * DAY_S, 10, "", file))
+        made.bases.append(Base(2, "c", index, 1, index, day * DAY_S, day * DAY_S, 10, "", file))
         made.stores.append((index, file))
     return made
 
@@ -125,7 +136,7 @@ def test_the_newest_moment_is_in_the_generation_that_went_on_longest(tmp_path: P
     for name, taken_s, last, confirmed_s in ((names[0], 10, 900, ended_s), (names[1], 40, 70, 60)):
         _put_base(target, 50, taken_s, name)
         piece = backup_pb2.LogPiece(index=last - 1, entries=encode_entries([Entry(1, last)]))
-        target.put(_log(51, last, name), logfile.encode([piece]))
+        target.put(_log(51, last, name), _encode([piece]))
         status = {"confirmed": confirmed_s, "last_index": last, "revision": last}
         target.put(f"{name}/status.json", json.dumps(status).encode())
     found = plan(read_restorable(target))
@@ -141,7 +152,7 @@ def test_a_time_before_the_cluster_went_back_is_taken_from_the_log_of_then() -> 
     old, new = _generation(1, (10, 1), logs=((11, 60),)), _generation(3, (20, 3))
     old.status = Status(2 * DAY_S, 60, 60)
     new.bases[0] = new.bases[0]._replace(time=DAY_S)
-    for time_s, generation in ((2 * DAY_S, old), (2 * DAY_S + 1, new), (3 * DAY_S, new)):
+    for time_s, generation in ((2 * DAY_S, old), (2 * DAY_S + 1, old), (3 * DAY_S, new)):
         found = plan([old, new], time_s=time_s)
         assert found is not None
         assert found.generation is generation
@@ -217,7 +228,7 @@ def test_a_wrong_clock_of_the_service_deletes_no_kept_moment(tmp_path: Path) -> 
 
 
 def test_damaged_files_are_refused(tmp_path: Path) -> None:
-    data = logfile.encode([backup_pb2.LogPiece(index=7, entries=b"entries")])
+    data = _encode([backup_pb2.LogPiece(index=7, entries=encode_entries([Entry(1, 8)]))])
     assert logfile.decode(data, "f")[0].index == 7
     for at in (0, 25, len(data) - 1):
         damaged = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
@@ -249,7 +260,7 @@ def test_a_damaged_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -
     for index in (1, 5):
         _put_base(target, index)
     entries = encode_entries([Entry(3, index) for index in range(2, 10)])
-    target.put(_log(2, 9), logfile.encode([backup_pb2.LogPiece(index=1, entries=entries)]))
+    target.put(_log(2, 9), _encode([backup_pb2.LogPiece(index=1, entries=entries)]))
     target.put(f"{GENERATION}/base-00000000000000000005-00000000.json", b'{"format": 1, "clu')
     [found] = read_restorable(target)
     assert [base.last_index for base in found.bases] == [1], "the log leads from there to every moment"
@@ -257,7 +268,7 @@ def test_a_damaged_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -
         verify(target, [found])
     service = _service(target)
     asyncio.run(service._resume(read_catalog(target)))
-    assert service._position == (9, 3), "the service goes on"
+    assert service._position == Position(9, 3), "the service goes on"
     _put_base(target, 8)
     [found] = read_catalog(target)
     assert {name[-8:] for name in expired([found], DAY_S) if "00005-" in name} == {"000.json", "00000.db"}
@@ -299,36 +310,10 @@ def test_a_service_goes_on_behind_the_last_entry_and_not_behind_the_copy(tmp_pat
     target = open_target(str(tmp_path))
     _put_base(target, 600)
     entries = encode_entries([Entry(2, 499), Entry(3, 500)])
-    target.put(_log(499, 500), logfile.encode([backup_pb2.LogPiece(index=498, entries=entries)]))
+    target.put(_log(499, 500), _encode([backup_pb2.LogPiece(index=498, entries=entries)]))
     service = _service(target)
     asyncio.run(service._resume(read_catalog(target)))
-    assert service._position == (500, 3)
-
-
-def test_a_cluster_that_was_made_anew_is_not_taken_for_the_old_one(tmp_path: Path) -> None:
-    """Restored with the same settings, it has the same id, and in time an entry with the same position."""
-    target = open_target(str(tmp_path))
-    _put_base(target, 1)
-    entries = encode_entries([Entry(3, 2)])
-    target.put(_log(2, 2), logfile.encode([backup_pb2.LogPiece(index=1, entries=entries, state_hash=5)]))
-
-    async def generation_after(state_hash: int) -> str:
-        async def log(index: int, term: int) -> AsyncIterator[backup_pb2.LogPiece]:
-            yield backup_pb2.LogPiece(cluster_id=12, index=index, term=term, state_hash=state_hash, revision=7)
-            is_read.set()
-            await asyncio.sleep(DAY_S)
-
-        service, is_read = _service(target), asyncio.Event()
-        service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
-        await service._resume(read_catalog(target))
-        reading = asyncio.create_task(service._read_log())
-        await is_read.wait()
-        reading.cancel()
-        return service._generation
-
-    for state_hash in (0, 5):  # 0: the member no longer knows it
-        assert asyncio.run(generation_after(state_hash)) == GENERATION
-    assert asyncio.run(generation_after(6)) != GENERATION
+    assert service._position == Position(500, 3)
 
 
 def test_a_service_that_wrote_no_log_yet_goes_on_behind_the_first_copy(tmp_path: Path) -> None:
@@ -337,7 +322,7 @@ def test_a_service_that_wrote_no_log_yet_goes_on_behind_the_first_copy(tmp_path:
         _put_base(target, index)
     service = _service(target)
     asyncio.run(service._resume(read_catalog(target)))
-    assert service._position == (400, 3)
+    assert service._position == Position(400, 3)
 
 
 def test_a_service_starts_although_another_one_joins_files_meanwhile(
@@ -347,18 +332,18 @@ def test_a_service_starts_although_another_one_joins_files_meanwhile(
     target = open_target(str(tmp_path))
     _put_base(target, 1)
     pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
-    target.put(_log(3, 3), logfile.encode(pieces[1:]))
+    target.put(_log(3, 3), _encode(pieces[1:]))
     get = target.get
 
     def joins_first(name: str) -> bytes:
         if name == _log(3, 3):
-            target.put(_log(2, 3), logfile.encode(pieces))
+            target.put(_log(2, 3), _encode(pieces))
             target.delete([name])
         return get(name)
 
     async def start() -> None:
         running = asyncio.create_task(service.run())
-        await until(lambda: service._position[0])
+        await until(lambda: service._position.last_index)
         running.cancel()
 
     async def nothing() -> None: ...
@@ -368,7 +353,7 @@ def test_a_service_starts_although_another_one_joins_files_meanwhile(
     for task in ("_read_log", "_write_log", "_take_bases"):
         monkeypatch.setattr(service, task, nothing)
     asyncio.run(start())
-    assert service._position == (3, 1)
+    assert service._position == Position(3, 1)
 
 
 def test_a_restore_looks_for_a_right_time_in_files_that_are_joined_meanwhile(
@@ -382,12 +367,12 @@ def test_a_restore_looks_for_a_right_time_in_files_that_are_joined_meanwhile(
     pieces = [backup_pb2.LogPiece(index=each.index - 1, entries=encode_entries([each])) for each in entries]
     small = [_log(at, at) for at in (2, 3)]
     for each, piece in zip(small, pieces, strict=True):
-        target.put(each, logfile.encode([piece]))
+        target.put(each, _encode([piece]))
     get = target.get
 
     def joins_first(name: str) -> bytes:
         if name in small:
-            target.put(_log(2, 3), logfile.encode(pieces))
+            target.put(_log(2, 3), _encode(pieces))
             target.delete(small)
         return get(name)
 
@@ -411,12 +396,12 @@ def test_verify_reads_a_file_into_which_others_were_joined_meanwhile(tmp_path: P
     pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
     small = [_log(at, at) for at in (2, 3)]
     for each, piece in zip(small, pieces, strict=True):
-        target.put(each, logfile.encode([piece]))
+        target.put(each, _encode([piece]))
     listed = read_restorable(target)
-    joined = logfile.encode(pieces)
+    joined = _encode(pieces)
     target.put(_log(2, 3), joined)
     target.delete(small)
-    assert verify(target, listed) == (2, 5 + len(joined))
+    assert verify(target, listed) == (2, 5 + len(joined), 0)
 
 
 def test_a_list_that_is_made_while_files_are_joined_has_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -427,13 +412,13 @@ def test_a_list_that_is_made_while_files_are_joined_has_no_gap(tmp_path: Path, m
     pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3, 4)]
     small = [_log(at, at) for at in (2, 3, 4)]
     for each, piece in zip(small, pieces, strict=True):
-        target.put(each, logfile.encode([piece]))
+        target.put(each, _encode([piece]))
     names, lists = target.names, iter(range(100))
 
     def joins_meanwhile() -> list[str]:
         found = names()
         if next(lists) == 1:
-            target.put(_log(2, 4), logfile.encode(pieces))
+            target.put(_log(2, 4), _encode(pieces))
             target.delete(small)
             return [each for each in found if each not in small]
         return found
@@ -472,7 +457,7 @@ def test_verify_needs_no_room_for_a_copy_of_the_store(tmp_path: Path, monkeypatc
     target = open_target(str(tmp_path))
     _put_base(target, 1)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "no room"))
-    assert verify(target, read_restorable(target)) == (1, 5)
+    assert verify(target, read_restorable(target)) == (1, 5, 0)
 
 
 def test_verify_notices_that_a_copy_of_the_store_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -502,10 +487,10 @@ def test_under_load_a_file_is_written_only_every_so_often() -> None:
             arrive()
 
     def arrive() -> None:
-        index = service._position[0] + 1
+        index = service._position.last_index + 1
         entries = encode_entries([Entry(1, index)])
-        service._waiting.append(("g", backup_pb2.LogPiece(index=index - 1, entries=entries)))
-        service._position = index, 1
+        service._waiting.append(_piece(backup_pb2.LogPiece(index=index - 1, entries=entries)))
+        service._position = Position(index, 1)
 
     async def run() -> float:
         began_s = time.monotonic()
@@ -642,7 +627,7 @@ def test_the_address_for_metrics(
 def test_the_store_is_copied_although_the_clock_was_ahead_at_the_last_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else there is no new copy until the clock has caught up, and no old file is deleted."""
     service = _service(None)
-    service._position, service._health.base_s = (7, 1), int(time.time()) + 30 * DAY_S
+    service._position, service._health.base_s = Position(7, 1), int(time.time()) + 30 * DAY_S
     is_taken = asyncio.Event()
 
     async def take() -> None:
@@ -692,7 +677,7 @@ def test_joined_files_have_every_entry_of_the_small_ones(tmp_path: Path, monkeyp
     async def write(indexes: range) -> None:
         for index in indexes:
             piece = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
-            service._waiting.append((GENERATION, piece))
+            service._waiting.append(_piece(piece))
             assert await service._write_next(1) == 1
             [made] = read_catalog(target)
             chain = made.chain(0)
@@ -716,7 +701,7 @@ def test_files_that_cannot_be_deleted_end_no_backup(tmp_path: Path, monkeypatch:
         async with asyncio.timeout(PATIENCE_S):
             for index in range(1, 10):
                 piece = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
-                service._waiting.append((GENERATION, piece))
+                service._waiting.append(_piece(piece))
                 await service._write_next(1)
 
     monkeypatch.setattr(service_module, "JOINED_FILES", 4)
@@ -778,9 +763,13 @@ def _copies_of_the_store(monkeypatch: pytest.MonkeyPatch, *copies: Base) -> None
         base = left.pop(0) if len(left) > 1 else left[0]
         return base._replace(taken=taken_s, name=f"{generation}/base-{base.last_index:020}-00000000.db")
 
+    async def has_state(_client: Any, _position: Position) -> bool:
+        return True
+
     monkeypatch.setattr(service_module, "FIRST_PAUSE_S", 0.01)
     monkeypatch.setattr(service_module, "take_store", take_store)
     monkeypatch.setattr(service_module, "describe", describe)
+    monkeypatch.setattr(service_module, "has_state", has_state)
 
 
 def test_a_missing_work_directory_ends_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -788,7 +777,7 @@ def test_a_missing_work_directory_ends_no_backup(tmp_path: Path, monkeypatch: py
     (tmp_path / "target").mkdir()
     target, work_dir = open_target(str(tmp_path / "target")), tmp_path / "work"
     service = Service(_service(target)._client, target, Schedule(1, 1, 1), Health(), work_dir)
-    service._generation, service._position, service._cluster_id = GENERATION, (7, 1), "c"
+    service._generation, service._position, service._cluster_id = GENERATION, Position(7, 1), "c"
     service._follows.set()
     _copies_of_the_store(monkeypatch, _generation(1, (7, 1)).bases[0])
 
@@ -884,14 +873,14 @@ def test_the_store_is_copied_only_while_the_log_goes_on(tmp_path: Path, monkeypa
     nothing about its log. A restore would give the data of the wrong cluster."""
     target = open_target(str(tmp_path))
     service, has_majority = _service(target, 0.01), asyncio.Event()
-    service._generation, service._position, service._cluster_id = GENERATION, (7, 1), "c"
-    base = _generation(1, (9, 1)).bases[0]
+    service._generation, service._position, service._cluster_id = GENERATION, Position(7, 1, 5), "c"
+    base = _generation(1, (7, 1)).bases[0]
     _copies_of_the_store(monkeypatch, base._replace(cluster_id="d"), base)
 
     async def log(_index: int, _term: int) -> AsyncIterator[backup_pb2.LogPiece]:
         if not has_majority.is_set():
             raise Unavailable("etcdserver: no leader", Code.UNAVAILABLE)
-        yield backup_pb2.LogPiece(cluster_id=12, index=7, term=1, revision=7, time=1)
+        yield backup_pb2.LogPiece(cluster_id=12, index=7, term=1, state_hash=5, revision=7, time=1)
         await asyncio.sleep(DAY_S)
 
     async def run() -> None:
@@ -915,9 +904,11 @@ def test_a_backup_by_cron_deletes_what_is_too_old(tmp_path: Path, monkeypatch: p
     target, now_s = open_target(str(tmp_path)), int(time.time())
     for index, days in ((1, 9), (2, 8), (3, 2)):
         _put_base(target, index, now_s - days * DAY_S)
+    entries = encode_entries([Entry(3, 2), Entry(3, 3)])
+    target.put(_log(2, 3), _encode([backup_pb2.LogPiece(index=1, entries=entries, state_hash=5)]))
 
     async def log(index: int, term: int) -> AsyncIterator[backup_pb2.LogPiece]:
-        yield backup_pb2.LogPiece(cluster_id=12, index=index, term=term)
+        yield backup_pb2.LogPiece(cluster_id=12, index=index, term=term, state_hash=5)
         yield backup_pb2.LogPiece(cluster_id=12, index=index, entries=encode_entries([Entry(3, index + 1)]))
         await asyncio.sleep(0.5)
         yield backup_pb2.LogPiece(cluster_id=12, index=index + 1, term=3, revision=8, time=now_s)

@@ -18,6 +18,7 @@ from raftkv.backend import Backend, Meta
 from raftkv.backend.copies.saved_store import SavedStore
 from raftkv.backup import logfile
 from raftkv.backup.catalog import read_restorable
+from raftkv.backup.position import Position
 from raftkv.backup.replay import Moment, make_snapshot
 from raftkv.backup.targets import open_target
 from raftkv.client import Client
@@ -100,7 +101,9 @@ def test_a_restore_goes_on_when_the_service_joins_files_meanwhile(
     [generation] = listed
     logs = sorted(generation.logs)
     pieces = [piece for each in logs for piece in logfile.decode(target.get(each.name), each.name)]
-    target.put(f"{generation.name}/log-{logs[0].first:020}-{logs[-1].last:020}", logfile.encode(pieces))
+    first, last = (logfile.summary_of(target.get(each.name), each.name) for each in (logs[0], logs[-1]))
+    joined = logfile.encode(first.followed_by(last), pieces)
+    target.put(f"{generation.name}/log-{logs[0].first:020}-{logs[-1].last:020}", joined)
     target.delete([each.name for each in logs])
     assert make_snapshot(target, listed, Moment(), tmp_path / "s.db").revision == revision
 
@@ -175,7 +178,8 @@ def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Clie
     for entries in (wrong, right):
         first, end = entries[0].index, entries[-1].index
         piece = backup_pb2.LogPiece(index=first - 1, entries=encode_entries(entries), revision=1, time=now_s + 20)
-        target.put(f"{generation.name}/log-{first:020}-{end:020}", logfile.encode([piece]))
+        summary = logfile.Summary(generation.bases[0].origin, Position(first - 1), Position(end), 1, piece.time)
+        target.put(f"{generation.name}/log-{first:020}-{end:020}", logfile.encode(summary, [piece]))
     for time_s, more in ((now_s - 1, 2), (now_s, 3), (now_s + 15, 4), (now_s + 20, 5)):
         made = make_snapshot(target, read_restorable(target), Moment(time_s=time_s), tmp_path / "s.db")
         assert made.revision == revision + more
