@@ -17,6 +17,11 @@ class _HelpPrinted(Exception):
     """Raised where argparse would end the process."""
 
 
+class _Ignore(argparse.Action):
+    def __call__(self, _parser: object, arguments: argparse.Namespace, _value: object, flag: str | None = None) -> None:
+        arguments.ignored = (*arguments.ignored, flag)
+
+
 class Parser(argparse.ArgumentParser):
     """Raises UsageError for invalid arguments. Call `read` or `read_verb`, not `parse_args`."""
 
@@ -34,12 +39,16 @@ class Parser(argparse.ArgumentParser):
         return action
 
     def ignore(self, flags: Iterable[Flag]) -> None:
-        """Accepts these flags too, unless it has them. They have no effect, and the help leaves them out."""
+        """Accepts these flags too, unless it has them. They have no effect, and the help leaves them out.
+
+        `ignored` in the arguments lists those that were given."""
         for flag in flags:
             names = [f"--{flag.name}", *([f"-{flag.short}"] if flag.short else [])]
             if names[0] not in self._option_string_actions:
-                action = "store_true" if flag.kind is SWITCH else "store"
-                self.add_argument(*names, action=action, dest="ignored", help=argparse.SUPPRESS)
+                nargs = 0 if flag.kind is SWITCH else None
+                self.add_argument(
+                    *names, action=_Ignore, nargs=nargs, dest="ignored", default=(), help=argparse.SUPPRESS
+                )
 
     def flags(self) -> dict[str, Flag]:
         """Its long flags and those of its verbs, to tell which words are values."""

@@ -3,39 +3,43 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.cli.arguments import Parser
 from raftkv.cli.command import EXIT_OK, program_name
+from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
 from raftkv.cli.output import gotext
 from raftkv.cli.progress import progress_bar
-from raftkv.cli.target import HINT_UNAVAILABLE, add_target_flags, credentials_of, endpoint_of, use_environment
-from raftkv.cli.tls import given_tls_flags, tls_for
+from raftkv.cli.target import add_target_flags, targets_of, use_environment
+from raftkv.cli.tls import given_tls_flags
 from raftkv.cli.verbs.connection import SHARED, SHARED_FLAGS
+from raftkv.cli.verbs.failures import complain, read_to_the_end
 from raftkv.cli.verbs.flags import TEXT, Flag
 from raftkv.cli.verbs.running import first_argument
 from raftkv.config.errors import StartError, UsageError
 from raftkv.config.remedies import remedy_for
-from raftkv.paths import exists, is_directory
+from raftkv.encryption import HEAD_BYTES, CorruptCiphertext, EncryptionError, is_encrypted
+from raftkv.paths import exists, is_directory, is_file
+from raftkv.unnamed_file import unnamed_file
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from raftkv.config.urls import Url
-    from raftkv.server.offline.backup import Credentials, SavedOffline, SnapshotStatus
+    from raftkv.server.offline.backup import SavedOffline, SnapshotStatus
     from raftkv.server.offline.restore import Restored
 
 _DESCRIPTION = """\
 Saves, inspects and restores backups.
 
 Back up a running cluster, and make a new cluster of three members from the backup:
-  raftkv snapshot save backup.db --endpoints=10.0.0.1:2379
+  raftkv snapshot save backup.db --endpoints=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
   raftkv snapshot status backup.db
   raftkv snapshot restore backup.db --name=m1 --data-dir=/var/lib/raftkv \\
       --initial-cluster=m1=http://10.0.1.1:2380,m2=http://10.0.1.2:2380,m3=http://10.0.1.3:2380 \\
@@ -52,8 +56,12 @@ Move from etcd, with its snapshot or with the data directory of a stopped member
 _SAVE = """\
 Saves the store of one member to FILE, as it is at one moment, with a SHA-256 at the end. The cluster keeps working.
 
-Any member will do; it saves what it has applied. The data goes to FILE.part, which becomes FILE when it is complete,
-verified and on disk. An older FILE stays until then. If authentication is on, the user root is needed.
+The snapshot has every write that was acknowledged before the command began: it comes from one of --endpoints that has
+confirmed with a majority that it is current. If none can, the command fails; with --allow-stale it saves from the
+member with the highest revision, and warns. If authentication is on, the user root is needed.
+
+The data goes to FILE.part, which becomes FILE when it is complete, verified and on disk. An older FILE stays until
+then. With - it goes to standard output, and only the exit code tells whether it is complete.
 
 With --data-dir, the store of a stopped member is saved. Entries that a crash has left only in its log are included, if
 they are known to be committed. If a majority of the cluster is running, ask a running member instead: it knows more.
@@ -86,6 +94,8 @@ revisions get the error "compacted", and clients then list everything again.
 """
 
 
+_EPILOG: Final = "Other flags that etcdctl takes for every command are accepted, and have no effect."
+
 _OUTPUT_FLAGS: Final = ("-w", "-o", "--write-out", "--output")
 _FORMATS: Final = ("simple", "table", "json", "fields")
 
@@ -100,12 +110,18 @@ def make_parser() -> Parser:
     verbs = parser.add_subparsers(dest="verb", metavar="COMMAND", title="commands")
 
     def add(name: str, help_: str, description: str) -> Parser:
-        verb = verbs.add_parser(name, help=help_, description=description)
-        verb.add_argument("file", metavar="FILE", type=Path, help="the snapshot file")
+        verb = verbs.add_parser(name, help=help_, description=description, epilog=_EPILOG)
+        stream = "output" if name == "save" else "input"
+        verb.add_argument("file", metavar="FILE", type=_file, help=f"the snapshot file; -: standard {stream}")
         return verb
 
     save = add("save", "back up the store of a member, running or stopped", _SAVE)
     add_target_flags(save)
+    stale = "if no member can confirm that it is current, save what one has, with a warning"
+    # etcdctl saves without a majority, and runbooks for a disaster rely on that.
+    save.add_argument(
+        "--allow-stale", action=argparse.BooleanOptionalAction, help=f"{stale} ({'no' if is_raftkv else 'yes'})"
+    )
     save.add_argument(
         "--data-dir", type=Path, metavar="DIR", help="save the store of a stopped member: its data directory"
     )
@@ -118,6 +134,7 @@ def make_parser() -> Parser:
         default="raftkv" if is_raftkv else "etcd",
         help="raftkv: the store as it is, which is faster; etcd: what etcdutl and etcd can restore (%(default)s)",
     )
+    add_encrypt_flag(save, "the snapshot")
     status = add("status", "verify a snapshot and print its revision, size and number of keys", _STATUS)
     help_ = f"output format ({'table on a terminal, else ' if is_raftkv else ''}simple)"
     status.add_argument(*_OUTPUT_FLAGS, dest="output", choices=_FORMATS, help=help_)
@@ -133,6 +150,7 @@ def make_parser() -> Parser:
     restore.add_argument("--etcd-wal-dir", type=Path, metavar="DIR", help=etcd_wal)
     restore.add_argument("--skip-hash-check", action="store_true", help=skip)
     for offline in (status, hashkv, restore):
+        add_identity_flag(offline)
         offline.ignore(OFFLINE_IGNORED)
     return parser
 
@@ -162,6 +180,11 @@ def add_restore_flags(restore: Parser) -> None:
     restore.add_argument("--mark-compacted", action="store_true", help=mark)
 
 
+def _file(text: str) -> Path | None:
+    """None: standard input or output. A Path could not tell - from ./-."""
+    return None if text == "-" else Path(text)
+
+
 def _revisions(text: str) -> int:
     if not (text.isascii() and text.isdigit()):
         raise argparse.ArgumentTypeError(f"{text!r} is not a number of revisions")
@@ -180,11 +203,67 @@ def run(argv: Sequence[str]) -> int:
     arguments = make_parser().read_verb(argv)
     if isinstance(arguments, int):
         return arguments
-    if arguments.verb != "save":
-        with explained(f"{arguments.file} cannot be read"):
-            _reject_missing_etcd_db(arguments.file)
-    _VERBS[arguments.verb](arguments)
+    _report_without_effect(arguments.ignored)
+    if arguments.verb == "save":
+        _save(arguments)
+    else:
+        with _readable(arguments) as arguments.file:
+            _READERS[arguments.verb](arguments)
     return EXIT_OK
+
+
+def _report_without_effect(flags: Iterable[str], where: str = "on this command") -> None:
+    """Not under the names of etcd's tools, which ignore these flags silently."""
+    if program_name() == "raftkv":
+        for flag in dict.fromkeys(flags):
+            complain(f"{flag} has no effect {where}")
+
+
+def _scratch_place(arguments: argparse.Namespace) -> Path | None:
+    """For a restore the new member's disk, because the directory for temporary files (None) is often small."""
+    if arguments.verb != "restore":
+        return None
+    data_dir = new_member(arguments).data_dir.absolute()  # rejects bad flags before the input is consumed
+    return next(each for each in (data_dir, *data_dir.parents) if is_directory(each))
+
+
+@contextmanager
+def _readable(arguments: argparse.Namespace) -> Iterator[Path]:
+    """FILE itself, or a temporary file with the piped or decrypted snapshot, which is not read in order."""
+    from raftkv.backend.copies.snapshot_file import PIECE_BYTES
+
+    identities, file = identities_of(arguments), arguments.file
+    if file is None and (sys.stdin is None or sys.stdin.isatty()):
+        raise UsageError("- reads the snapshot from standard input, but nothing is piped into it", "Name a file")
+    if file is not None and not _is_encrypted_file(file):
+        yield file
+        return
+    name, place = str(file or "standard input"), _scratch_place(arguments)
+    failed = f"{name} cannot be buffered in {place or 'the directory for temporary files'}"
+    with ExitStack() as stack:
+        with explained(failed, "" if place else "TMPDIR names the place"):
+            source = sys.stdin.buffer if file is None else stack.enter_context(file.open("rb"))
+            path = stack.enter_context(unnamed_file(place))
+            head = source.read(HEAD_BYTES)
+            pieces = chain([head], iter(partial(source.read, PIECE_BYTES), b""))
+            with path.open("wb") as buffered:
+                if is_encrypted(head):
+                    identities.decrypt(pieces, buffered.write, name)
+                else:
+                    buffered.writelines(pieces)
+        try:
+            yield path
+        except StartError as failure:
+            raise type(failure)(failure.text.replace(str(path), name), failure.hint) from failure
+
+
+def _is_encrypted_file(file: Path) -> bool:
+    with explained(f"{file} cannot be read"):
+        _reject_missing_etcd_db(file)
+        if not is_file(file):
+            return False
+        with file.open("rb") as opened:
+            return is_encrypted(opened.read(HEAD_BYTES))
 
 
 def _reject_missing_etcd_db(file: Path) -> None:
@@ -199,7 +278,7 @@ def _reject_missing_etcd_db(file: Path) -> None:
 
 @contextmanager
 def explained(failed: str, hint: str = "") -> Iterator[None]:
-    """Turns errors of the disk, the store and the log into a StartError."""
+    """Turns errors of the disk, the store, the log and decryption into a StartError."""
     from raftkv.backend import BackendError
     from raftkv.wal import WalError
 
@@ -211,6 +290,10 @@ def explained(failed: str, hint: str = "") -> Iterator[None]:
         raise StartError(f"{failed}: {failure}", _joined(remedy_for(failure), hint)) from failure
     except (BackendError, WalError) as failure:
         raise StartError(str(failure), _joined(remedy_for(failure), hint)) from failure
+    except EncryptionError as failure:
+        raise StartError(failure.text, failure.hint) from failure
+    except CorruptCiphertext as failure:
+        raise StartError(str(failure), "Use another snapshot") from failure
 
 
 def _joined(*sentences: str) -> str:
@@ -223,93 +306,72 @@ def _joined(*sentences: str) -> str:
 def _save(arguments: argparse.Namespace) -> None:
     online = [f"--{flag}" for flag in ("endpoints", "user", "password") if getattr(arguments, flag) is not None]
     online += given_tls_flags(arguments)
-    if arguments.data_dir is None:
-        if arguments.wal_dir is not None:
-            raise UsageError("--wal-dir needs --data-dir")
-        _save_online(arguments)
-    elif online:
+    if arguments.data_dir is None and arguments.wal_dir is not None:
+        raise UsageError("--wal-dir needs --data-dir")
+    if arguments.data_dir is not None and online:
         raise UsageError(f"--data-dir is for a stopped member, {online[0]} for a running one", "Give only one of them")
-    else:
-        _save_offline(arguments)
+    arguments.recipients = recipients_of(arguments)
+    save = _save_online if arguments.data_dir is None else _save_offline
+    if arguments.file is not None:
+        _say(save(arguments, arguments.file, str(arguments.file)))
+        return
+    if sys.stdout is None or sys.stdout.isatty():
+        raise UsageError("- writes the snapshot to standard output, which is a terminal or closed", "Redirect it")
+    with read_to_the_end("The snapshot is incomplete"):
+        said = save(arguments, sys.stdout.fileno(), "standard output")
+    sys.stderr.write(f"{said}\n")
 
 
-def _save_online(arguments: argparse.Namespace) -> None:
-    names_user = arguments.user is not None
+def _save_online(arguments: argparse.Namespace, destination: Path | int, name: str) -> str:
+    """What to tell the user."""
     use_environment(arguments)
-    url = endpoint_of(arguments)
-    tls = tls_for(url, arguments)
-    credentials = credentials_of(arguments)
+    targets = targets_of(arguments)
     # Imported late: --help must not load a server.
+    import asyncio
+
     import uvloop
 
-    from raftkv.rpc.codes import RpcError
-    from raftkv.server.offline.backup import save_online
-    from raftkv.server.security.login import AUTH_IS_OFF
+    from raftkv.backend.copies.snapshot_file import SnapshotWriter
+    from raftkv.cli.snapshot_online import OnlineSave
 
-    with (
-        explained(f"the snapshot could not be written to {arguments.file}", "No incomplete file is left"),
-        progress_bar("saving") as progress,
-        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
-    ):
-
-        def save(login: Credentials | None) -> int:
-            return runner.run(
-                save_online(
-                    url.host,
-                    url.port,
-                    arguments.file,
-                    login,
-                    progress,
-                    tls=tls,
-                    socket=url.path,
-                    format_=arguments.format,
-                )
-            )
-
-        try:
-            try:
-                size_bytes = save(credentials)
-            except RpcError as failure:
-                if names_user or failure.text != AUTH_IS_OFF:
-                    raise
-                size_bytes = save(None)  # ETCDCTL_USER is for clusters that need it
-        except RpcError as failure:
-            raise _refused(url, failure) from failure
-    details = f": {size_bytes:,} bytes, the SHA-256 matches." if program_name() == "raftkv" else ""
-    _say(f"Snapshot saved at {arguments.file}{details}")
+    is_raftkv = program_name() == "raftkv"
+    left = "No incomplete file is left" if isinstance(destination, Path) else "What was written is incomplete"
+    with explained(f"the snapshot could not be written to {name}", left), progress_bar("saving") as progress:
+        save = OnlineSave(
+            targets,
+            lambda: SnapshotWriter(destination, arguments.recipients),
+            progress,
+            own_format=arguments.format == "raftkv",
+            allow_stale=not is_raftkv if arguments.allow_stale is None else arguments.allow_stale,
+            timeout_s=arguments.command_timeout or None,
+        )
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            saved = runner.run(save.run())
+    if saved.warning:
+        sys.stderr.write(f"{program_name()}: {saved.warning}\n")  # not "Error:", which scripts look for
+    return f"Snapshot saved at {name}" + (f": {saved.size_bytes:,} bytes, the SHA-256 matches." if is_raftkv else "")
 
 
-def _refused(url: Url, failure: Exception) -> StartError:
-    from raftkv.cli.verbs.failures import remedy
-    from raftkv.rpc.codes import Code, RpcError
-
-    assert isinstance(failure, RpcError)
-    auth = "With authentication on, only the user root can save a snapshot: --user root"
-    hints = {
-        Code.UNAVAILABLE: ("TLS:" in failure.text and remedy(failure.text)) or HINT_UNAVAILABLE,
-        Code.UNAUTHENTICATED: auth,
-        Code.PERMISSION_DENIED: auth,
-        Code.INVALID_ARGUMENT: auth,
-        Code.FAILED_PRECONDITION: "If authentication is off, omit --user",
-    }
-    hint = (
-        auth if failure.text.startswith("auth: ") else hints.get(failure.code, "")
-    )  # etcd's code for these is UNKNOWN
-    return StartError(f"cannot save a snapshot from {url.address}: {failure.text}", hint)
-
-
-def _save_offline(arguments: argparse.Namespace) -> None:
+def _save_offline(arguments: argparse.Namespace, destination: Path | int, name: str) -> str:
+    """What to tell the user."""
     from raftkv.server.offline.backup import save_offline
 
-    with (
-        explained(f"the snapshot could not be written to {arguments.file}"),
-        progress_bar("saving") as progress,
-    ):
-        saved = save_offline(arguments.data_dir, arguments.wal_dir, arguments.file, progress, format_=arguments.format)
-    _say(_describe_offline(arguments.file, saved))
+    of_calls = ("command-timeout", "dial-timeout", "insecure-transport", "allow-stale")
+    given = (f"--{flag}" for flag in of_calls if getattr(arguments, flag.replace("-", "_")) is not None)
+    _report_without_effect(given, "with --data-dir")
+    with explained(f"the snapshot could not be written to {name}"), progress_bar("saving") as progress:
+        saved = save_offline(
+            arguments.data_dir,
+            arguments.wal_dir,
+            destination,
+            progress,
+            format_=arguments.format,
+            recipients=arguments.recipients,
+        )
+    return _describe_offline(name, saved)
 
 
-def _describe_offline(file: Path, saved: SavedOffline) -> str:
+def _describe_offline(file: str, saved: SavedOffline) -> str:
     text = f"Snapshot saved at {file}: {saved.size_bytes:,} bytes, up to entry {saved.applied} of the log."
     lines = [text, *_describe_log(saved.replayed, saved.left_out)]
     if saved.last_term:
@@ -433,7 +495,12 @@ def _hashkv(arguments: argparse.Namespace) -> None:
 
 
 def _restore(arguments: argparse.Namespace) -> None:
-    restore_from(arguments, f"from the same {'directory' if is_directory(arguments.file) else 'file'}")
+    if is_directory(arguments.file):
+        _report_without_effect(["--skip-hash-check"] * arguments.skip_hash_check, "on a directory")
+        restore_from(arguments, "from the same directory")
+    else:
+        _report_without_effect(["--etcd-wal-dir"] * bool(arguments.etcd_wal_dir), "on a file")
+        restore_from(arguments, "from the same file")
 
 
 def new_member(arguments: argparse.Namespace) -> Config:
@@ -501,8 +568,7 @@ def _say(text: str) -> None:
     sys.stdout.write(f"{text}\n")
 
 
-_VERBS: Final[Mapping[str, Callable[[argparse.Namespace], None]]] = {
-    "save": _save,
+_READERS: Final[Mapping[str, Callable[[argparse.Namespace], None]]] = {
     "status": _status,
     "hashkv": _hashkv,
     "restore": _restore,

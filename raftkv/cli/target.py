@@ -1,95 +1,125 @@
-"""The flags that name the member to call and the user, as in etcdctl."""
+"""The flags that name the members to call and the user, as in etcdctl."""
 
 from __future__ import annotations
 
 import argparse
 import os
-import socket
 import sys
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from raftkv.cli.tls import add_tls_flags, given_tls_flags
+from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
+from raftkv.cli.verbs.connection import SHARED
 from raftkv.cli.verbs.flags import LIST, SWITCH
+from raftkv.config.durations import parse_seconds
 from raftkv.config.errors import UsageError
 from raftkv.config.urls import Url, with_scheme
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser
-    from raftkv.server.offline.backup import Credentials
+    from raftkv.client import AsyncClient
+
+T = TypeVar("T")
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
-CONNECT_S: Final = 1.0
-"""How long to wait for a member if others are known too."""
 HINT_UNAVAILABLE: Final = (
     "Check that the member is running, that this is its client URL (port 2379 by default), and http or https"
 )
-
-
 _WITHOUT_EFFECT: Final = (
-    "--command-timeout",
-    "--dial-timeout",
-    "--keepalive-time",
-    "--keepalive-timeout",
-    "--max-recv-bytes",
-    "--max-request-bytes",
-    "--write-out",
-    "-w",
+    "keepalive-time",
+    "keepalive-timeout",
+    "max-recv-bytes",
+    "max-request-bytes",
+    "write-out",
+    "debug",
+    "hex",
+    "insecure-discovery",
 )
 """Scripts for etcdctl give these to every command."""
-_SWITCHES_WITHOUT_EFFECT: Final = ("--debug", "--hex", "--insecure-discovery")
+
+
+class Credentials(NamedTuple):
+    user: str
+    password: str
+
+
+class Target(NamedTuple):
+    """One member, and how to call it."""
+
+    url: Url
+    credentials: Credentials | None = None
+    dial_timeout_s: float | None = None
+    cacert: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    verify: bool = True
+
+    def client(self, timeout_s: float) -> AsyncClient:
+        """Raises UsageError."""
+        from raftkv.client import AsyncClient
+
+        user, password = self.credentials or (None, None)
+        try:
+            return AsyncClient(
+                [str(self.url)],
+                user=user,
+                password=password,
+                ca=self.cacert,
+                cert=self.cert,
+                key=self.key,
+                verify=self.verify,
+                timeout=timeout_s,
+                connect_timeout=self.dial_timeout_s,
+            )
+        except ValueError as error:
+            raise UsageError(str(error)) from None
 
 
 def add_target_flags(parser: Parser) -> None:
-    parser.add_argument("--endpoints", metavar="URL", help=f"client URL of one member ({DEFAULT_ENDPOINT})")
+    parser.add_argument("--endpoints", metavar="URL,...", help=f"client URLs of members ({DEFAULT_ENDPOINT})")
     parser.add_argument("--user", metavar="NAME[:PASSWORD]", help="user to log in as; without PASSWORD it is asked for")
     parser.add_argument("--password", help="password of the user")
     add_tls_flags(parser)
-    for flag in _WITHOUT_EFFECT:
-        parser.add_argument(flag, help=argparse.SUPPRESS)
-    for flag in _SWITCHES_WITHOUT_EFFECT:
-        parser.add_argument(flag, action="store_true", help=argparse.SUPPRESS)
+    whole = "give up after this time, download included (no limit while the member responds)"
+    parser.add_argument("--command-timeout", type=_seconds, metavar="TIME", help=whole)
+    parser.add_argument("--dial-timeout", type=_seconds, metavar="TIME", help="how long to wait for a connection (5s)")
     parser.add_argument("--insecure-transport", action=argparse.BooleanOptionalAction, help=argparse.SUPPRESS)
+    parser.ignore(SHARED[name] for name in _WITHOUT_EFFECT)
+
+
+def _seconds(text: str) -> float:
+    try:
+        return parse_seconds(text)
+    except ValueError as why:
+        raise argparse.ArgumentTypeError(str(why)) from None
 
 
 def use_environment(arguments: argparse.Namespace) -> None:
     """Take what was not given from the variables of etcdctl. Raises UsageError."""
     if arguments.endpoints is None:
-        known = LIST.parse(os.environ.get("ETCDCTL_ENDPOINTS", "")) or (None,)
-        arguments.endpoints = next(filter(_listens, known[:-1]), known[-1])  # any member will do that is up
-    address = arguments.endpoints or ""
+        arguments.endpoints = ",".join(_variable("endpoints", LIST.parse) or ()) or DEFAULT_ENDPOINT
+    addresses = LIST.parse(arguments.endpoints)
     names = ["user"]
-    if not address.startswith(("http://", "unix:")):
+    if not all(each.startswith(("http://", "unix:")) for each in addresses):
         names += ["cacert", "cert", "key"]
-    for name in names:
+    parsers: dict[str, Callable[[str], object]] = dict.fromkeys(names, str)
+    parsers |= {"command_timeout": parse_seconds, "dial_timeout": parse_seconds, "insecure_transport": SWITCH.parse}
+    for name, parse in parsers.items():
         if getattr(arguments, name) is None:
-            setattr(arguments, name, os.environ.get(f"ETCDCTL_{name.upper()}") or None)
-    if arguments.insecure_transport is None:
-        arguments.insecure_transport = _switch("ETCDCTL_INSECURE_TRANSPORT", unset=True)
-    if address.startswith(("https://", "unixs:")) or _uses_tls(arguments):
-        skips = arguments.insecure_skip_tls_verify or _switch("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", unset=False)
-        arguments.insecure_skip_tls_verify = skips
+            setattr(arguments, name, _variable(name, parse))
+    if any(each.startswith(("https://", "unixs:")) for each in addresses) or _uses_tls(arguments):
+        skips = arguments.insecure_skip_tls_verify or _variable("insecure_skip_tls_verify", SWITCH.parse)
+        arguments.insecure_skip_tls_verify = bool(skips)
     if arguments.password is None and arguments.user is not None and ":" not in arguments.user:
-        arguments.password = os.environ.get("ETCDCTL_PASSWORD") or None
+        arguments.password = _variable("password", str)
 
 
-def _listens(address: str) -> bool:
-    """Whether a member accepts connections there. Also True for an invalid address, which the caller refuses."""
-    try:
-        url = Url.parse(with_scheme(address, "http"))
-        if not url.is_unix:
-            socket.create_connection((url.host, url.port), CONNECT_S).close()
-    except ValueError:
-        pass
-    except OSError:
-        return False
-    return True
-
-
-def _switch(variable: str, *, unset: bool) -> bool:
-    """Raises UsageError."""
+def _variable(name: str, parse: Callable[[str], T]) -> T | None:
+    """None if it is empty or not set. Raises UsageError."""
+    variable = f"ETCDCTL_{name.upper()}"
     text = os.environ.get(variable)
     try:
-        return bool(SWITCH.parse(text)) if text else unset
+        return parse(text) if text else None
     except ValueError as why:
         raise UsageError(f"{variable}: {why}") from None
 
@@ -99,24 +129,31 @@ def _uses_tls(arguments: argparse.Namespace) -> bool:
     return bool(given_tls_flags(arguments)) or arguments.insecure_transport is False
 
 
-def endpoint_of(arguments: argparse.Namespace) -> Url:
-    """Without a scheme, the address is called with https if a TLS flag is given, or --insecure-transport=false. Raises
-    UsageError."""
-    if arguments.endpoints == "":
+def targets_of(arguments: argparse.Namespace) -> list[Target]:
+    """After `use_environment`. Raises UsageError, and StartError for unusable TLS files."""
+    urls = _urls_of(arguments)
+    tls_for(max(urls, key=lambda url: url.is_tls), arguments)  # its errors name the flags, unlike the client's
+    plain = Target(urls[0], credentials_of(arguments), arguments.dial_timeout or None)
+    secure = plain._replace(
+        cacert=arguments.cacert, cert=arguments.cert, key=arguments.key, verify=not arguments.insecure_skip_tls_verify
+    )
+    return [(secure if url.is_tls else plain)._replace(url=url) for url in urls]
+
+
+def _urls_of(arguments: argparse.Namespace) -> Sequence[Url]:
+    """Without a scheme, an address is called with https if a TLS flag is given, or --insecure-transport=false."""
+    addresses = LIST.parse(arguments.endpoints)
+    if not addresses:
         raise UsageError("--endpoints is empty", "Name a member, or leave --endpoints out")
-    text = arguments.endpoints or DEFAULT_ENDPOINT
-    if "," in text:
-        raise UsageError("--endpoints: this command calls a single member", "Name one of them")
+    scheme = "https" if _uses_tls(arguments) else "http"
     try:
-        return Url.parse(with_scheme(text, "https" if _uses_tls(arguments) else "http").rstrip("/"))
+        return list(dict.fromkeys(Url.parse(with_scheme(each, scheme).rstrip("/")) for each in addresses))
     except ValueError as error:
         raise UsageError(f"--endpoints: {error}") from None
 
 
 def credentials_of(arguments: argparse.Namespace) -> Credentials | None:
     """Raises UsageError."""
-    from raftkv.server.offline.backup import Credentials
-
     if not arguments.user:
         if arguments.password:
             raise UsageError("--password needs --user")

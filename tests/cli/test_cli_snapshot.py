@@ -20,16 +20,16 @@ from raftkv.backup.verify import Verified
 from raftkv.bbolt.writer import file_start
 from raftkv.cli import backup
 from raftkv.cli.main import run
-from raftkv.cli.snapshot import _describe_offline, _describe_restored, _refused, make_parser
-from raftkv.cli.target import HINT_UNAVAILABLE, credentials_of, endpoint_of, use_environment
+from raftkv.cli.snapshot import _describe_offline, _describe_restored, make_parser
+from raftkv.cli.target import _urls_of, credentials_of, targets_of, use_environment
 from raftkv.config.errors import StartError, UsageError
-from raftkv.config.urls import Url
 from raftkv.membership import Member
-from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.offline.backup import SavedOffline, SnapshotStatus
 from raftkv.server.offline.restore import Restored
+from raftkv.testing import Cluster
 
 if TYPE_CHECKING:
+    from helpers.forked_cli import ForkedCli
     from helpers.processes import Program, Server
 
 Capture = pytest.CaptureFixture[str]
@@ -51,7 +51,8 @@ def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
         (["save", "f", "--data-dir=d", "--endpoints=h:1"], "--data-dir is for a stopped member, --endpoints"),
         (["save", "f", "--password=x"], "--password needs --user"),
         (["save", "f", "--user=\udcff:x"], "--user: the name or the password is not UTF-8"),
-        (["save", "f", "--endpoints=a:1,b:1"], "--endpoints: this command calls a single member\n        Name one"),
+        (["save", "f", "--command-timeout=5"], "argument --command-timeout: '5' is not a duration"),
+        (["save", "f", "--dial-timeout=-1s"], "argument --dial-timeout: '-1s' is negative"),
         (["save", "f", "--data-dir=d", "--cacert=c"], "--data-dir is for a stopped member, --cacert for"),
         (["save", "f", "--endpoints=http://a:1", "--cert=c"], "--cert needs an https:// URL, not http://a:1"),
         (["save", "f", "--endpoints=a:1", "--cert=c"], "one of --cert and --key is given without the other"),
@@ -121,7 +122,7 @@ def test_tls_from_the_environment_as_for_other_commands(
         assert not isinstance(arguments, int)
         use_environment(arguments)
         files = (arguments.cacert, arguments.cert, arguments.key, arguments.insecure_skip_tls_verify)
-        assert (str(endpoint_of(arguments)), *files) == expected
+        assert (*map(str, _urls_of(arguments)), *files) == expected
 
 
 @pytest.mark.parametrize(
@@ -138,7 +139,7 @@ def test_tls_from_the_environment_as_for_other_commands(
 def test_flags_that_scripts_give_to_every_command(flags: str, url: str, skips: bool) -> None:
     arguments = make_parser().read_verb(["save", "f", "--endpoints=m:1", *flags.split()])
     assert not isinstance(arguments, int)
-    assert str(endpoint_of(arguments)) == url
+    assert [str(each.url) for each in targets_of(arguments)] == [url]
     assert arguments.insecure_skip_tls_verify == skips
     assert credentials_of(arguments) is None
 
@@ -152,15 +153,51 @@ def test_a_snapshot_while_the_first_member_is_down(
 
 
 def test_flags_before_the_verb(capsys: Capture) -> None:
-    assert run(["snapshot", "--endpoints", "a:1,b:1", "--debug", "save", "f"]) == 2
-    assert "this command calls a single member" in capsys.readouterr().err
+    assert run(["snapshot", "--endpoints", "a:1,b", "--debug", "save", "f"]) == 2
+    assert "URL 'http://b' must have the form" in capsys.readouterr().err
 
 
-def test_a_certificate_that_cannot_be_verified_has_its_own_advice() -> None:
-    url = Url.parse("https://127.0.0.1:2379")
-    failure = RpcError(Code.UNAVAILABLE, "connecting to 127.0.0.1:2379: TLS: self-signed certificate")
-    assert _refused(url, failure).hint == "Name the CA that signed the certificate of the server: --cacert FILE"
-    assert _refused(url, RpcError(Code.UNAVAILABLE, "TLS: something new")).hint == HINT_UNAVAILABLE
+def test_a_certificate_that_cannot_be_verified_has_its_own_advice(tmp_path: Path, capsys: Capture) -> None:
+    with Cluster(1, tls=True) as cluster:
+        assert run(["snapshot", "save", str(tmp_path / "f"), f"--endpoints=https://{cluster.endpoints[0]}"]) == 1
+    assert "Name the CA that signed the certificate of the server: --cacert FILE" in capsys.readouterr().err
+
+
+def test_flags_without_effect_say_so(member: Server, tmp_path: Path, capsys: Capture) -> None:
+    file = str(tmp_path / "f")
+    assert run(["snapshot", "save", file, f"--endpoints={member.endpoint}", "--command-timeout=7d", "-w", "json"]) == 0
+    assert run(["snapshot", "--command-timeout=1s", "status", file, "--hex"]) == 0
+    assert run(["snapshot", "restore", file, f"--data-dir={tmp_path / 'new'}", "--etcd-wal-dir=w"]) == 0
+    assert run(["snapshot", "save", file, f"--data-dir={tmp_path / 'new'}", "--dial-timeout=1s"]) == 0
+    assert capsys.readouterr().err.splitlines() == [
+        "raftkv: -w has no effect on this command",
+        "raftkv: --command-timeout has no effect on this command",
+        "raftkv: --hex has no effect on this command",
+        "raftkv: --etcd-wal-dir has no effect on a file",
+        "raftkv: --dial-timeout has no effect with --data-dir",
+    ]
+
+
+@pytest.mark.parametrize("form", ["raftkv", "etcd"])
+def test_standard_output_and_input(form: str, member: Server, cli: ForkedCli, tmp_path: Path) -> None:
+    def snapshot(*argv: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+        return cli.run(["snapshot", *argv], stdin, tmp_path, {"ETCDCTL_ENDPOINTS": member.endpoint})
+
+    assert cli.run(["put", "k", form, f"--endpoints={member.endpoint}"]).returncode == 0
+    saved = snapshot("save", "-", f"--format={form}")
+    assert saved.returncode == 0
+    assert saved.stderr.startswith(b"Snapshot saved at standard output: ")
+    cut = snapshot("restore", "-", "--data-dir=new", stdin=saved.stdout[:-40])
+    assert cut.returncode == 1
+    assert cut.stderr.startswith(b"raftkv: standard input")
+    assert list(tmp_path.iterdir()) == []
+    (tmp_path / "-").write_bytes(saved.stdout)
+    for verb in ("status", "hashkv"):
+        assert snapshot(verb, "-", stdin=saved.stdout).stdout == snapshot(verb, "./-").stdout != b""
+    assert snapshot("status", "-", stdin=saved.stdout[:-32]).returncode == 0, "without a checksum"
+    assert snapshot("restore", "-", "--data-dir=new", stdin=saved.stdout).returncode == 0
+    again = snapshot("save", "-", "--data-dir=new", f"--format={form}")
+    assert snapshot("hashkv", "-", stdin=again.stdout).stdout == snapshot("hashkv", "./-").stdout
 
 
 def test_a_backup_without_a_password_says_where_to_write_it(
@@ -207,7 +244,7 @@ def test_a_backup_is_as_old_as_it_was_when_verify_began(tmp_path: Path, monkeypa
     now_s = 1060
     monkeypatch.setattr("raftkv.cli.backup.time", SimpleNamespace(time=lambda: now_s))
 
-    def takes_long(*_: object) -> Verified:
+    def takes_long(*_: object, **_options: object) -> Verified:
         nonlocal now_s
         now_s += 3600
         return Verified(1, 5)
@@ -361,7 +398,7 @@ _LEFT_OUT = (
     ],
 )
 def test_output_of_an_offline_save(saved: SavedOffline, lines: list[str]) -> None:
-    assert _describe_offline(Path("f"), saved).splitlines() == lines
+    assert _describe_offline("f", saved).splitlines() == lines
 
 
 _MISS_CHANGES = (
@@ -474,7 +511,7 @@ def test_save_in_the_format_of_etcd(raftkv_server: Server, tmp_path: Path) -> No
 def test_nobody_listens(tmp_path: Path) -> None:
     done = snapshot_command("save", tmp_path / "backup.db", "--endpoints=127.0.0.1:1")
     assert done.returncode == 1
-    assert done.stderr.startswith("raftkv: cannot save a snapshot from 127.0.0.1:1: there is no connection available")
+    assert done.stderr.startswith("raftkv: cannot save a snapshot from 127.0.0.1:1: ")
     assert "Check that the member is running" in done.stderr
     assert list(tmp_path.iterdir()) == []
 

@@ -1,15 +1,11 @@
-"""Snapshots of a stopped member, of a running one, and what is said of them."""
+"""Snapshots of a stopped member, and what is said of them."""
 
 from __future__ import annotations
 
-import asyncio
 import errno
-import hashlib
 import os
 import shutil
-import socket
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,19 +14,14 @@ from backup_support import NAMES, config, dump_backend, dump_file, live, put, re
 from helpers.stopped_member import booted
 
 from raftkv.apply import encode_member_change
-from raftkv.backend import BackendError, DamagedError
+from raftkv.backend import DamagedError
 from raftkv.bbolt.writer import file_start
 from raftkv.config import StartError
 from raftkv.mvcc.writer import Writer
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
-from raftkv.rpc.codes import Code, RpcError
-from raftkv.rpc.listener import Listener
-from raftkv.rpc.service import Service, build_routes
-from raftkv.server.offline.backup import Credentials, save_offline, save_online, snapshot_hash, snapshot_status
+from raftkv.server.offline.backup import save_offline, snapshot_hash, snapshot_status
 from raftkv.server.startup.bootstrap import DirectoryLock
-
-STORE = bytes(range(256)) * 4
 
 
 @pytest.fixture
@@ -216,137 +207,3 @@ def test_status_of_a_damaged_one(data_dir: Path) -> None:
     path.write_bytes(content)
     with pytest.raises(DamagedError, match="damaged: the SHA-256 of its content is"):
         snapshot_status(path)
-
-
-# --- of a running member ----------------------------------------------------------------------------------------------
-
-
-class _Sends:
-    """A member whose Snapshot call sends these blobs, and then ends or breaks off."""
-
-    def __init__(self, blobs: list[bytes], failure: Code | None = None) -> None:
-        self.blobs = blobs
-        self.failure = failure
-        self.tokens: list[str | None] = []
-
-    def services(self) -> tuple[Service, ...]:
-        return (
-            Service("etcdserverpb.Maintenance").server_stream("Snapshot", self._open),
-            Service("etcdserverpb.Auth").unary("Authenticate", self._authenticate),
-        )
-
-    def _open(self, call: Any) -> Any:
-        self.tokens.append(call.metadata("token"))
-        return _Stream(self, call)
-
-    def _authenticate(self, call: Any, message: bytes) -> None:
-        request = rpc_pb2.AuthenticateRequest.FromString(message)
-        if request.password != "right":
-            call.fail(Code.INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password")
-            return
-        call.reply(rpc_pb2.AuthenticateResponse(token=f"{request.name}.1").SerializeToString())
-
-
-class _Stream:
-    def __init__(self, member: _Sends, call: Any) -> None:
-        self._member = member
-        self._call = call
-
-    def on_message(self, _message: bytes) -> None:
-        left = sum(map(len, self._member.blobs))
-        for blob in self._member.blobs:
-            left -= len(blob)
-            self._call.send(rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=left).SerializeToString())
-        if self._member.failure is None:
-            self._call.finish()
-        else:
-            self._call.fail(self._member.failure, "the store cannot be read: it breaks off")
-
-    def on_half_close(self) -> None: ...
-
-    def on_writable(self) -> None: ...
-
-    def on_closed(self) -> None: ...
-
-
-@asynccontextmanager
-async def serving(member: _Sends) -> AsyncIterator[int]:
-    """Its port."""
-    listener = Listener(asyncio.get_running_loop(), build_routes(member.services()))
-    sock = socket.create_server(("127.0.0.1", 0))
-    await listener.start(sock)
-    try:
-        yield sock.getsockname()[1]
-    finally:
-        listener.close()
-
-
-def save(member: _Sends, path: Path, credentials: Credentials | None = None, format_: str = "raftkv") -> int:
-    async def scenario() -> int:
-        async with serving(member) as port:
-            return await save_online("127.0.0.1", port, path, credentials, format_=format_)
-
-    return asyncio.run(scenario())
-
-
-DIGEST = hashlib.sha256(STORE).digest()
-
-
-@pytest.mark.parametrize(
-    "blobs",
-    [[STORE, DIGEST], [STORE + DIGEST], [STORE[:100], STORE[100:] + DIGEST[:5], DIGEST[5:]], [STORE, b"", DIGEST]],
-)
-def test_online(blobs: list[bytes], tmp_path: Path) -> None:
-    """MT-10, MT-11: wherever the server cuts."""
-    path = tmp_path / "backup.db"
-    assert save(_Sends(blobs), path) == len(STORE)
-    assert path.read_bytes() == STORE + DIGEST
-    assert list(tmp_path.iterdir()) == [path]
-
-
-def test_online_with_a_token(tmp_path: Path) -> None:
-    """AU-41, G-23, MT-14."""
-    member = _Sends([STORE, DIGEST])
-    save(member, tmp_path / "backup.db", Credentials("root", "right"))
-    assert member.tokens == ["root.1"]
-    with pytest.raises(RpcError, match="authentication failed"):
-        save(member, tmp_path / "backup.db", Credentials("root", "wrong"))
-    assert len(member.tokens) == 1
-
-
-@pytest.mark.parametrize(
-    ("member", "error", "text"),
-    [
-        (_Sends([STORE[:-1], DIGEST]), DamagedError, "not a complete snapshot"),
-        (_Sends([STORE[:512], DIGEST]), DamagedError, "does not match the SHA-256"),
-        (_Sends([STORE]), DamagedError, "not a complete snapshot"),
-        (_Sends([]), DamagedError, "not a complete snapshot"),
-        (_Sends([STORE], Code.INTERNAL), RpcError, "it breaks off"),
-        (_Sends([STORE, DIGEST], Code.UNAVAILABLE), RpcError, "it breaks off"),
-    ],
-)
-def test_online_what_went_wrong_leaves_nothing(
-    member: _Sends, error: type[Exception], text: str, tmp_path: Path
-) -> None:
-    with pytest.raises(error, match=text):
-        save(member, tmp_path / "backup.db")
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_online_an_earlier_release_cannot_give_the_format_of_etcd(tmp_path: Path) -> None:
-    """It does not know that it was asked for another format than its own."""
-    with pytest.raises(BackendError, match="this member runs an earlier release"):
-        save(_Sends([STORE, DIGEST]), tmp_path / "backup.db", format_="etcd")
-    assert list(tmp_path.iterdir()) == []
-    whole = file_start() + STORE[len(file_start()) :]
-    assert save(_Sends([whole, hashlib.sha256(whole).digest()]), tmp_path / "backup.db", format_="etcd") == len(STORE)
-
-
-def test_online_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def no_space(_fd: int, _data: bytes) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    monkeypatch.setattr("raftkv.backend.copies.snapshot_file.write_all", no_space)
-    with pytest.raises(OSError, match="No space left"):
-        save(_Sends([STORE] * 1000), tmp_path / "backup.db")
-    assert list(tmp_path.iterdir()) == []

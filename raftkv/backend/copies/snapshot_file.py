@@ -12,13 +12,16 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import stat
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.backend.errors import DamagedError
 from raftkv.backend.files import write_all
 from raftkv.backend.lmdb_file import MAX_PAGE_BYTES, parse_metas
+from raftkv.encryption import Encryptor, Recipients
 from raftkv.part_file import open_part
 from raftkv.paths import exists, is_file, sync_directory
 
@@ -129,30 +132,48 @@ def verify_snapshot(saved: SnapshotFile, progress: Progress | None = None) -> No
         pass
 
 
+def file_pieces(path: Path) -> Iterator[bytes]:
+    """All bytes of a file. Raises OSError."""
+    with path.open("rb", buffering=0) as file:
+        yield from iter(partial(file.read, PIECE_BYTES), b"")
+
+
 class SnapshotWriter:
     """Writes a snapshot as `FILE.part`. When it is complete, verified and durable, it gets the name FILE.
 
     An older FILE is replaced at that moment, not before. At the end, or after an error, call `discard`.
+
+    A file descriptor, such as that of standard output, is written directly, and what it got cannot be taken back.
+    With `recipients` everything is encrypted before it is written.
     """
 
-    __slots__ = ("_fd", "_held_back", "_part", "_path", "_sha256", "written_bytes")
+    __slots__ = ("_encryptor", "_fd", "_held_back", "_part", "_path", "_sha256", "is_stream", "written_bytes")
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, destination: Path | int, recipients: Recipients = ()) -> None:
         """Raises OSError, also if another process writes a snapshot of that name."""
-        if exists(path) and not is_file(path):
-            raise FileExistsError(errno.EEXIST, "not a regular file", str(path))
-        self._path = path
-        self._part = path.with_name(f"{path.name}.part")
         self._sha256 = hashlib.sha256()
         self._held_back = b""
         """The last 32 bytes: the checksum, if no more follow."""
         self.written_bytes = 0
-        self._fd = open_part(self._part)
+        self.is_stream = isinstance(destination, int)
+        if isinstance(destination, int):
+            self._path = self._part = Path("-")  # for messages
+            self._fd = destination
+        elif exists(destination) and not is_file(destination):
+            raise FileExistsError(errno.EEXIST, "not a regular file", str(destination))
+        else:
+            self._path = destination
+            self._part = destination.with_name(f"{destination.name}.part")
+            self._fd = open_part(self._part)
+        self._encryptor = Encryptor(partial(write_all, self._fd), recipients) if recipients else None
 
     def write(self, data: bytes) -> None:
         """The next bytes, of the store or the checksum: the caller need not know where the store ends. Raises
         OSError."""
-        write_all(self._fd, data)
+        if self._encryptor is None:
+            write_all(self._fd, data)
+        else:
+            self._encryptor.write(data)
         self.written_bytes += len(data)
         unread = self._held_back + data
         self._sha256.update(unread[:-DIGEST_BYTES])
@@ -164,13 +185,24 @@ class SnapshotWriter:
         sha256.update(self._held_back)
         self.write(sha256.digest())
 
-    def finish(self) -> int:
-        """Verifies, syncs and renames the file. Returns the size of the store. Raises DamagedError, OSError."""
+    def verify(self) -> int:
+        """Checks that a whole snapshot was written. Returns the size of the store. Raises DamagedError."""
         store_bytes = self.written_bytes - DIGEST_BYTES
         if store_bytes <= 0 or store_bytes % _SECTOR_BYTES:
             raise DamagedError(self._part, f"{self.written_bytes:,} bytes are not a complete snapshot", "take it again")
         if self._sha256.digest() != self._held_back:
             raise DamagedError(self._part, "the data does not match the SHA-256 at its end", "take it again")
+        return store_bytes
+
+    def finish(self) -> int:
+        """Verifies, syncs and renames the file. Returns the size of the store. Raises DamagedError, OSError."""
+        store_bytes = self.verify()
+        if self._encryptor is not None:
+            self._encryptor.finish()
+        if self.is_stream:
+            if stat.S_ISREG(os.fstat(self._fd).st_mode):
+                os.fsync(self._fd)
+            return store_bytes
         # Content before name: even after a power cut, a file with the final name must be complete.
         os.fsync(self._fd)
         os.rename(self._part, self._path)
@@ -185,6 +217,8 @@ class SnapshotWriter:
 
     def discard(self) -> None:
         """Removes what was written. Idempotent; does nothing after `finish`."""
-        if self._fd >= 0:
+        if self._encryptor is not None:
+            self._encryptor.abort()
+        if self._fd >= 0 and not self.is_stream:
             self._part.unlink(missing_ok=True)
             self._close()

@@ -45,7 +45,7 @@ SHARED_FLAGS: Final = (
     Flag("debug", "print the value of every shared flag to stderr", is_hidden=True),
     Flag("max-request-bytes", "refuse to send a larger request", NUMBER, is_hidden=True),
     Flag("max-recv-bytes", "refuse a larger answer", NUMBER, is_hidden=True),
-    Flag("dial-timeout", "connecting counts to --command-timeout", DURATION, default=2.0, is_hidden=True),
+    Flag("dial-timeout", "how long to wait for a connection to one member", DURATION, is_hidden=True),
     Flag("keepalive-time", "has no effect", DURATION, default=2.0, is_hidden=True),
     Flag("keepalive-timeout", "has no effect", DURATION, default=6.0, is_hidden=True),
 )
@@ -160,6 +160,7 @@ def client_arguments(given: Given, endpoints: Sequence[str], login: Login) -> di
         "key": given["key"] if is_tls else None,
         "verify": not given["insecure-skip-tls-verify"],
         "timeout": given["command-timeout"],
+        "connect_timeout": given["dial-timeout"] or None,
         "token": given["auth-jwt-token"] or None,
     }
 

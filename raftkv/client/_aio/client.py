@@ -60,6 +60,7 @@ class AsyncClient:
     `ca`, `cert`, `key`: PEM files for TLS: whom to trust, and the certificate of this client. With `ca` or `cert`,
     addresses without a scheme mean https. `verify=False` accepts any certificate of a server.
     `timeout`: seconds that a call may take, with all its attempts.
+    `connect_timeout`: seconds of that to wait for a connection to one member; by default its share of `timeout`.
     `token`: a JWT to show instead of logging in.
     `require_leader=False`: a member without a leader does not refuse calls and end watches, but keeps them until there
     is a leader. That suits a client that must stay with its only member.
@@ -76,6 +77,7 @@ class AsyncClient:
         key: str | None = None,
         verify: bool = True,
         timeout: float = DEFAULT_TIMEOUT_S,
+        connect_timeout: float | None = None,
         token: str | None = None,
         require_leader: bool = True,
     ) -> None:
@@ -83,7 +85,8 @@ class AsyncClient:
         tls: Tls | None = load_tls(addresses, ca or "", cert or "", key or "", verify)
         credentials = _credentials(user, password)
         timeout = _usable_timeout(timeout)
-        cluster = AsyncCluster(addresses, tls, credentials, timeout, require_leader)
+        connect_timeout = None if connect_timeout is None else _usable_timeout(connect_timeout)
+        cluster = AsyncCluster(addresses, tls, credentials, timeout, require_leader, connect_timeout)
         if token:
             cluster.set_token(token)
         self._use(AsyncCalls(cluster, timeout))

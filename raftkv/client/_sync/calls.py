@@ -61,9 +61,10 @@ class Cluster:
         credentials: Credentials | None,
         timeout_s: float,
         require_leader: bool,
+        connect_timeout_s: float | None,
     ) -> None:
         shortest_s = LONE_CONNECT_S if len(endpoints) == 1 else SHORTEST_ATTEMPT_S
-        connect_timeout_s = max(timeout_s / len(endpoints), shortest_s)
+        connect_timeout_s = connect_timeout_s or max(timeout_s / len(endpoints), shortest_s)
         self.members: Final = tuple(Member(each, tls, connect_timeout_s) for each in endpoints)
         self.member = self.members[0]
         """The one that is asked first. It answered last, or has not been tried yet."""

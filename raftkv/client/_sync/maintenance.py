@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._errors import Meaning, Unavailable, meaning_of, refusal
@@ -35,6 +35,9 @@ _DEFRAGMENT: Final = DEFRAGMENT._replace(repeatable=False)
 _OWN_FORMAT: Final = (("raftkv-snapshot-format", "raftkv"),)
 SILENCE_S: Final = 15.0
 """A member says something about its log every few seconds. After this long it counts as lost."""
+SNAPSHOT_SILENCE_S: Final = 600.0
+"""For a member that responds to pings but sends no data. Long, because the first byte in etcd's format comes only after
+a pass over the whole store. Pings detect a frozen or unreachable member much sooner."""
 
 
 class Maintenance:
@@ -103,30 +106,41 @@ class Maintenance:
 
         `own_format`: ask a member of raftkv for a file in its own format, whatever it gives to others.
         """
+        with SnapshotFile(path) as file:
+            chunks = self.snapshot_chunks(endpoint, own_format=own_format)
+            try:
+                for chunk in chunks:
+                    file.write(chunk.blob)
+            finally:
+                chunks.close()
+            return in_thread(file.finish)
+
+    def snapshot_chunks(
+        self, endpoint: str | None = None, *, own_format: bool = False
+    ) -> Generator[rpc_pb2.SnapshotResponse]:
+        """What `snapshot` saves, as it arrives: each chunk has a `blob` and the `remaining_bytes`. The last 32 bytes
+        are the SHA-256 of those before, which the caller must verify."""
         member = self._member(endpoint)
         # This finds a member that answers, and renews the token if it has ended.
         self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
         member = member or self._calls.cluster.member
-        with SnapshotFile(path) as file:
+        try:
+            wanted = _OWN_FORMAT if own_format else ()
+            stream = self._calls.open_stream(SNAPSHOT, member, needs_leader=False, more_metadata=wanted)
             try:
-                wanted = _OWN_FORMAT if own_format else ()
-                stream = self._calls.open_stream(SNAPSHOT, member, needs_leader=False, more_metadata=wanted)
-                try:
-                    stream.send(rpc_pb2.SnapshotRequest().SerializeToString())
-                    stream.half_close()
-                    while True:
-                        message = stream.receive()
-                        if message is not None:
-                            file.write(rpc_pb2.SnapshotResponse.FromString(message).blob)
-                finally:
-                    stream.close()
-            except RpcError as end:
-                if end.code is not Code.OK:
-                    is_refused = meaning_of(end) is Meaning.REFUSED
-                    raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
-            return in_thread(file.finish)
+                stream.send(rpc_pb2.SnapshotRequest().SerializeToString())
+                stream.half_close()
+                while (message := stream.receive(SNAPSHOT_SILENCE_S)) is not None:
+                    yield rpc_pb2.SnapshotResponse.FromString(message)
+                raise Unavailable(f"{member.endpoint} has sent nothing for {SNAPSHOT_SILENCE_S:g} s", Code.UNAVAILABLE)
+            finally:
+                stream.close()
+        except RpcError as end:
+            if end.code is not Code.OK:
+                is_refused = meaning_of(end) is Meaning.REFUSED
+                raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
 
-    def log(self, index: int = 0, term: int = 0) -> Iterator[backup_pb2.LogPiece]:
+    def log(self, index: int = 0, term: int = 0) -> Generator[backup_pb2.LogPiece]:
         """The applied entries of a member's log behind this position, and then those that follow, for ever. For
         backups; only raftkv has it, and only for the user root.
 

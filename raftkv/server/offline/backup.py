@@ -1,160 +1,46 @@
-"""Saves snapshots of a running or a stopped member, and shows what a snapshot contains.
+"""Saves the snapshot of a stopped member, and shows what a snapshot contains.
 
-A running member is asked as any client could do it. A stopped member is opened as its next start would do it, because
-its store alone may be old: after a crash, what came after the last checkpoint is only in the log. An existing snapshot
-file is replaced only when the new one is complete.
+The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
+the last checkpoint is only in the log. An existing snapshot file is replaced only when the new one is complete.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from raftkv.backend import BackendError, Meta
 from raftkv.backend.copies.saved_store import SavedStore, check_by_reading
 from raftkv.backend.copies.snapshot_file import PIECE_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
-from raftkv.bbolt.writer import file_start
 from raftkv.config import StartError, load
 from raftkv.etcdfiles.conversion import convert
 from raftkv.etcdfiles.snapshot import (
     ETCD_FORMAT,
-    FORMAT_KEY,
     RAFTKV_FORMAT,
     ArrivingSnapshot,
     SnapshotProcess,
 )
 from raftkv.mvcc import Store
-from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType
-from raftkv.rpc.channel import Channel
-from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.offline.applying import apply_offline
 from raftkv.server.offline.from_etcd import is_of_etcd, open_database, verify_database
 from raftkv.server.offline.ownership import keeping_owner
-from raftkv.server.security.login import log_in
 from raftkv.server.startup.bootstrap import boot
 from raftkv.server.startup.etcd_data import refuse_etcd_data
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from raftkv.backend import Backend, HotCopy
     from raftkv.backend.copies.snapshot_file import Progress, SnapshotFile
     from raftkv.config import Config
+    from raftkv.encryption import Recipients
     from raftkv.mvcc.hashkv import HashResult
-    from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.startup.bootstrap import Booted
 
-SNAPSHOT: Final = b"/etcdserverpb.Maintenance/Snapshot"
-CALL_TIMEOUT_S: Final = 10.0
-"""For a unary call. The stream has no time limit: the channel detects a lost connection."""
-_ONLY_OWN_FORMAT: Final = (
-    "this member runs an earlier release, which cannot make a snapshot in etcd's format; "
-    "update it, or save the snapshot without --format=etcd"
-)
 _APPLY_BYTES: Final = 4 << 20
 """Size of the entries that are applied at once."""
-
-
-class Credentials(NamedTuple):
-    user: str
-    password: str
-
-
-# --- of a running member ----------------------------------------------------------------------------------------------
-
-
-async def save_online(
-    host: str,
-    port: int,
-    path: Path,
-    credentials: Credentials | None = None,
-    progress: Progress | None = None,
-    *,
-    tls: Tls | None = None,
-    socket: str = "",
-    format_: str = RAFTKV_FORMAT,
-) -> int:
-    """Save the current store of the member that serves clients there; returns its size in bytes.
-
-    `socket`: a Unix socket, instead of host and port. Raises RpcError, OSError, DamagedError for damaged data, and
-    BackendError if the member cannot give that format.
-    """
-    loop = asyncio.get_running_loop()
-    channel = Channel(loop, host, port, path=socket, tls=tls, user_agent="raftkv-snapshot")
-    try:
-        metadata = [(FORMAT_KEY, format_)]
-        if credentials is not None:
-            metadata.append(("token", await log_in(channel, *credentials, CALL_TIMEOUT_S)))
-        writer = SnapshotWriter(path)
-        try:
-            receiver = _Receiver(writer, loop.create_future(), progress, must_be_of_etcd=format_ == ETCD_FORMAT)
-            call = channel.stream(SNAPSHOT, receiver, tuple(metadata))
-            receiver.cancel = call.cancel
-            call.send(rpc_pb2.SnapshotRequest().SerializeToString())
-            call.half_close()
-            await receiver.ended
-            return writer.finish()
-        finally:
-            writer.discard()
-    finally:
-        channel.close()
-
-
-class _Receiver:
-    """Writes the messages of one Snapshot call to the file, on the loop, which has nothing else to do."""
-
-    def __init__(
-        self,
-        writer: SnapshotWriter,
-        ended: asyncio.Future[None],
-        progress: Progress | None,
-        *,
-        must_be_of_etcd: bool,
-    ) -> None:
-        self._writer = writer
-        self._must_be_of_etcd = must_be_of_etcd
-        """Until the first bytes show it."""
-        self._progress = progress
-        self._failure: Exception | None = None
-        self.ended = ended
-        self.cancel: Callable[[], None] = _nothing
-
-    def on_message(self, message: bytes) -> None:
-        try:
-            response = rpc_pb2.SnapshotResponse.FromString(message)
-            if self._must_be_of_etcd and response.blob:
-                self._must_be_of_etcd = False
-                if not response.blob.startswith(file_start()):
-                    raise BackendError(_ONLY_OWN_FORMAT)
-            self._writer.write(response.blob)
-        except (DecodeError, OSError, BackendError) as failure:
-            self._failure = failure
-            self.cancel()
-            return
-        if self._progress is not None:
-            self._progress(self._writer.written_bytes, self._writer.written_bytes + response.remaining_bytes)
-
-    def on_writable(self) -> None: ...
-
-    def on_closed(self, code: Code, text: str) -> None:
-        if self.ended.done():
-            return
-        if self._failure is not None:
-            self.ended.set_exception(self._failure)
-        elif code is not Code.OK:
-            self.ended.set_exception(RpcError(code, text))
-        else:
-            self.ended.set_result(None)
-
-
-def _nothing() -> None: ...
 
 
 # --- of a stopped member ----------------------------------------------------------------------------------------------
@@ -176,14 +62,16 @@ class SavedOffline(NamedTuple):
 def save_offline(
     data_dir: Path,
     wal_dir: Path | None,
-    path: Path,
+    path: Path | int,
     progress: Progress | None = None,
     *,
     format_: str = RAFTKV_FORMAT,
+    recipients: Recipients = (),
 ) -> SavedOffline:
     """Save the store of a stopped member, with all entries of its log that are known to be committed.
 
-    Raises StartError if the member could not start either, DamagedError, NoSpaceError, OSError.
+    `path` may be a file descriptor. Raises StartError if the member could not start either, DamagedError,
+    NoSpaceError, OSError.
     """
     flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
     config = load(flags, {})
@@ -194,16 +82,18 @@ def save_offline(
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
     with keeping_owner(config.data_dir / "member" / "snap", config.wal_dir):
-        return _save_offline(config, path, progress, format_)
+        return _save_offline(config, path, progress, format_, recipients)
 
 
-def _save_offline(config: Config, path: Path, progress: Progress | None, format_: str) -> SavedOffline:
+def _save_offline(
+    config: Config, path: Path | int, progress: Progress | None, format_: str, recipients: Recipients
+) -> SavedOffline:
     booted = boot(config)
     try:
         before = booted.applier.index
         last = _last_committed(booted)
         _apply_up_to(booted, last)
-        size_bytes = save_store(booted.backend, path, progress, format_=format_)
+        size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
         end = booted.storage.last_index()
         is_alone = booted.applier.conf_state.voters == (booted.member_id,)
         return SavedOffline(size_bytes, last, last - before, end - last, 0 if is_alone else booted.storage.term(end))
@@ -239,9 +129,16 @@ def _apply_up_to(booted: Booted, last: int) -> None:
     backend.commit()
 
 
-def save_store(backend: Backend, path: Path, progress: Progress | None = None, *, format_: str = RAFTKV_FORMAT) -> int:
+def save_store(
+    backend: Backend,
+    path: Path | int,
+    progress: Progress | None = None,
+    *,
+    format_: str = RAFTKV_FORMAT,
+    recipients: Recipients = (),
+) -> int:
     """Write a snapshot of an open store; returns its size."""
-    writer = SnapshotWriter(path)
+    writer = SnapshotWriter(path, recipients)
     copy = backend.begin_copy()
     try:
         write = _convert if format_ == ETCD_FORMAT else _copy_as_it_is
