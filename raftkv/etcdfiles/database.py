@@ -161,21 +161,23 @@ class EtcdDatabase:
         except DecodeError:
             raise self.damaged(f"the value of revision {main} is no KeyValue") from None
 
-    def _revision(self, raw: bytes) -> tuple[int, int, bool]:
+    def _revision(self, raw: bytes, min_main: int = 1) -> tuple[int, int, bool]:
         """(main, sub, whether it is a tombstone)."""
         try:
             main, separator, sub = REVISION.unpack(raw[:REVISION_BYTES])
         except struct.error:
             raise self.damaged(f"a revision has {len(raw)} bytes") from None
         mark = raw[REVISION_BYTES:]
-        if separator != b"_" or mark not in (b"", TOMBSTONE) or not 0 < main <= _MAX_MAIN or sub > _MAX_SUB:
+        if separator != b"_" or mark not in (b"", TOMBSTONE) or not min_main <= main <= _MAX_MAIN or sub > _MAX_SUB:
             raise self.damaged(f"{raw.hex()} is not a revision")
         return main, sub, mark == TOMBSTONE
 
     def compaction(self) -> tuple[int, int]:
-        """(compact revision, up to which revision it is finished); -1: never."""
+        """(compact revision, up to which revision it is finished); -1: never.
+
+        No key has revision 0, but a store that was never compacted accepts `compact 0`. It rejects negative ones."""
         scheduled, finished = (
-            self._revision(raw)[0] if (raw := self.meta(key)) else -1
+            self._revision(raw, min_main=0)[0] if (raw := self.meta(key)) else -1
             for key in (buckets.Meta.SCHEDULED_COMPACTION, buckets.Meta.FINISHED_COMPACTION)
         )
         return max(scheduled, finished), finished
