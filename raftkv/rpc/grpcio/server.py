@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
@@ -82,9 +82,13 @@ class GrpcioServer:
         self._tls = self._tls or GrpcioTls(tls)
         return int(self._server.add_secure_port(address, self._tls.credentials()))
 
-    def refusal(self, context: Any) -> str | None:
+    @property
+    def has_tls(self) -> bool:
+        return self._tls is not None
+
+    def refusal(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
         """Why the client's certificate is refused, or None."""
-        return None if self._tls is None else self._tls.refusal(context.auth_context())
+        return None if self._tls is None else self._tls.refusal(auth_context)
 
     async def start(self) -> None:
         await self._server.start()
@@ -126,10 +130,10 @@ class GrpcioServer:
                 if call.admitted():
                     call.guard(handler, call, request)
                 await call.wait_ended()
-                await call.abort_if_failed()
+                await call.abort_if_failed(context)
                 return call.take_reply()
             finally:
-                call.on_over()
+                call.on_over(context)
 
         return serve
 
@@ -138,13 +142,13 @@ class GrpcioServer:
             async def one() -> AsyncIterator[bytes]:
                 yield request
 
-            await _serve_stream(_GrpcioCall(self, method, context), one())
+            await _serve_stream(_GrpcioCall(self, method, context), context, one())
 
         return serve
 
     def _bidi(self, method: Method) -> Callable[[AsyncIterator[bytes], Any], Awaitable[None]]:
         async def serve(requests: AsyncIterator[bytes], context: Any) -> None:
-            await _serve_stream(_GrpcioCall(self, method, context), requests)
+            await _serve_stream(_GrpcioCall(self, method, context), context, requests)
 
         return serve
 
@@ -159,19 +163,19 @@ def _make_generic_handler(server: GrpcioServer) -> Any:
     return Handler()
 
 
-async def _serve_stream(call: _GrpcioCall, requests: AsyncIterator[bytes]) -> None:
+async def _serve_stream(call: _GrpcioCall, context: Any, requests: AsyncIterator[bytes]) -> None:
     """Pass requests to the receiver as they come, and messages to the client as fast as it reads them."""
     if call.admitted():
         call.set_receiver(call.guard(cast(StreamHandler, call.method.handler), call))
     reading = asyncio.ensure_future(_read_requests(call, requests))
     try:
         while (message := await call.next_message()) is not None:
-            await call.context.write(message)
+            await context.write(message)
             call.on_written(len(message))
-        await call.abort_if_failed()
+        await call.abort_if_failed(context)
     finally:
         reading.cancel()
-        call.on_over()
+        call.on_over(context)
 
 
 async def _read_requests(call: _GrpcioCall, requests: AsyncIterator[bytes]) -> None:
@@ -185,13 +189,21 @@ async def _read_requests(call: _GrpcioCall, requests: AsyncIterator[bytes]) -> N
 
 
 class _GrpcioCall:
-    """A `raftkv.rpc.service.Call` based on a grpc.aio servicer context."""
+    """A `raftkv.rpc.service.Call` based on a grpc.aio servicer context.
+
+    It copies what it needs and does not keep the context. grpcio frees the call when its coroutine ends, and using the
+    context after that is a segmentation fault. But handlers outlive the call, as a put does that commits too late.
+    """
 
     def __init__(self, server: GrpcioServer, method: Method, context: Any) -> None:
         self._server = server
         self.method = method
-        self.context = context
-        self._metadata: dict[str, str] | None = None
+        self._peer = str(context.peer())
+        self._auth_context: Mapping[str, Sequence[bytes]] = context.auth_context() if server.has_tls else {}
+        self._metadata: dict[str, str] = {}
+        for name, value in context.invocation_metadata() or ():
+            text = value if isinstance(value, str) else value.decode("utf-8", "surrogateescape")
+            self._metadata.setdefault(name, text)
         self.stats = server.stats.of_method(method.path.encode(), self.metadata("client-api-version"))
         self.stats.started += 1
         self.receiver: StreamReceiver | None = None
@@ -207,6 +219,8 @@ class _GrpcioCall:
         self._queue: deque[bytes] = deque()
         """Bounded by the handler: `send` returns False beyond the high mark."""
         self._throttled = False
+        self._release: Callable[[], None] | None = None
+        """Returns the bytes of a large response to their budget."""
         self._failure: tuple[Code, str] | None = None
         self._changed = asyncio.Event()
         """A message was queued, or the handler ended the call."""
@@ -215,25 +229,18 @@ class _GrpcioCall:
 
     @property
     def peer(self) -> str:
-        name = unquote(str(self.context.peer()))
-        family, _, address = name.partition(":")
+        family, _, address = unquote(self._peer).partition(":")
         return address if family in ("ipv4", "ipv6") else ""
 
     @property
     def tls_common_name(self) -> str | None:
-        context = self.context.auth_context()
-        if "x509_pem_cert" not in context:
+        if "x509_pem_cert" not in self._auth_context:
             return None
         from raftkv.rpc.grpcio.tls import common_name_in
 
-        return common_name_in(context)
+        return common_name_in(self._auth_context)
 
     def metadata(self, key: str) -> str | None:
-        if self._metadata is None:
-            self._metadata = {}
-            for name, value in self.context.invocation_metadata() or ():
-                text = value if isinstance(value, str) else value.decode("utf-8", "surrogateescape")
-                self._metadata.setdefault(name, text)
         return self._metadata.get(key)
 
     def when_closed(self, callback: Callable[[], None]) -> None:
@@ -254,7 +261,7 @@ class _GrpcioCall:
         if self.done:
             release(size)
         else:
-            self.context.add_done_callback(lambda _context: release(size))
+            self._release = lambda: release(size)
             self.reply(b"".join(parts))
             parts.clear()
 
@@ -291,7 +298,7 @@ class _GrpcioCall:
 
     def admitted(self) -> bool:
         """False if the client's certificate or the call's metadata is refused. The call is then failed."""
-        bad_certificate = self._server.refusal(self.context)
+        bad_certificate = self._server.refusal(self._auth_context)
         if bad_certificate is not None:
             self.fail(Code.UNAUTHENTICATED, bad_certificate)
             return False
@@ -344,13 +351,15 @@ class _GrpcioCall:
             if self.receiver is not None and not self.done:
                 self.guard(self.receiver.on_writable)
 
-    async def abort_if_failed(self) -> None:
+    async def abort_if_failed(self, context: Any) -> None:
         if self._failure is not None:
             code, text = self._failure
-            await self.context.abort(_status(code), text)
+            await context.abort(_status(code), text)
 
-    def on_over(self) -> None:
-        """grpc.aio has finished the call: it ended normally or was cancelled."""
+    def on_over(self, context: Any) -> None:
+        """The last step of the call's coroutine: it ended normally or was cancelled."""
+        if (release := self._release) is not None:
+            context.add_done_callback(lambda _context: release())  # the response is still to be sent
         if not self.done:
             self.cancelled = True
             expired = self.deadline is not None and asyncio.get_running_loop().time() >= self.deadline
