@@ -118,9 +118,15 @@ def serve():
 
 @pytest.fixture
 def file(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 1.0)
+    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 60.0)
     monkeypatch.setattr("raftkv.cli.snapshot_online.HEAD_START_S", 0.05)
     return tmp_path / "backup.db"
+
+
+@pytest.fixture
+def impatient(file, monkeypatch):
+    """For tests that wait until a confirmation has timed out."""
+    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 1.0)
 
 
 def save(file, members, *flags):
@@ -200,6 +206,7 @@ def test_the_next_member_takes_over_a_broken_download(serve, file):
 
 
 @pytest.mark.parametrize("consensus", [NO_LEADER, LEARNER, HANGS])
+@pytest.mark.usefixtures("impatient")
 def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys):
     file.write_bytes(b"yesterday")
     assert save(file, [serve(STORE, DIGEST, consensus=consensus)]) == 1
@@ -210,6 +217,7 @@ def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys)
 @pytest.mark.parametrize(
     ("name", "flags"), [("raftkv", ["--allow-stale"]), ("etcdctl", []), ("etcdctl", ["--user=root:right"])]
 )
+@pytest.mark.usefixtures("impatient")
 def test_a_stale_snapshot_is_the_newest_one_and_has_a_warning(name, flags, serve, file, monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", [name])
     old = serve(snapshot_of(b"o"), consensus=NO_LEADER, revision=2)
@@ -242,6 +250,7 @@ def test_the_command_timeout_includes_the_download(serve, file, monkeypatch, cap
     assert list(file.parent.iterdir()) == []
 
 
+@pytest.mark.usefixtures("impatient")
 def test_by_default_a_download_may_take_longer_than_a_request(serve, file):
     assert save(file, [serve(STORE, DIGEST, end=1.3)]) == 0
 
@@ -257,7 +266,6 @@ def test_a_member_that_stops_sending_is_given_up(serve, file, monkeypatch, capsy
 
 def test_two_members_are_never_mixed_in_standard_output(serve, file, monkeypatch, capfdbinary):
     monkeypatch.setattr("raftkv.cli.snapshot_online.HEAD_START_S", 60.0)
-    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 60.0)
     assert save("-", [serve(STORE, end=BREAKS_OFF), serve(snapshot_of(b"n"))]) == 1
     out, err = capfdbinary.readouterr()
     assert out == STORE
