@@ -42,8 +42,12 @@ x-cluster: &cluster
     node2=http://node2.peer.internal:2382,\
     node3=http://node3.peer.internal:2383"
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-compose
+  # `existing` for a member that joins without data, after `raftkv member replace`.
+  ETCD_INITIAL_CLUSTER_STATE: "${RAFTKV_CLUSTER_STATE:-}"
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
+  # So that `raftkv status` suggests commands of Compose.
+  RAFTKV_SUPERVISOR: compose:${COMPOSE_PROJECT_NAME:-raftkv}
 
 services:
   node1:

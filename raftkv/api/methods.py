@@ -131,6 +131,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, user),
         "raftkvpb.History/TimeOf": MethodRow(unary, history_pb2.TimeOfRequest, user),
         "raftkvpb.Inspect/Cluster": of_operators(inspect_pb2.ClusterRequest),
+        "raftkvpb.Inspect/Settings": of_operators(inspect_pb2.SettingsRequest, user),
         "raftkvpb.Inspect/Usage": of_operators(inspect_pb2.UsageRequest),
         "raftkvpb.Inspect/Watchers": of_operators(inspect_pb2.WatchersRequest),
         "raftkvpb.Inspect/Requests": of_operators(inspect_pb2.RequestsRequest),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.checkup.figures import (
     certificate_end_s,
     entries_behind,
+    has_full_disk,
     is_up,
     quota_bytes,
     round_trip_s,
@@ -43,9 +44,14 @@ def _summary(view: View) -> str:
     led = f" {leader} leads." if leader else ""
     if len(voters) == 1:
         return f"It has a single member: if that stops, everything stops.{led}"
-    spare = up - view.quorum
+    spare = sum(map(_takes_part, voters)) - view.quorum if leader else -1
     may_fail = f" {spare} more may fail." if spare > 0 else " No other one may fail now." if spare == 0 else ""
     return f"{up} of {len(voters)} members are up.{led}{may_fail}"
+
+
+def _takes_part(seen: Seen) -> bool:
+    """A member that is cut off or has a full disk is up, but acknowledges no write."""
+    return seen.is_connected if seen.answer is None else bool(seen.answer.status.leader) and not has_full_disk(seen)
 
 
 def state_of(view: View, seen: Seen) -> str:

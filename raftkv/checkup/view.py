@@ -32,6 +32,10 @@ class Answer(NamedTuple):
     members: tuple[rpc_pb2.Member, ...]
     """As this member knows them. Empty: it is a learner."""
     pages: Pages | None
+    settings: Mapping[str, str] | None = None
+    """Flag name -> value, for those that do not have their default. None: it does not report them."""
+    login_error: str = ""
+    """Why the login failed. Then all else is from its pages."""
 
     @property
     def is_raftkv(self) -> bool:

@@ -73,6 +73,8 @@ def make_parser() -> Parser:
     start.add_argument("--size", type=int, choices=SIZES, help=f"number of members of a new cluster ({DEFAULT_SIZE})")
     ports = f"first port of a new cluster; each member uses two, m1 the first two ({DEFAULT_BASE_PORT})"
     start.add_argument("--base-port", type=int, metavar="PORT", help=ports)
+    joins = "let the named members join without data, after `raftkv member replace`"
+    start.add_argument("--join", action="store_true", help=joins)
     status = add("status", "show the state, role and lag of each member")
     status.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
     status.add_argument("--watch", action="store_true", help="refresh twice a second, until Ctrl-C")
@@ -83,7 +85,7 @@ def make_parser() -> Parser:
     add("stop", "shut members down, all if none is named; data is kept", "*")
     logs = add("logs", "print the last lines of a member's log", "+")
     logs.add_argument("-n", dest="lines", type=int, default=20, metavar="LINES", help="how many lines (20)")
-    add("env", 'print the variables that point etcdctl to the members: eval "$(raftkv cluster env)"')
+    add("env", 'print the variables that point raftkv and etcdctl to the members: eval "$(raftkv cluster env)"')
     return parser
 
 
@@ -116,6 +118,8 @@ def _say(line: str) -> None:
 
 
 def _start(arguments: argparse.Namespace) -> int:
+    if arguments.join and not arguments.members:
+        raise UsageError("--join needs a member", f"Name it: {typed(arguments.dir, 'start', 'm3', '--join')}")
     cluster = LocalCluster.load(arguments.dir)
     if cluster is None:
         if arguments.members:
@@ -123,7 +127,7 @@ def _start(arguments: argparse.Namespace) -> int:
         cluster = _make(arguments)
     else:
         _refuse_other_shape(cluster, arguments)
-    _start_members(cluster, _named(cluster, arguments.members) or cluster.members)
+    _start_members(cluster, _named(cluster, arguments.members) or cluster.members, arguments.join)
     return EXIT_OK
 
 
@@ -149,10 +153,10 @@ def _refuse_other_shape(cluster: LocalCluster, arguments: argparse.Namespace) ->
             )
 
 
-def _start_members(cluster: LocalCluster, wanted: Sequence[LocalMember]) -> None:
+def _start_members(cluster: LocalCluster, wanted: Sequence[LocalMember], join: bool = False) -> None:
     with locked(cluster.directory):
         dead = [each for each in wanted if each.process.state is State.DEAD]
-        starting.spawn(cluster, dead, _say)
+        starting.spawn(cluster, dead, _say, join)
     for member in wanted:
         if member.process.state is State.PAUSED:
             _say(f"{member.name} is paused. Resume it: {typed(cluster.directory, 'resume', member.name)}")

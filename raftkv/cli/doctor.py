@@ -173,6 +173,8 @@ def _refuse_unusable(directory: Path) -> None:
         )
     if not is_directory(directory):
         raise StartError(f"{directory} is not a directory", "Name the directory that will hold the data")
+    if os.statvfs(directory).f_flag & os.ST_RDONLY:
+        raise StartError(f"{directory} is on a read-only file system", "Name a directory on the volume for the data")
     if not os.access(directory, os.W_OK | os.X_OK):
         raise StartError(f"this user cannot write in {directory}", "Run this as the user that will run the member")
 

@@ -26,6 +26,9 @@ TIMEOUT_S: Final = 5.0
 _PAUSE_S: Final = 0.02
 """Between two requests, so that the link is measured and not the speed of the member."""
 _PAGE: Final = "/version"
+_CHECK_ADDRESS: Final = (
+    "Check that the member is running, that it listens on this address, and that no firewall blocks the port"
+)
 
 Progress = Callable[[int, int], None]
 """Called with (done, total) in milliseconds."""
@@ -41,6 +44,7 @@ class RoundTrips(NamedTuple):
 class NoAnswer(NamedTuple):
     url: Url
     why: str
+    advice: str = _CHECK_ADDRESS
 
 
 def measure(
@@ -56,7 +60,7 @@ def measure(
         connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return RoundTrips(url, connect_s, Latencies.of(list(_asked(connection, duration_s, progress))))
     except (OSError, http.client.HTTPException, UnicodeError) as failure:
-        return NoAnswer(url, _reason(failure))
+        return NoAnswer(url, _reason(failure), _advice(url, failure))
     finally:
         connection.close()
 
@@ -100,6 +104,27 @@ def _reason(failure: Exception) -> str:
     return getattr(failure, "strerror", None) or str(failure) or type(failure).__name__
 
 
+def _advice(url: Url, failure: Exception) -> str:
+    """After a TLS failure something listens there, so the address and the firewall are not the cause."""
+    if isinstance(failure, ssl.SSLCertVerificationError):
+        if "expired" in failure.verify_message or "not yet valid" in failure.verify_message:
+            return "Check the clock of this machine, and renew the certificate of that member"
+        if "mismatch" in failure.verify_message:
+            return "Use an address that its certificate names"
+        return "Name the CA that signed it with --cacert. For a peer URL that is the member's --peer-trusted-ca-file"
+    certificate = "give one that it trusts with --cert and --key; for a peer URL, that of a member"
+    if isinstance(failure, ssl.SSLError) and failure.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return "It does not use TLS: write http://, and leave out --cacert, --cert and --key"
+    if isinstance(failure, ssl.SSLError) and "ALERT" in (failure.reason or ""):
+        return f"It requires a client certificate: {certificate}"
+    if isinstance(failure, ssl.SSLError | ConnectionResetError | BrokenPipeError | http.client.BadStatusLine):
+        # A proxy in front of a stopped member closes connections too.
+        if url.is_tls:
+            return f"Check that the member is running and uses TLS. If it requires a client certificate, {certificate}"
+        return "Check that the member is running. If it uses TLS, write https://, and name its CA with --cacert"
+    return _CHECK_ADDRESS
+
+
 def findings(measured: list[RoundTrips | NoAnswer]) -> list[Finding]:
     """Problems first. Without a problem the default timeouts fit."""
     found = [finding for each in measured for finding in _of_one(each)]
@@ -108,11 +133,7 @@ def findings(measured: list[RoundTrips | NoAnswer]) -> list[Finding]:
 
 def _of_one(measured: RoundTrips | NoAnswer) -> Iterator[Finding]:
     if isinstance(measured, NoAnswer):
-        yield Finding(
-            True,
-            f"{measured.url}: {measured.why}",
-            "Check that the member is running, that it listens on this address, and that no firewall blocks the port",
-        )
+        yield Finding(True, f"{measured.url}: {measured.why}", measured.advice)
         return
     trips = measured.round_trip
     if trips.p99_s >= SLOW_P99_S:

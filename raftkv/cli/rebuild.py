@@ -26,7 +26,7 @@ the alarm CORRUPT), or if its store is damaged but its log is not. The member ke
 so it breaks no promise to the others. It gets entries newer than the copy from its log and from the other members. If
 the command is interrupted, run it again.
 
-Afterwards start the member as usual, and clear the alarm with `etcdctl alarm disarm`.
+Afterwards start the member as usual, and clear the alarm with `raftkv alarm disarm`.
 """
 
 
@@ -88,5 +88,5 @@ def _report(rebuilt: Rebuilt) -> str:
     return (
         f"Member {rebuilt.member_id:x} has the store of {rebuilt.peer_name} as of entry {rebuilt.copy.index}, "
         f"{rebuilt.size_bytes:,} bytes. {log}\n"
-        "Start it now. If the cluster has raised CORRUPT, clear the alarm once it is running: etcdctl alarm disarm\n"
+        "Start it now. If the cluster has raised CORRUPT, clear the alarm once it is running: raftkv alarm disarm\n"
     )

@@ -86,6 +86,9 @@ ROLE_REVOKE: Final = Method(_AUTH + b"RoleRevokePermission", rpc_pb2.AuthRoleRev
 REVISION_AT: Final = Method(b"/raftkvpb.History/RevisionAt", history_pb2.RevisionTime, repeatable=True)
 TIME_OF: Final = Method(b"/raftkvpb.History/TimeOf", history_pb2.RevisionTime, repeatable=True)
 
+SETTINGS: Final = Method(
+    b"/raftkvpb.Inspect/Settings", inspect_pb2.SettingsResponse, repeatable=True, needs_leader=False
+)
 USAGE: Final = Method(b"/raftkvpb.Inspect/Usage", inspect_pb2.UsageResponse, repeatable=True, needs_leader=False)
 WATCHERS: Final = Method(
     b"/raftkvpb.Inspect/Watchers", inspect_pb2.WatchersResponse, repeatable=True, needs_leader=False

@@ -18,12 +18,14 @@ from raftkv.config.compound import (
     parse_initial_cluster,
     parse_log_rotation,
 )
+from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.errors import ConfigError, StartError
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice, read_environ
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
 from raftkv.config.problems import Problems
 from raftkv.config.settings import MIB, SECOND_NS, env_name
+from raftkv.config.shared import shared_of
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.config.tidy import tidy
 from raftkv.paths import exists
@@ -59,13 +61,36 @@ def load_from(
     _add_defaults(inputs, defaults, "default for this program name")
     values = {name: setting.default_value() for name, setting in SETTINGS.items()}
     values |= {name: given.value for name, given in inputs.values.items()}
+    unparsed = dict(values)
     _fill_in(values, inputs)
     _notice_idle_gates(values["feature-gates"], inputs)
     check_all(Subject(values, inputs, unsupported))
     inputs.problems.raise_any()
     if inputs.idle:
         inputs.notices.append(Notice("settings are accepted but have no effect", inputs.idle))
-    return _build(values, inputs)
+    return _build(values, inputs, shared_of(unparsed | _canonical(values)))
+
+
+def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:
+    """One spelling for values that have several, so that members with the same behaviour report the same."""
+    compaction, token = values["auto-compaction"], values["auth-token"]
+    retention = "0"
+    if compaction is not None:
+        retention = str(compaction.revisions or format_duration(round(compaction.period_s * SECOND_NS)))
+    quota = _quota(values["quota-backend-bytes"])
+    gates = (
+        f"{name}={str(on).lower()}" for name, on in values["feature-gates"].items() if on != FEATURE_GATES[name].default
+    )
+    options = dict(token.options)
+    if "ttl" in options:
+        options["ttl"] = format_duration(parse_duration(options["ttl"]))
+    return {name: values[name] for name in _ZERO_MEANS_DEFAULT} | {
+        "auto-compaction-mode": "revision" if compaction is not None and compaction.revisions else "periodic",
+        "auto-compaction-retention": retention,
+        "quota-backend-bytes": 0 if quota == DEFAULT_QUOTA_BYTES else quota or -1,
+        "feature-gates": ",".join(gates),
+        "auth-token": ",".join((token.kind, *(f"{name}={text}" for name, text in sorted(options.items())))),
+    }
 
 
 def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
@@ -235,7 +260,7 @@ def _quota(given_bytes: int) -> int | None:
     return given_bytes or DEFAULT_QUOTA_BYTES
 
 
-def _build(values: dict[str, Any], inputs: Inputs) -> Config:
+def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) -> Config:
     """Moves every value to its field. The rest goes to `other`."""
     rest = dict(values)
     take = rest.pop
@@ -327,6 +352,7 @@ def _build(values: dict[str, Any], inputs: Inputs) -> Config:
         force_new_cluster=take("force-new-cluster"),
         unsafe_no_fsync=take("unsafe-no-fsync"),
         other=rest,
+        shared=shared,
         given={key: given.origin for key, given in inputs.values.items()},
         notices=tuple(inputs.notices),
     )

@@ -231,6 +231,8 @@ class Config:
 
     other: Mapping[str, Any]
     """Flag name -> value of every setting that has no field here; durations in ns."""
+    shared: Mapping[str, str]
+    """What a new member should take over: see `shared.py`."""
     given: Mapping[str, str]
     """Name -> origin of every setting that was given explicitly."""
     notices: tuple[Notice, ...]

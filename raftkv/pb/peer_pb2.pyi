@@ -455,22 +455,26 @@ class ReportResponse(_message.Message):
     STATUS_FIELD_NUMBER: _builtins.int
     METRICS_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
     status: _builtins.bytes
     """etcdserverpb.StatusResponse"""
     metrics: _builtins.str
     """Some lines of /metrics."""
     page: _builtins.str
     """/raftkv/member"""
+    settings: _builtins.bytes
+    """raftkvpb.SettingsResponse. Empty from earlier releases."""
     def __init__(
         self,
         *,
         status: _builtins.bytes = ...,
         metrics: _builtins.str = ...,
         page: _builtins.str = ...,
+        settings: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["metrics", b"metrics", "page", b"page", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metrics", b"metrics", "page", b"page", "settings", b"settings", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -44,8 +44,13 @@ def status_of(member_id: int) -> rpc_pb2.StatusResponse:
     return rpc_pb2.StatusResponse(header=header, leader=OWN, raftIndex=9, raftAppliedIndex=9)
 
 
-def report_of(member_id: int) -> bytes:
-    return raw(peer_pb2.ReportResponse(status=raw(status_of(member_id)), page=json.dumps({})))
+def settings_of(settings: dict[str, str]) -> bytes:
+    listed = [inspect_pb2.Setting(name=name, value=value) for name, value in settings.items()]
+    return raw(inspect_pb2.SettingsResponse(header=rpc_pb2.ResponseHeader(cluster_id=8), settings=listed))
+
+
+def report_of(member_id: int, settings: bytes = b"") -> bytes:
+    return raw(peer_pb2.ReportResponse(status=raw(status_of(member_id)), page=json.dumps({}), settings=settings))
 
 
 @pytest.fixture
@@ -65,6 +70,7 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
         relay,
         lambda call, _request, _message: call.reply(raw(status_of(OWN))),
         dict,
+        lambda: settings_of({}),
     )
     made.bind(lambda _families: 'raftkv_build_info{version="1.0"} 1\n')
     return made
@@ -106,6 +112,13 @@ def test_a_member_that_does_not_say_how_it_is(
     link.answer(*answer)
     assert answer_of(call).members[1].error.startswith(why)
     assert answer_of(call).verdict != "healthy"
+
+
+def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeLink) -> None:
+    call = ask(check)
+    link.answer(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
+    texts = [each.text for each in answer_of(call).findings]
+    assert any(text.startswith("The members differ in --max-txn-ops: the default on a; 500 on b.") for text in texts)
 
 
 def test_a_member_that_is_away_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:

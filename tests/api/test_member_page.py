@@ -1,13 +1,16 @@
 """GET /raftkv/member: what a member says of itself and of the others."""
 
 import json
+import os
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from raftkv.api.pages import member_page
 from raftkv.api.pages.pages import Guard, Pages
 from raftkv.apply import CORRUPT
+from raftkv.membership import Member
 from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.version import RAFTKV_VERSION
@@ -28,6 +31,11 @@ def link(peer_id: int, **fields: Any) -> SimpleNamespace:
         "sent_bytes": 3000,
     }
     return SimpleNamespace(peer_id=peer_id, **plain | fields)
+
+
+class Members(list):
+    def get(self, member_id: int) -> Member | None:
+        return next((each for each in self if each.id == member_id), None)
 
 
 def node(**status: Any) -> Any:
@@ -60,7 +68,7 @@ def node(**status: Any) -> Any:
         linearizable=None,
         backend=SimpleNamespace(size_bytes=8192, in_use_bytes=4096),
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
-        members=SimpleNamespace(get=lambda id_: SimpleNamespace(name="m2") if id_ == OTHER else None),
+        members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
         peering=SimpleNamespace(links=links),
         now=lambda: 100.5,
         raft_status=lambda: Status(**plain | status),
@@ -107,6 +115,16 @@ def test_a_leader_says_all_it_knows() -> None:
         "revision": 77,
         "db": {"size_bytes": 8192, "in_use_bytes": 4096, "quota_bytes": None},
         "alarms": [{"member": "b2", "alarm": "CORRUPT"}],
+        "members": [
+            {
+                "id": "a1",
+                "name": "m2",
+                "peer_urls": ["http://m2:2380"],
+                "client_urls": ["http://m2:2379"],
+                "is_learner": False,
+            }
+        ],
+        "supervisor": None,
     }
     assert peers[0] == {
         "id": "a1",
@@ -163,3 +181,20 @@ def test_who_may_ask() -> None:
 def test_ids_are_texts(id_: int) -> None:
     """A number of 64 bits would come out of JavaScript, and of jq, as another one."""
     assert ask(node(lead=id_))[1]["leader"] == f"{id_:x}"
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "is_main_process", "expected"),
+    [
+        ("0::/system.slice/etcd.service\n", True, "systemd:etcd"),
+        ("0::/system.slice/ssh.service\n", False, None),
+        ("0::/user.slice/user-1.slice/user@1.service/app.slice/raftkv.service\n", True, None),
+    ],
+)
+def test_the_systemd_unit_is_named_only_if_systemctl_would_start_the_member(
+    cgroup, is_main_process, expected, tmp_path, monkeypatch
+) -> None:
+    (tmp_path / "cgroup").write_text(cgroup)
+    monkeypatch.setattr(member_page, "_CGROUPS", tmp_path / "cgroup")
+    monkeypatch.setenv("SYSTEMD_EXEC_PID", str(os.getpid() if is_main_process else 1))
+    assert member_page.supervisor.__wrapped__() == expected

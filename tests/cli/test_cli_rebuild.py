@@ -61,7 +61,7 @@ def test_report(rebuilt: Rebuilt, log: str, monkeypatch: pytest.MonkeyPatch, cap
     assert asked == [(Path("/d"), Path("/d/member/wal"), "http://Peer:2380", None, None)]
     out = capsys.readouterr().out
     assert out.startswith(f"Member abc has the store of m2 as of entry 40, 81,920 bytes. {log}\nStart it now.")
-    assert "etcdctl alarm disarm" in out
+    assert "raftkv alarm disarm" in out
 
 
 def test_a_log_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:

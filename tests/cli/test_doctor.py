@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from helpers.processes import RAFTKV
+from helpers.secure import SecureServer, ctl_flags
 from helpers.small_disk import small_file_system
 
 from raftkv.backend.space.volume import Mount, Volume
@@ -315,3 +317,22 @@ def test_the_sizes_are_enough(tmp_path: Path) -> None:
 
     doctor_disk.measure(tmp_path, 1 << 20, 1.0, look)
     assert 0 < largest <= doctor_disk.TAKEN_BYTES + (1 << 20)
+
+
+def test_a_tls_failure_is_not_blamed_on_the_firewall(raftkv_server: Server, tmp_path: Path, capsys: Capture) -> None:
+    server = SecureServer(RAFTKV, tmp_path)
+    trusting = ctl_flags(server.authority)
+    server.start()
+    try:
+        for argv, advice in (
+            ([server.client_url], "Name the CA that signed it with --cacert"),
+            ([server.client_url, *trusting], "with --cert and --key"),
+            ([f"http://{server.endpoint}"], "write https://"),
+            ([raftkv_server.endpoint, *trusting], "TLS"),
+        ):
+            assert run(["doctor", "network", "--duration=0.1", *argv]) == 1
+            out = capsys.readouterr().out
+            assert advice in out.splitlines()[-1]
+            assert "firewall" not in out
+    finally:
+        server.stop()

@@ -210,7 +210,9 @@ def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoAnswer:
     ],
 )
 def test_not_a_member(listener: socket.socket, reply: bytes, why: str) -> None:
-    assert answering(listener, reply) == NoAnswer(Url("http", "127.0.0.1", listener.getsockname()[1]), why)
+    result = answering(listener, reply)
+    assert isinstance(result, NoAnswer)
+    assert (result.url, result.why) == (Url("http", "127.0.0.1", listener.getsockname()[1]), why)
 
 
 def test_silence(listener: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:

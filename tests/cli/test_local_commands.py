@@ -94,6 +94,16 @@ def test_unknown_members(made: LocalCluster, capsys: Capture) -> None:
     )
 
 
+def test_only_a_named_member_joins(made: LocalCluster, capsys: Capture) -> None:
+    assert run(["cluster", "start", "--join"]) == 2
+    assert "--join needs a member" in capsys.readouterr().err
+
+
+def test_status_of_stopped_members_says_how_to_start_them(made: LocalCluster, capsys: Capture) -> None:
+    assert run(["status", f"--endpoints={made.endpoints}", "--command-timeout=200ms"]) == 1
+    assert "raftkv cluster start`" in capsys.readouterr().err
+
+
 def test_no_leader_to_kill(made: LocalCluster, capsys: Capture) -> None:
     assert run(["cluster", "kill", "leader"]) == 1
     assert capsys.readouterr().err.startswith("raftkv: the cluster has no leader at the moment\n        See ")

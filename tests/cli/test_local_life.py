@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -124,3 +125,30 @@ def test_a_member_that_cannot_start_shows_the_reason(person: Person) -> None:
     assert "raftkv: m1 stopped while starting. Its last log lines:\n" in said
     assert "has already been bootstrapped" in said
     person.types("stop")
+
+
+@pytest.mark.slow
+def test_the_suggested_commands_repair_a_local_cluster(person: Person) -> None:
+    port = free_ports()
+    person.types("start", "--base-port", str(port))
+    environment = clean_environment() | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+
+    def shell(line: str) -> subprocess.CompletedProcess[str]:
+        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": person.directory, "env": environment}
+        return subprocess.run(shlex.split(line), check=False, **options)
+
+    status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
+    person.types("kill", "m2", "m3")
+    worst = json.loads(shell(status).stdout)["findings"][0]
+    assert worst["command"] == "raftkv cluster start m2 m3 --dir=raftkv.cluster"
+    assert shell(worst["command"]).returncode == 0
+
+    person.types("kill", "m3")
+    wait_until("the others have a leader", lambda: person.status()["leader"])
+    replace = wait_until(
+        "status suggests a replacement",
+        lambda: json.loads(shell(status).stdout)["findings"][0]["remedy"].split("`")[1:],
+    )[0]
+    steps = shell(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
+    assert [shell(step).returncode for step in steps] == [0, 0, 0]
+    assert shell(replace).stdout.endswith("m3 has caught up, and votes.\n")

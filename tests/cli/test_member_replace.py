@@ -49,13 +49,14 @@ def test_the_leader_may_promote_the_learner_first(member: Server, monkeypatch: p
     monkeypatch.setattr(member_replace, "PAUSE_S", 0)
     with Client(member.endpoint) as client:
         (voter,) = real_call(client, member_replace.MEMBER_LIST, rpc_pb2.MemberListRequest()).members
-        member_replace._wait_until_it_votes(SimpleNamespace(flag={"wait": 60}.get), client, voter.ID, "m", print)
+        member_replace._wait_until_it_votes(SimpleNamespace(flag={"wait": 60}.get), client, voter.ID, "m", print, "")
     assert methods == [member_replace.MEMBER_LIST, member_replace.MEMBER_PROMOTE, member_replace.MEMBER_LIST]
 
 
 @pytest.mark.slow
 def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
-    cluster = Cluster(RAFTKV, tmp_path)
+    settings = ("--quota-backend-bytes=1GiB", "--auto-compaction-retention=1", "--max-txn-ops=500", "--audit-log=-")
+    cluster = Cluster(RAFTKV, tmp_path, flags=settings)
     started: subprocess.Popen[bytes] | None = None
     url = f"http://127.0.0.1:{free_port()}"
     more = (f"--client-url=http://127.0.0.1:{free_port()}", f"--data-dir={tmp_path / 'new'}")
@@ -90,6 +91,10 @@ def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
         assert (code, text.endswith("m2 has caught up, and votes.\n")) == (0, True), text
         members = cluster.members[0].client.members().members
         assert sorted((each.name, each.isLearner) for each in members) == [("m0", False), ("m1", False), ("m2", False)]
+        assert "--quota-backend-bytes=1073741824" in command
+        status = cli.run(("status", f"--endpoints={cluster.members[0].endpoint}")).stdout
+        assert b"3 of 3 members are up" in status
+        assert b"The members differ" not in status
         assert "There is nothing left to do" in replace("m2", url)[1]
     finally:
         if started is not None:

@@ -71,6 +71,9 @@ def project(name: str, given: Mapping[str, str] = MappingProxyType({})) -> Tree:
 def of_files(files: Iterable[str], given: Mapping[str, str] = MappingProxyType({})) -> Tree:
     """The same for any files, each laid over those before it."""
     merged: Tree = {}
+    files = tuple(files)
+    names = [name for file in files if (name := read(file).get("name"))]
+    given = {"COMPOSE_PROJECT_NAME": names[-1], **given}
     for file in files:
         tree = read(file, given)
         tree["services"] = {key: _extended(service, given) for key, service in tree["services"].items()}

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.errors import Status, refuse
+from raftkv.checkup.commands import COMPOSE, Caller, supervisor_of
 from raftkv.checkup.figures import (
     certificate_end_s,
     entries_behind,
@@ -69,8 +70,9 @@ class ClusterCheck:
         relay: Relay,
         status: Handler,
         page: Callable[[], dict[str, Any]],
+        settings: Callable[[], bytes],
     ) -> None:
-        """`status`: the handler of Maintenance.Status. `page`: /raftkv/member."""
+        """`status`: the handler of Maintenance.Status. `page`: /raftkv/member. `settings`: a SettingsResponse."""
         self._context = context
         self._own_id = own_id
         self._cluster_id = cluster_id
@@ -78,6 +80,7 @@ class ClusterCheck:
         self._relay = relay
         self._status = status
         self._page = page
+        self._settings = settings
         self._metrics: Callable[[Iterable[str]], str] = _no_metrics
         self._waiting: list[Call] = []
         self._answer = b""
@@ -96,7 +99,10 @@ class ClusterCheck:
         status = _Reply()
         self._status(status, rpc_pb2.StatusRequest(), b"")  # type: ignore[arg-type]  # it only replies
         return peer_pb2.ReportResponse(
-            status=status.message, metrics=self._metrics(FAMILIES), page=json.dumps(self._page())
+            status=status.message,
+            metrics=self._metrics(FAMILIES),
+            page=json.dumps(self._page()),
+            settings=self._settings(),
         ).SerializeToString()
 
     # --- all members --------------------------------------------------------------------------------------------------
@@ -147,7 +153,7 @@ class ClusterCheck:
         answers = {member_id: each for member_id, each in found.items() if isinstance(each, Answer)}
         why = {member_id: each for member_id, each in found.items() if isinstance(each, str)}
         view = view_of(self._cluster_id, members, answers, why)
-        problems = findings(view, time.time())
+        problems = findings(view, time.time(), self._caller(view))
         response = inspect_pb2.ClusterResponse(
             verdict=LEVEL_NAMES[level_of(problems)],
             text=verdict(view, problems),
@@ -155,6 +161,20 @@ class ClusterCheck:
             members=(_state(view, each) for each in view.members),
         )
         return self._context.header_now() + response.SerializeToString()
+
+    def _caller(self, view: View) -> Caller:
+        """How a reader of the console reaches this member from a shell."""
+        login = ("--user=root",) if self._context.auth.enabled else ()
+        own = next((each.member for each in view.members if self._own_id == each.member.ID), rpc_pb2.Member())
+        if supervisor_of(view).kind == COMPOSE:  # the container's environment has the address and the certificates
+            return Caller(flags=login, service=own.name)
+        flags = [f"--endpoints={url}" for url in own.clientURLs[:1]]
+        if any(url.startswith(("https:", "unixs:")) for url in own.clientURLs[:1]):
+            flags += ["--cacert=CA-FILE"]
+            settings = next((each.answer.settings for each in view.members if each.member is own and each.answer), None)
+            if {"trusted-ca-file", "client-cert-auth"} & set(settings or ()):
+                flags += ["--cert=CERT-FILE", "--key=KEY-FILE"]
+        return Caller(flags=(*flags, *login))
 
 
 class _Reply:
@@ -176,10 +196,12 @@ def _read(member: rpc_pb2.Member, response: bytes) -> Answer | str:
         report = peer_pb2.ReportResponse.FromString(response)
         status = rpc_pb2.StatusResponse.FromString(report.status)
         page = json.loads(report.page)
+        listed = inspect_pb2.SettingsResponse.FromString(report.settings).settings
     except Exception as damage:
         return f"its answer cannot be read: {damage}"
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
-    return Answer(", ".join(member.clientURLs), status, (), pages)
+    settings = {each.name: each.value for each in listed} if report.settings else None
+    return Answer(", ".join(member.clientURLs), status, (), pages, settings)
 
 
 def _finding(found: Finding) -> inspect_pb2.Finding:

@@ -9,6 +9,7 @@ from raftkv.api.inspect.authors import AUTHORS, Authors
 from raftkv.api.inspect.cluster import REPORT, ClusterCheck
 from raftkv.api.inspect.keys import Keys
 from raftkv.api.inspect.relay import Relay
+from raftkv.api.inspect.settings import Settings
 from raftkv.api.inspect.traffic import Requests
 from raftkv.api.inspect.usage import Usage
 from raftkv.api.inspect.watchers import Watchers
@@ -29,8 +30,16 @@ class Inspect:
         """`status`: the handler of Maintenance.Status."""
         own_id, members, slices = node.member_id, node.members, node.slices
         relay = Relay(own_id, node.peering.links)
+        settings = Settings(context, node.config.shared)
         self.cluster: Final = ClusterCheck(
-            context, own_id, node.cluster_id, members, relay, status, partial(describe, node)
+            context,
+            own_id,
+            node.cluster_id,
+            members,
+            relay,
+            status,
+            partial(describe, node),
+            settings.redacted_response,
         )
         watchers = Watchers(context, node.hub, slices).watchers
         requests = Requests(context, context.traffic, node.loop).requests
@@ -47,6 +56,7 @@ class Inspect:
         node.peering.on_inspected = relay.on_asked
         self.handlers: Final[Handlers] = {
             "raftkvpb.Inspect/Cluster": self.cluster.cluster,
+            "raftkvpb.Inspect/Settings": settings.settings,
             "raftkvpb.Inspect/Usage": Usage(context, node.backend, slices).usage,
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),
             "raftkvpb.Inspect/Requests": relay.relayed(_REQUESTS, requests),

@@ -1,15 +1,20 @@
 """GET /raftkv/member: this member's view of itself and the others, in JSON. `raftkv cluster status` reads it.
 
 The page shows what this member knows now; it asks no other member. Ids are strings in hex, as etcdctl prints them:
-JavaScript and jq would round such large numbers.
+JavaScript and jq would round such large numbers. It needs no login, so it has no paths and no settings but the quota.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import re
+from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.pages.request import JSON, Request
+from raftkv.checkup.commands import SUPERVISOR_VARIABLE, SYSTEMD
 from raftkv.pb import rpc_pb2
 from raftkv.version import RAFTKV_VERSION
 
@@ -19,6 +24,8 @@ if TYPE_CHECKING:
     from raftkv.server.peers import Link
 
 PATH: Final = "/raftkv/member"
+_CGROUPS: Final = Path("/proc/self/cgroup")
+_SYSTEM_UNIT: Final = re.compile(r":/system\.slice/([\w.-]+)\.service$", re.MULTILINE)
 
 
 def answer(node: Node, request: Request) -> None:
@@ -52,7 +59,33 @@ def describe(node: Node) -> dict[str, Any]:
             for member_id, alarm in node.alarms.active()
         ],
         "peers": [_peer(node, link, status.progress.get(link.peer_id)) for link in node.peering.links],
+        "members": [
+            {
+                "id": _hex(each.id),
+                "name": each.name,
+                "peer_urls": each.peer_urls,
+                "client_urls": each.client_urls,
+                "is_learner": each.is_learner,
+            }
+            for each in node.members
+        ],
+        "supervisor": supervisor(),
     }
+
+
+@cache
+def supervisor() -> str | None:
+    """What has started this process, as `checkup.commands.Supervisor` reads it."""
+    if named := os.environ.get(SUPERVISOR_VARIABLE):
+        return named
+    # Every descendant of a service is in its cgroup, but only the main process is what `systemctl start` starts.
+    if os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+        return None
+    try:
+        unit = _SYSTEM_UNIT.search(_CGROUPS.read_text())
+    except OSError:
+        return None
+    return f"{SYSTEMD}:{unit[1]}" if unit else None
 
 
 def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]:

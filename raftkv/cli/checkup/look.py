@@ -10,21 +10,26 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from raftkv.checkup.view import Answer, NoAnswer, View, view_of
+from raftkv.checkup.member_page import answer_from
+from raftkv.checkup.view import Answer, NoAnswer, Pages, View, view_of
+from raftkv.cli.checkup.caller import start_command
 from raftkv.cli.checkup.pages import read_pages
 from raftkv.cli.verbs.connection import endpoints_of_member
 from raftkv.cli.verbs.failures import VerbError, described, remedy
 from raftkv.cli.verbs.session import call
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._endpoints import load_tls, parse_endpoints
-from raftkv.client._methods import LOCAL_MEMBER_LIST, STATUS
-from raftkv.pb import rpc_pb2
+from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
+from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
     import ssl
 
     from raftkv.cli.verbs.session import Session
+    from raftkv.client import Client
 
+EXIT_DOWN: Final = 7
 LONGEST_S: Final = 3.0
 """For one member, if --command-timeout allows more: a member that is down should not hold up the answer."""
 
@@ -34,8 +39,7 @@ def look(session: Session) -> View:
     given = session.endpoints
     answers, silent = _ask_all(session, given)
     if not answers:
-        reasons = "; ".join(_why(*each) for each in silent)
-        raise VerbError(f"no member answers. {reasons}", remedy(reasons))
+        raise _no_response(session, silent)
     # Usually all are of one cluster. If not, the one with most answers is meant, or the first.
     ids = [each.status.header.cluster_id for each in answers]
     cluster_id = max(ids, key=ids.count)
@@ -54,11 +58,33 @@ def look(session: Session) -> View:
     why = dict(more_silent)
     silence = {
         each.ID: "; ".join(_why(url, why.get(url, "")) for url in endpoints_of_member(each))
+        or "its client URL is unknown; name it in --endpoints"
         for each in members
         if each.ID not in by_id
     }
     strangers = [each for each in answers if each not in ours]
     return view_of(cluster_id, members, by_id, silence, strangers, silent)
+
+
+def _no_response(session: Session, silent: Sequence[NoAnswer]) -> VerbError:
+    reasons = "; ".join(_why(*each) for each in silent)
+    leaderless = ", ".join(each.endpoint for each in silent if "no leader" in each.why)
+    if leaderless:  # etcd, or a member whose pages are at another address
+        return VerbError(
+            f"there is no leader at {leaderless}, so it takes no writes and no logins: the quorum is lost, or it is "
+            "cut off from the other members",
+            "Start the members that are down, with their data. To ask the others too, name them in --endpoints",
+            EXIT_DOWN,
+        )
+    hint = remedy(reasons)
+    if "connection refused" in reasons.lower():
+        command = start_command(session)
+        start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
+        hint = (
+            f"No member listens there. Start the members{start}, or name others with --endpoints. A member of a "
+            "cluster listens as soon as a majority runs"
+        )
+    return VerbError(f"no member answers. {reasons}", hint)
 
 
 def _why(url: str, text: str) -> str:
@@ -72,6 +98,15 @@ def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], 
     timeout_s = min(given["command-timeout"], LONGEST_S)
     clients = [session.client_of(each).with_timeout(timeout_s) for each in endpoints]  # may ask for a password
 
+    def pages_of(client: Client) -> Pages | None:
+        (address,) = parse_endpoints(client.endpoints, prefers_tls=False)
+        context: ssl.SSLContext | None = None
+        if address.is_tls:
+            files = (given["cacert"], given["cert"], given["key"])
+            tls = load_tls((address,), *files, not given["insecure-skip-tls-verify"])
+            context = tls.loaded.context if tls is not None else None
+        return read_pages(address, context, timeout_s)
+
     def ask(endpoint: str, at: int) -> Answer | NoAnswer:
         with clients[at] as client:
             try:
@@ -79,18 +114,26 @@ def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], 
                 # A learner has no list for clients.
                 request = rpc_pb2.MemberListRequest(linearizable=False)
                 members = () if status.isLearner else tuple(call(client, LOCAL_MEMBER_LIST, request).members)
+                settings = _settings(client)
             except PermissionDenied:
                 raise
             except EtcdError as failure:
-                return NoAnswer(endpoint, described(failure))
-            (address,) = parse_endpoints(client.endpoints, prefers_tls=False)
-            context: ssl.SSLContext | None = None
-            if address.is_tls:
-                files = (given["cacert"], given["cert"], given["key"])
-                tls = load_tls((address,), *files, not given["insecure-skip-tls-verify"])
-                context = tls.loaded.context if tls is not None else None
-            return Answer(endpoint, status, members, read_pages(address, context, timeout_s))
+                # A login goes through the log, so it fails without a leader, and at a learner. Pages need none.
+                why = described(failure)
+                pages = pages_of(client) if given["user"] else None
+                return (pages and answer_from(endpoint, pages, why)) or NoAnswer(endpoint, why)
+            return Answer(endpoint, status, members, pages_of(client), settings)
 
     with ThreadPoolExecutor(max_workers=min(len(endpoints), 16)) as pool:
         found = list(pool.map(ask, endpoints, range(len(endpoints))))
     return [each for each in found if isinstance(each, Answer)], [each for each in found if isinstance(each, NoAnswer)]
+
+
+def _settings(client: Client) -> dict[str, str] | None:
+    """None from etcd and from earlier releases. Raises EtcdError."""
+    try:
+        return {each.name: each.value for each in call(client, SETTINGS, inspect_pb2.SettingsRequest()).settings}
+    except EtcdError as failure:
+        if failure.code is Code.UNIMPLEMENTED:
+            return None
+        raise

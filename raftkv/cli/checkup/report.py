@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
 import textwrap
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from raftkv.checkup.view import Answer, Seen, View
 
 _PIPE_COLUMNS: Final = 100
+_GLUE: Final = "\N{NO-BREAK SPACE}"
 
 
 def as_text(view: View, found: Sequence[Finding]) -> str:
@@ -46,15 +48,17 @@ def _where(finding: Finding) -> str:
 
 
 def _filled(text: str, first: str = "") -> list[str]:
+    """A command between backticks stays on one line, so that it can be pasted."""
     width = shutil.get_terminal_size((_PIPE_COLUMNS, 24)).columns
-    return textwrap.wrap(
-        text,
+    lines = textwrap.wrap(
+        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _GLUE), text),
         max(40, min(width, _PIPE_COLUMNS)),
         initial_indent=first,
         subsequent_indent=" " * len(first),
         break_long_words=False,
         break_on_hyphens=False,
     )
+    return [line.replace(_GLUE, " ") for line in lines]
 
 
 def print_table(view: View, now_s: float) -> None:

@@ -18,7 +18,7 @@ DEFAULT_DIR: Final = Path("raftkv.cluster")
 def typed(directory: Path, verb: str, *words: str) -> str:
     """`raftkv cluster VERB …` for the cluster in that directory."""
     where = [] if directory == DEFAULT_DIR else ["--dir", str(directory)]
-    return f"{_program('raftkv')} cluster {shlex.join([verb, *words, *where])}"
+    return shlex.join([program(), "cluster", verb, *words, *where])
 
 
 def on_other_ports(cluster: LocalCluster, directory: Path) -> str:
@@ -38,17 +38,17 @@ def what_next(cluster: LocalCluster) -> str:
         typed(directory, "kill", "leader"): "kill the leader; the others elect a new one",
         typed(directory, "start"): "start the stopped members",
         typed(directory, "stop"): "stop all members; data is kept",
-        f'eval "$({typed(directory, "env")})"': "point etcdctl to the members; then:",
-        f"{_program('etcdctl')} put greeting hello": "",
+        f'eval "$({typed(directory, "env")})"': "point clients to the members; then:",
+        f"{shlex.quote(program())} put greeting hello": "",
     }
     width = max(map(len, rows))
     return "\nTry:\n" + "\n".join(f"  {command:<{width}}   {what}".rstrip() for command, what in rows.items())
 
 
-def _program(name: str) -> str:
-    """The name alone if the shell finds the program of this environment, or if there is none; otherwise its path."""
-    ours = Path(sys.executable).parent / name
-    found = shutil.which(name)
+def program() -> str:
+    """`raftkv` if the shell finds the program of this environment, or if there is none; otherwise its path."""
+    ours = Path(sys.executable).parent / "raftkv"
+    found = shutil.which("raftkv")
     if not exists(ours) or (found is not None and Path(found).resolve() == ours.resolve()):
-        return name
-    return shlex.quote(os.path.relpath(ours) if ours.is_relative_to(Path.cwd()) else str(ours))
+        return "raftkv"
+    return os.path.relpath(ours) if ours.is_relative_to(Path.cwd()) else str(ours)

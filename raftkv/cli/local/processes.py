@@ -15,6 +15,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftkv.checkup.commands import LOCAL, SUPERVISOR_VARIABLE
+
 _POLL_S: Final = 0.02
 _STATE, _START_TICKS = 0, 19
 """Fields of /proc/<pid>/stat, counted from behind the command's name."""
@@ -46,6 +48,7 @@ class DetachedProcess:
         Its output is appended to `log`. It does not inherit ETCD_* variables. Raises OSError.
         """
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
+        environment[SUPERVISOR_VARIABLE] = LOCAL
         outputs = os.O_WRONLY | os.O_CREAT | os.O_APPEND
         pid = os.posix_spawn(
             command[0],

@@ -24,12 +24,13 @@ _TAIL_LINES: Final = 8
 Say = Callable[[str], None]
 
 
-def spawn(cluster: LocalCluster, members: Sequence[LocalMember], say: Say) -> None:
+def spawn(cluster: LocalCluster, members: Sequence[LocalMember], say: Say, join: bool = False) -> None:
     """Raises StartError if a port is taken, before anything is started. The caller holds the lock of the directory."""
     # A cluster keeps its ports, so another one needs a directory of its own.
     refuse_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
     for member in members:
-        pid = member.process.start(cluster.command(member), member.log)
+        state = ["--initial-cluster-state=existing"] if join else []
+        pid = member.process.start([*cluster.command(member), *state], member.log)
         say(f"{member.name}  pid {pid:<7} clients {member.client_url}  peers {member.peer_url}  log {member.log}")
 
 

@@ -6,19 +6,20 @@ same command goes on after an interruption.
 
 from __future__ import annotations
 
-import ipaddress
-import shlex
 import sys
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from raftkv.checkup.figures import is_etcd, is_up
+from raftkv.checkup.commands import Commands, supervisor_of
+from raftkv.checkup.figures import is_up
 from raftkv.checkup.view import Seen, View
+from raftkv.cli.checkup.caller import caller_of
 from raftkv.cli.checkup.look import look
 from raftkv.cli.output.programs import hex_id
 from raftkv.cli.output.stream import Format
 from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, read_to_the_end
+from raftkv.cli.verbs.member_start import Newcomer, instructions
 from raftkv.cli.verbs.session import call
 from raftkv.cli.verbs.stdin import can_ask, is_agreed
 from raftkv.client import EtcdError, OutcomeUnknown, Unavailable
@@ -39,7 +40,6 @@ _ONLY_JUST_MET: Final = "unhealthy cluster"
 _CANNOT_PROMOTE: Final = "can only promote a learner member"
 """It has not caught up, or --learner-auto-promote has just promoted it."""
 _NOT_YET: Final = (_ONLY_JUST_MET, _CANNOT_PROMOTE, "not enough started members")
-_CLIENT_PORT: Final = 2379
 
 
 class Plan(NamedTuple):
@@ -82,9 +82,9 @@ def replace(session: Session) -> int:
             say(f"{plan.name} ({new.ID:x}) is added as a learner.")
         try:
             if not new.name:
-                say(f"\nStart it on {plan.url.host or 'its machine'}, with an empty data directory:\n")
-                say(f"{_start_command(session, plan)}\n")
-            _wait_until_it_votes(session, client, new.ID, plan.name, say)
+                say(f"\n{_instructions(session, plan)}\n")
+            undo = _commands(session, plan.view).client("member", "remove", f"{new.ID:x}")
+            _wait_until_it_votes(session, client, new.ID, plan.name, say, undo)
         except KeyboardInterrupt:
             sys.stderr.write("\nThe same command goes on from here.\n")
             raise
@@ -130,8 +130,10 @@ def _plan(session: Session) -> Plan:
     except ValueError as error:
         raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     view = look(session)
+    commands = _commands(session, view)
+    see_status = f"`{commands.client('status')}`"
     if not view.leader_id:
-        raise VerbError("the cluster has no leader, so its members cannot be changed", "See `raftkv status`")
+        raise VerbError("the cluster has no leader, so its members cannot be changed", f"See {see_status}")
     old = _find(view, words[0])
     new = next((each for each in view.members if str(url) in each.member.peerURLs), None)
     known = old if old is not None else new
@@ -143,11 +145,11 @@ def _plan(session: Session) -> Plan:
         if new is None:
             _check_removed(view, words[0])
         elif not new.member.isLearner and not is_up(new):
-            hint = f"If that one is lost: raftkv member replace {new.name} {shlex.quote(str(url))}"
+            hint = f"If that one is lost: `{commands.client('member', 'replace', new.name, str(url))}`"
             raise VerbError(f"there is no member {words[0]!r}, and {new.name} at {url} is down", hint)
         return Plan(view, None, new.member if new is not None else None, name, url)
     if new is not None and new is not old:
-        hint = f"Name another URL, or see `raftkv status`: perhaps {new.name} is the lost member"
+        hint = f"Name another URL, or see {see_status}: perhaps {new.name} is the lost member"
         raise VerbError(f"{url} already belongs to {new.name}", hint)
     _check_majority(view, old)
     return Plan(view, old, None, name, url)
@@ -206,7 +208,7 @@ def _explain(session: Session, plan: Plan, say: Callable[[str], None]) -> None:
     if plan.new is None:
         steps.append(f"add {plan.name} at {plan.url} as a learner")
     if plan.new is None or not plan.new.name:
-        steps.append(f"wait until you have started it:\n\n{_start_command(session, plan)}\n")
+        steps.append(f"wait until you have started it.\n\n{_instructions(session, plan)}\n")
     steps.append("let it vote when it has caught up")
     say("This would be done:")
     for number, step in enumerate(steps, 1):
@@ -217,59 +219,13 @@ def _explain(session: Session, plan: Plan, say: Callable[[str], None]) -> None:
 # --- the new member ---------------------------------------------------------------------------------------------------
 
 
-def _start_command(session: Session, plan: Plan) -> str:
-    """For a shell. The client URL has the port of the other members, and their scheme."""
-    url, view = plan.url, plan.view
-    client = session.flag("client-url") or _client_url(plan)
-    members = {url: plan.name} | {
-        text: each.member.name or f"{each.member.ID:x}"
-        for each in view.members
-        if each is not plan.old
-        for text in each.member.peerURLs
-        if text != str(url)
-    }
-    flags = {
-        "name": plan.name,
-        "data-dir": session.flag("data-dir") or f"/var/lib/{'etcd' if is_etcd(view) else 'raftkv'}",
-        "initial-cluster-state": "existing",
-        "initial-cluster": ",".join(f"{name}={address}" for address, name in members.items()),
-        "initial-advertise-peer-urls": str(url),
-        "listen-peer-urls": _listen(url),
-        "advertise-client-urls": client,
-        "listen-client-urls": _listen(Url.parse(client)),
-    }
-    if url.is_tls:
-        flags |= {"peer-cert-file": "FILE", "peer-key-file": "FILE", "peer-trusted-ca-file": "FILE"}
-    if client.startswith("https"):
-        flags |= {"cert-file": "FILE", "key-file": "FILE", "trusted-ca-file": "FILE"}
-    words = [
-        "etcd" if is_etcd(view) else "raftkv serve",
-        *(f"--{name}={shlex.quote(text)}" for name, text in flags.items()),
-    ]
-    return " \\\n  ".join(words)
+def _instructions(session: Session, plan: Plan) -> str:
+    new = Newcomer(plan.name, plan.url, session.flag("client-url"), session.flag("data-dir"))
+    return instructions(plan.view, plan.old, new, _commands(session, plan.view))
 
 
-def _client_url(plan: Plan) -> str:
-    known = [plan.old] if plan.old is not None and plan.old.member.clientURLs else plan.view.members
-    for each in known:
-        for text in each.member.clientURLs:
-            try:
-                like = Url.parse(text)
-            except ValueError:
-                continue
-            return str(Url(like.scheme, plan.url.host, like.port, like.path))
-    return str(Url("http", plan.url.host, _CLIENT_PORT))
-
-
-def _listen(url: Url) -> str:
-    """Only addresses can be listened on, not names."""
-    if url.is_unix:
-        return str(url)
-    try:
-        ipaddress.ip_address(url.host)
-    except ValueError:
-        return str(Url(url.scheme, "0.0.0.0", url.port))
-    return str(url)
+def _commands(session: Session, view: View) -> Commands:
+    return Commands(supervisor_of(view), caller_of(session))
 
 
 def _when_allowed(change: Callable[[], T]) -> T:
@@ -285,9 +241,9 @@ def _when_allowed(change: Callable[[], T]) -> T:
 
 
 def _wait_until_it_votes(
-    session: Session, client: Client, member_id: int, name: str, say: Callable[[str], None]
+    session: Session, client: Client, member_id: int, name: str, say: Callable[[str], None], removal: str
 ) -> None:
-    """Raises VerbError, EtcdError."""
+    """`removal`: the command that removes it. Raises VerbError, EtcdError."""
     give_up = time.monotonic() + session.flag("wait")
     told = ""
     while True:
@@ -311,6 +267,6 @@ def _wait_until_it_votes(
             if not any(text in str(refusal) for text in _NOT_YET):
                 raise
         if time.monotonic() > give_up:
-            hint = f"The same command goes on. If {name} has lost its data: first `raftkv member remove {member_id:x}`"
+            hint = f"The same command goes on. If {name} has lost its data: first `{removal}`"
             raise VerbError(f"{name} does not vote yet", hint)
         time.sleep(PAUSE_S)

@@ -1,0 +1,110 @@
+"""The settings that a new member should take over from the others, as a member reports them.
+
+These are allow-lists: a setting that is in neither is never reported, so no secret can be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftkv.config.tables import SETTINGS
+
+PLAIN: Final = (
+    "snapshot-catchup-entries",
+    "heartbeat-interval",
+    "election-timeout",
+    "initial-election-tick-advance",
+    "quota-backend-bytes",
+    "auto-disarm",
+    "value-compression",
+    "feature-gates",
+    "rpc-server",
+    "workers",
+    "max-txn-ops",
+    "max-request-bytes",
+    "max-list-bytes-in-flight",
+    "list-cache-bytes",
+    "max-concurrent-streams",
+    "grpc-keepalive-min-time",
+    "grpc-keepalive-interval",
+    "grpc-keepalive-timeout",
+    "enable-grpc-gateway",
+    "enable-grpc-reflection",
+    "strict-reconfig-check",
+    "pre-vote",
+    "max-learners",
+    "learner-auto-promote",
+    "auto-compaction-mode",
+    "auto-compaction-retention",
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "watch-progress-notify-interval",
+    "bootstrap-defrag-threshold-megabytes",
+    "client-cert-auth",
+    "auto-tls",
+    "peer-client-cert-auth",
+    "peer-auto-tls",
+    "peer-skip-client-san-verification",
+    "self-signed-cert-validity",
+    "cipher-suites",
+    "tls-min-version",
+    "tls-max-version",
+    "auth-token-ttl",
+    "bcrypt-cost",
+    "log-level",
+    "log-format",
+    "enable-log-rotation",
+    "log-rotation-config-json",
+    "audit-log-rotation-config-json",
+    "warning-unary-request-duration",
+    "warning-apply-duration",
+    "console",
+    "metrics",
+)
+FILE: Final = "FILE"
+NAMES: Final = "NAMES"
+SENSITIVE: Final[Mapping[str, str]] = {
+    "cors": NAMES,
+    "host-whitelist": NAMES,
+    "cert-file": FILE,
+    "key-file": FILE,
+    "trusted-ca-file": FILE,
+    "client-crl-file": FILE,
+    "client-cert-allowed-hostname": NAMES,
+    "peer-cert-file": FILE,
+    "peer-key-file": FILE,
+    "peer-trusted-ca-file": FILE,
+    "peer-crl-file": FILE,
+    "peer-cert-allowed-cn": NAMES,
+    "peer-cert-allowed-hostname": NAMES,
+    "peer-client-cert-file": FILE,
+    "peer-client-key-file": FILE,
+    "auth-token": FILE,
+    "log-outputs": FILE,
+    "audit-log": FILE,
+}
+"""Setting -> the placeholder for its paths or names."""
+_STREAMS: Final = frozenset({"-", "default", "stdout", "stderr"})
+
+
+def shared_of(values: Mapping[str, Any]) -> dict[str, str]:
+    """Flag name -> value as on a command line, for those that do not have their default."""
+    settings = (SETTINGS[name] for name in (*PLAIN, *SENSITIVE))
+    return {
+        each.name: each.kind.format(values[each.name]) for each in settings if values[each.name] != each.default_value()
+    }
+
+
+def redacted(settings: Mapping[str, str]) -> dict[str, str]:
+    """With placeholders instead of paths and names."""
+    return {name: _redacted(name, text) if name in SENSITIVE else text for name, text in settings.items()}
+
+
+def _redacted(name: str, text: str) -> str:
+    if name == "auth-token":
+        options = (part.partition("=") for part in text.split(","))
+        return ",".join(key + equals + (FILE if key.endswith("-key") else value) for key, equals, value in options)
+    if name in ("audit-log", "log-outputs"):
+        return ",".join(dict.fromkeys(part if part in _STREAMS else FILE for part in text.split(",")))
+    return SENSITIVE[name]

@@ -1,0 +1,53 @@
+"""Made-up states of a cluster, as `raftkv.checkup` reads them."""
+
+from __future__ import annotations
+
+from raftkv.checkup.findings import Finding
+from raftkv.checkup.metrics import Metrics
+from raftkv.checkup.view import Alarm, Answer, Pages, Seen, View
+from raftkv.pb import rpc_pb2
+
+NOW_S = 1_800_000_000.0
+QUOTA = 1000
+
+
+def seen(
+    number: int,
+    *,
+    metrics: str = 'raftkv_build_info{version="1.9.0"} 1.0\n',
+    page: dict[str, object] | None = None,
+    settings: dict[str, str] | None = None,
+    **status: object,
+) -> Seen:
+    """A member that is well but for what is given."""
+    fields = {
+        "version": "3.7.0",
+        "leader": 1,
+        "raftIndex": 9000,
+        "raftAppliedIndex": 9000,
+        "dbSizeInUse": 10,
+        "dbSizeQuota": QUOTA,
+        "header": rpc_pb2.ResponseHeader(cluster_id=0xC, member_id=number, revision=70),
+    } | status
+    is_learner = bool(fields.get("isLearner"))
+    member = rpc_pb2.Member(
+        ID=number, name=f"n{number}", peerURLs=[f"http://10.0.0.{number}:2380"], isLearner=is_learner
+    )
+    build = "" if "build_info" in metrics else 'raftkv_build_info{version="1.9.0"} 1.0\n'
+    pages = Pages(Metrics(build + metrics), {"supervisor": "systemd:raftkv"} | (page or {}), None)
+    return Seen(
+        member, Answer(f"10.0.0.{number}:2379", rpc_pb2.StatusResponse(**fields), (), pages, settings), "", True
+    )
+
+
+def silent(number: int, *, is_connected: bool = False) -> Seen:
+    return seen(number)._replace(answer=None, why="connection refused", is_connected=is_connected)
+
+
+def view(*members: Seen, leader: int = 1, alarms: tuple[Alarm, ...] = (), **more: object) -> View:
+    return View(0xC, members, leader, alarms, *(more.get(name, ()) for name in ("strangers", "silent")))
+
+
+def only(found: list[Finding]) -> Finding:
+    assert len(found) == 1, found
+    return found[0]
