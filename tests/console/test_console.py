@@ -27,7 +27,8 @@ def test_the_loss_of_a_member(browser: Browser) -> None:
         cluster.members[2].kill()
         seen = browser.wait_for("The cluster works, but needs attention.")
         assert "m3 is down" in seen
-        assert "systemctl start raftkv" in seen
+        assert "raftkv member replace m3 " in seen
+        assert "systemctl" not in seen  # systemd has not started these members
         cluster.members[2].start()
         browser.wait_for("The cluster is healthy.")
         cluster.members[1].kill()
