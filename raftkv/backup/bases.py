@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import aclosing
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
 from raftkv.backend import DamagedError, Meta, store_facts
 from raftkv.backend.copies.saved_store import SavedStore
+from raftkv.backend.copies.snapshot_file import SnapshotWriter, file_pieces
 from raftkv.backend.schema import unpack_u64
 from raftkv.backup.catalog import FORMAT, Base
 from raftkv.backup.errors import DamagedBackup
+from raftkv.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
 from raftkv.mvcc import Store, times
 
 if TYPE_CHECKING:
@@ -22,8 +25,15 @@ if TYPE_CHECKING:
 
 
 async def take_store(client: AsyncClient, path: Path) -> None:
-    """Save the store of a member in raftkv's own format. Raises EtcdError, OSError."""
-    await client.maintenance.snapshot(path, own_format=True)
+    """Write a member's snapshot, in raftkv's own format, to a file that may have no name to rename it to.
+
+    Raises EtcdError, DamagedError, OSError."""
+    with path.open("wb") as file:
+        writer = SnapshotWriter(file.fileno())
+        async with aclosing(client.maintenance.snapshot_chunks(own_format=True)) as chunks:
+            async for chunk in chunks:
+                writer.write(chunk.blob)
+        writer.verify()
 
 
 def describe(path: Path, generation: str, taken_s: int) -> Base:
@@ -52,13 +62,27 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
     )
 
 
-def fetch(target: Target, base: Base, path: Path, hint: str = "") -> None:
-    """Copy a store from the backup to `path`. `hint`: what to do if it is damaged.
+def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients) -> Base:
+    """Encrypt the snapshot in `path`, and describe the result. Raises OSError."""
+    with destination.open("wb") as file:
+        encrypt(file_pieces(path), file.write, recipients)
+    size_bytes = destination.stat().st_size
+    return base._replace(size_bytes=size_bytes, sha256=_sha256(destination), encrypted_to=" ".join(recipients))
 
-    Raises DamagedBackup, TargetError, and OSError if there is no room."""
+
+def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Identities = NO_IDENTITIES) -> None:
+    """Copy a store from the backup to `path`, decrypted. `hint`: what to do if it is damaged.
+
+    Raises DamagedBackup, TargetError, EncryptionError, and OSError if there is no room."""
     with path.open("wb") as file:
-        for piece in pieces(target, base, hint):
-            file.write(piece)
+        if not base.recipients:
+            file.writelines(pieces(target, base, hint))
+            return
+        identities.require(base.recipients, base.name)
+        try:
+            identities.decrypt(pieces(target, base, hint), file.write, base.name)
+        except (CorruptCiphertext, EncryptionError) as damage:  # the key is right, so a mismatch is a corrupt header
+            raise DamagedBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from damage
 
 
 def pieces(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:

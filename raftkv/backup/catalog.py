@@ -61,6 +61,12 @@ class Base(NamedTuple):
     """After entry `last_index`. 0: not known, in format 1."""
     origin: int = 0
     """The state hash at which its generation began. 0: not known, in format 1."""
+    encrypted_to: str = ""
+    """Public keys, separated by spaces. Size and SHA-256 are then those of the encrypted file."""
+
+    @property
+    def recipients(self) -> tuple[str, ...]:
+        return tuple(self.encrypted_to.split())
 
     @property
     def position(self) -> Position:
@@ -309,7 +315,7 @@ def _numbers(found: dict[str, Any], names: Iterable[str]) -> dict[str, int]:
 def _base_of(found: dict[str, Any], name: str) -> Base:
     if type(found.get("format")) is int and not 1 <= found["format"] <= FORMAT:
         raise BackupError(f"{name} has format {found['format']}; this raftkv reads up to format {FORMAT}: upgrade it")
-    expected = {"cluster_id": str, "sha256": str, "name": str}
+    expected = {"cluster_id": str, "sha256": str, "name": str, "encrypted_to": str}
     defaults = Base._field_defaults if found.get("format") == 1 else {}
     fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
     for each in Base._fields:

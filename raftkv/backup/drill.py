@@ -19,8 +19,11 @@ from raftkv.backup.errors import BackupError
 from raftkv.backup.scratch import scratch_directory
 from raftkv.backup.targets import open_target
 from raftkv.backup.verify import verify
+from raftkv.encryption import EncryptionError, Identities
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from raftkv.backup.health import Health
 
 _log = logging.getLogger(__name__)
@@ -30,7 +33,7 @@ RETRY_S: Final = 3600.0
 _NICENESS: Final = 10
 
 
-async def run_drills(place: str, health: Health, work_dir: Path | None) -> None:
+async def run_drills(place: str, health: Health, work_dir: Path | None, identity_files: Sequence[str] = ()) -> None:
     """For ever, every `health.verify_every_s`. `place`: the target, as `open_target` takes it."""
     every_s = health.verify_every_s
     pause_s = health.verified_s + every_s - time.time()
@@ -38,7 +41,7 @@ async def run_drills(place: str, health: Health, work_dir: Path | None) -> None:
         await asyncio.sleep(min(pause_s, every_s))  # longer if the clock was set back
         began_s = time.time()
         try:
-            await _drill(place, work_dir)
+            await _drill(place, work_dir, identity_files)
         except (BackendError, OSError) as failure:
             health.verify_failed, pause_s = True, RETRY_S
             _log.error("the restore drill failed", extra={"kv": {"reason": str(failure)}})
@@ -47,22 +50,23 @@ async def run_drills(place: str, health: Health, work_dir: Path | None) -> None:
             _log.info("the restore drill succeeded", extra={"kv": {"took_s": round(time.time() - began_s)}})
 
 
-async def _drill(place: str, work_dir: Path | None) -> None:
+async def _drill(place: str, work_dir: Path | None, identity_files: Sequence[str]) -> None:
     # The directory is this process's, which removes it however the child ends.
     with scratch_directory("drill", work_dir) as scratch:
-        child = start_child(verify_fully, place, str(scratch))
+        child = start_child(verify_fully, place, str(scratch), *identity_files)
         try:
             await asyncio.to_thread(end_of_child, "the restore drill", child)
         finally:
             child.kill()
 
 
-def verify_fully(place: str, work_dir: str) -> None:
+def verify_fully(place: str, work_dir: str, *identity_files: str) -> None:
     """Runs in the child. Raises BackendError and OSError, which reach the parent."""
     os.nice(_NICENESS)
     try:
-        target = open_target(place)
-        if not verify(target, read_restorable(target), full=True, work_dir=Path(work_dir)).restored:
+        target, identities = open_target(place), Identities(identity_files)
+        verified = verify(target, read_restorable(target), full=True, work_dir=Path(work_dir), identities=identities)
+        if not verified.restored:
             raise BackupError(f"{target} has no complete backup")
-    except BackupError as failure:
+    except (BackupError, EncryptionError) as failure:
         raise BackendError(failure.text) from failure

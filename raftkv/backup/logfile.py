@@ -2,7 +2,8 @@
 
     "raftkv backup log 2\\n" | SHA-256 of the rest, 32 bytes | Summary | a raftkvpb.LogFile, compressed with zstd
 
-Only a restore reads behind the summary. Format 1 has none.
+Only a restore reads behind the summary. Format 1 has none. In an encrypted backup, what follows the summary is an age
+file.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.backup.errors import DamagedBackup
 from raftkv.backup.position import Position, position_after
+from raftkv.encryption import NO_IDENTITIES, CorruptCiphertext, Identities, Recipients, encrypt, is_encrypted
 from raftkv.pb import backup_pb2
 from raftkv.wire import WireError
 
@@ -46,8 +48,15 @@ class Summary(NamedTuple):
         return Summary(self.origin, self.before, later.after, newest.revision, newest.time)
 
 
-def encode(summary: Summary, pieces: Iterable[backup_pb2.LogPiece]) -> bytes:
+def encode(summary: Summary, pieces: Iterable[backup_pb2.LogPiece], recipients: Recipients = ()) -> bytes:
     body = zstandard.compress(backup_pb2.LogFile(pieces=pieces).SerializeToString(), 3)
+    if recipients:
+        parts: list[bytes] = []
+        encrypt([body], parts.append, recipients)
+        body = b"".join(parts)
+        # With the state hashes before and after a single write, anyone could test guesses of its value.
+        before, after = (each._replace(state_hash=0) for each in (summary.before, summary.after))
+        summary = summary._replace(before=before, after=after)
     rest = _SUMMARY.pack(summary.origin, *summary.before, *summary.after, summary.revision, summary.time) + body
     return _MAGIC + sha256(rest).digest() + rest
 
@@ -81,13 +90,19 @@ def _split(data: bytes, name: str) -> tuple[Summary | None, bytes]:
     return Summary(origin, Position(*places[:4]), Position(*places[4:]), revision, time_s), rest[_SUMMARY.size :]
 
 
-def decode(data: bytes, name: str) -> Sequence[backup_pb2.LogPiece]:
-    """`name`: for messages. Raises DamagedBackup."""
+def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Sequence[backup_pb2.LogPiece]:
+    """`name`: for messages. Raises DamagedBackup, EncryptionError."""
     _, body = _split(data, name)
     try:
+        if is_encrypted(body):
+            parts: list[bytes] = []
+            identities.decrypt([body], parts.append, name)
+            body = b"".join(parts)
         size = zstandard.frame_content_size(body)
         if not 0 <= size <= MOST_BYTES:
             raise DamagedBackup(f"{name} says that it has {size:,} bytes, which no backup writes")
         return backup_pb2.LogFile.FromString(zstandard.decompress(body, MOST_BYTES)).pieces
+    except CorruptCiphertext as damage:
+        raise DamagedBackup(str(damage)) from damage
     except (zstandard.ZstdError, DecodeError) as damage:
         raise DamagedBackup(f"{name} cannot be read: {damage}") from damage

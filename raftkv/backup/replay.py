@@ -18,6 +18,7 @@ from raftkv.backup import bases, logfile
 from raftkv.backup.catalog import Plan, plan, read_catalog
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
 from raftkv.backup.scratch import scratch_directory
+from raftkv.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.mvcc import Store, times
 from raftkv.paths import sync_directory
 from raftkv.pb import peer_pb2
@@ -91,22 +92,25 @@ def make_snapshot(
     moment: Moment,
     path: Path,
     progress: Callable[[int, int], None] | None = None,
+    identities: Identities = NO_IDENTITIES,
 ) -> Replayed:
-    """Write a snapshot of that moment to `path`. `progress`: (files done, files in all). Raises BackupError."""
+    """Write a snapshot of that moment to `path`. `progress`: (files done, files in all).
+
+    Raises BackupError, EncryptionError."""
     candidates = [each for each in generations if each.includes(moment.revision, moment.time_s)]
     if len(candidates) > 1:
-        return _agreed(target, candidates, moment, path, progress)
+        return _agreed(target, candidates, moment, path, progress, identities)
     found = plan(candidates or generations, revision=moment.revision, time_s=moment.time_s)
     if found is None:
         raise _too_early(target, generations)
     if moment == Moment() and (damage := found.generation.lost_later) is not None:
         raise DamagedBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
     try:
-        return _replayed(target, found, moment, path, progress)
+        return _replayed(target, found, moment, path, progress, identities)
     except _Diverged as diverged:
         if diverged.good.revision != moment.revision:
             raise
-        return _replayed(target, found, Moment(last_index=diverged.good.last_index), path, progress)
+        return _replayed(target, found, Moment(last_index=diverged.good.last_index), path, progress, identities)
 
 
 def _agreed(
@@ -115,6 +119,7 @@ def _agreed(
     moment: Moment,
     path: Path,
     progress: Callable[[int, int], None] | None,
+    identities: Identities,
 ) -> Replayed:
     """Several generations have the moment. They may be parts of one history: the keys decide."""
     choices = " or ".join(f"--history={each.name}" for each in candidates)
@@ -124,7 +129,7 @@ def _agreed(
         snapshot = directory / "snapshot"
         for each in candidates:
             try:
-                made = make_snapshot(target, [each], moment, snapshot, progress)
+                made = make_snapshot(target, [each], moment, snapshot, progress, identities)
             except DamagedBackup as damage:
                 raise DamagedBackup(f"several histories have that moment, and {damage.text}", hint) from damage
             states.add((made.revision, snapshot_hash(snapshot).hash))
@@ -136,12 +141,17 @@ def _agreed(
 
 
 def _replayed(
-    target: Target, found: Plan, moment: Moment, path: Path, progress: Callable[[int, int], None] | None
+    target: Target,
+    found: Plan,
+    moment: Moment,
+    path: Path,
+    progress: Callable[[int, int], None] | None,
+    identities: Identities,
 ) -> Replayed:
     with scratch_directory("replay", path.parent) as scratch:
-        found = found._replace(base=_fetch_base(target, found, scratch / "base"))
-        with closing(_open(target, found, moment, scratch)) as replay:
-            _replay_log(target, found, replay, progress)
+        found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
+        with closing(_open(target, found, moment, scratch, identities)) as replay:
+            _replay_log(target, found, replay, progress, identities)
             if moment.last_index is None:
                 _check_reached(replay, found)
             if found.generation.is_format_1 and replay.checked.last_index < replay.index:
@@ -158,29 +168,30 @@ def replay_from(
     work_dir: Path | None,
     *,
     proves: int | None = None,
+    identities: Identities = NO_IDENTITIES,
 ) -> tuple[State, State]:
     """Restore this base in scratch space, and apply the log up to `last_index` or its end; (first state, last state).
     `proves`: stop earlier, at the first hash that confirms this entry.
 
-    Raises DamagedBackup, TargetError, BackendError, OSError."""
+    Raises DamagedBackup, TargetError, EncryptionError, BackendError, OSError."""
     found = Plan(generation, base, None)
     with scratch_directory("replay", work_dir) as scratch:
-        bases.fetch(target, base, scratch / "base")
-        with closing(_open(target, found, Moment(last_index=last_index), scratch)) as replay:
+        bases.fetch(target, base, scratch / "base", identities=identities)
+        with closing(_open(target, found, Moment(last_index=last_index), scratch, identities)) as replay:
             first, replay.proves = replay.state, proves
-            _replay_log(target, found, replay, None)
+            _replay_log(target, found, replay, None, identities)
             return first, replay.state
 
 
-def _open(target: Target, found: Plan, moment: Moment, directory: Path) -> _Replay:
+def _open(target: Target, found: Plan, moment: Moment, directory: Path, identities: Identities) -> _Replay:
     """The base must be in the directory already."""
     Backend.open(directory / "store").close()
     copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
     (directory / "base").unlink()
-    return _Replay(directory / "store", moment, partial(_taken_back, target, found.generation.name))
+    return _Replay(directory / "store", moment, partial(_taken_back, target, identities, found.generation.name))
 
 
-def _fetch_base(target: Target, found: Plan, path: Path) -> Base:
+def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
     """The base of the plan. If it is damaged or missing, an earlier one from which the log reaches it."""
     generation, wanted = found.generation, found.base
     failure: DamagedBackup | None = None
@@ -188,9 +199,12 @@ def _fetch_base(target: Target, found: Plan, path: Path) -> Base:
         if not base.last_index <= wanted.last_index <= generation.reach(base.last_index):
             continue
         try:
-            bases.fetch(target, base, path, "Restore an earlier moment")
+            bases.fetch(target, base, path, "Restore an earlier moment", identities)
         except DamagedBackup as damage:
             failure = failure or damage
+        except EncryptionError:
+            if failure is None:  # else the key is only wrong for this substitute
+                raise
         except TargetError:
             if base.name in target.names():
                 raise
@@ -210,7 +224,9 @@ def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError
     )
 
 
-def _replay_log(target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None) -> None:
+def _replay_log(
+    target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None, identities: Identities
+) -> None:
     """Until the moment or the end of the log. Raises DamagedBackup, TargetError."""
     logs, done = found.generation.chain(found.base.last_index), 0
     while logs and not replay.is_done:
@@ -221,7 +237,7 @@ def _replay_log(target: Target, found: Plan, replay: _Replay, progress: Callable
             data = target.get(name)
             if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
                 raise DamagedBackup(f"{name} is of another history than {found.base.name}")
-            pieces = logfile.decode(data, name)
+            pieces = logfile.decode(data, name, identities)
         except DamagedBackup as damage:
             if replay.has_revision:
                 return
@@ -240,18 +256,18 @@ def _joined(target: Target, generation: str, index: int) -> list[LogName]:
     return next((each.chain(index) for each in read_catalog(target) if each.name == generation), [])
 
 
-def _taken_back(target: Target, generation: str, index: int, time_s: int) -> int:
+def _taken_back(target: Target, identities: Identities, generation: str, index: int, time_s: int) -> int:
     """The entry with which a leader took back the time that entry `index` brought, because a clock had been ahead; 0 if
     none did. Raises TargetError."""
     for each in _joined(target, generation, index):
         try:
-            pieces = logfile.decode(target.get(each.name), each.name)
+            pieces = logfile.decode(target.get(each.name), each.name, identities)
         except DamagedBackup:
             return 0
         except TargetError:
             if each.name in target.names():
                 raise
-            return _taken_back(target, generation, index, time_s)
+            return _taken_back(target, identities, generation, index, time_s)
         for entry in (entry for piece in pieces for entry in decode_entries(piece.entries)):
             if entry.index <= index or entry.type is not EntryType.NORMAL or not entry.data:
                 continue

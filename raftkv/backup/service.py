@@ -28,12 +28,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.backend import BackendError
 from raftkv.backup import logfile
-from raftkv.backup.bases import describe, take_store
+from raftkv.backup.bases import describe, encrypted, take_store
 from raftkv.backup.catalog import Generation, Status, expired, read_catalog, restorable
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError, TargetFull
 from raftkv.backup.position import Position, has_entry, has_state, position_after
-from raftkv.backup.scratch import scratch_directory
 from raftkv.client import Code, EtcdError, PermissionDenied, Refused
+from raftkv.unnamed_file import unnamed_file
 from raftkv.wire import WireError
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from raftkv.backup.health import Health
     from raftkv.backup.targets import Target
     from raftkv.client import AsyncClient
+    from raftkv.encryption import Recipients
     from raftkv.pb import backup_pb2
 
 _log = logging.getLogger(__name__)
@@ -84,15 +85,22 @@ class _Written(NamedTuple):
 
 class Service:
     def __init__(
-        self, client: AsyncClient, target: Target, schedule: Schedule, health: Health, work_dir: Path | None = None
+        self,
+        client: AsyncClient,
+        target: Target,
+        schedule: Schedule,
+        health: Health,
+        work_dir: Path | None = None,
+        recipients: Recipients = (),
     ) -> None:
-        """`work_dir`: for copies of the store on their way."""
+        """`work_dir`: for copies of the store on their way. `recipients`: what is written is encrypted to them."""
         self._client = client
         self._target = target
         self._schedule = schedule
         self._health = health
         health.every_s = schedule.write_every_s
         self._work_dir = work_dir
+        self._recipients = recipients
         self._cluster_id = ""
         """Empty until the first file or piece has told it."""
         self._generation = ""
@@ -200,6 +208,12 @@ class Service:
                 return
         self._generation, self._position, self._base_index = newest.name, position, base.last_index
         self._origin, self._health.base_s = base.origin, base.taken
+        if base.recipients != self._recipients:
+            # A new base at once, so that later moments need only the new key.
+            keys = {"before": base.encrypted_to or "unencrypted", "now": " ".join(self._recipients) or "unencrypted"}
+            _log.warning("the encryption of the backup changes", extra={"kv": keys})
+            self._begin, self._base_index = max(position.last_index, base.last_index), -1
+            await asyncio.sleep(1)  # of two bases with one index a restore takes the later, by whole seconds
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -367,7 +381,9 @@ class Service:
     async def _write_file(self, pieces: list[_Piece]) -> _Written:
         summary = reduce(logfile.Summary.followed_by, (each.summary for each in pieces))
         name = f"{pieces[0].generation}/log-{summary.before.last_index + 1:020}-{summary.after.last_index:020}"
-        await self._put(name, await asyncio.to_thread(logfile.encode, summary, [each.piece for each in pieces]))
+        await self._put(
+            name, await asyncio.to_thread(logfile.encode, summary, [each.piece for each in pieces], self._recipients)
+        )
         return _Written(name, pieces)
 
     async def _join(self) -> None:
@@ -419,15 +435,16 @@ class Service:
         generation, stream, began = self._generation, self._streams, self._position.last_index
         taken_s = int(time.time())
         try:
-            with scratch_directory("backup", self._work_dir) as scratch:
-                path = scratch / "store"
+            with unnamed_file(self._work_dir) as path, unnamed_file(self._work_dir) as ciphertext:
                 await take_store(self._client, path)
                 base = await asyncio.to_thread(describe, path, generation, taken_s)
                 base = base._replace(origin=self._origin)
                 reason = await self._objection(base, began) or await self._log_up_to(base, stream)
                 if not reason:
                     self._recovered("copy the store")
-                    await self._put(base.name, path)
+                    if self._recipients:
+                        base = await asyncio.to_thread(encrypted, base, path, ciphertext, self._recipients)
+                    await self._put(base.name, ciphertext if self._recipients else path)
                     return base
         except (EtcdError, BackendError, OSError) as failure:
             reason = str(failure)

@@ -8,6 +8,7 @@ from raftkv.backup import bases, logfile
 from raftkv.backup.catalog import Base, read_catalog, read_restorable
 from raftkv.backup.errors import DamagedBackup, TargetError
 from raftkv.backup.replay import replay_from
+from raftkv.encryption import NO_IDENTITIES, Identities
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -44,14 +45,18 @@ def verify(
     *,
     full: bool = False,
     work_dir: Path | None = None,
+    identities: Identities = NO_IDENTITIES,
 ) -> Verified:
     """`progress`: (files done, files in all). `full`: also restore everything, below `work_dir`. Generations of format
     1 always are, since nothing else shows that their files fit together.
 
-    Raises DamagedBackup, TargetError; BackendError and OSError from the scratch space."""
+    Raises DamagedBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
         if each.damaged:
             raise DamagedBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
+    for file in _files(generations):
+        if full and isinstance(file, Base) and file.recipients:
+            identities.require(file.recipients, file.name)  # before everything is downloaded
     good: dict[str, _File] = {}
     left = _files(generations)
     while left:
@@ -72,7 +77,7 @@ def verify(
     for generation in generations:
         _check_chain(generation, good)
     restored = sum(
-        _restore(target, generation, span, work_dir)
+        _restore(target, generation, span, work_dir, identities)
         for generation in generations
         if full or generation.is_format_1
         for span in generation.spans()
@@ -118,14 +123,14 @@ def _check_chain(generation: Generation, good: Mapping[str, _File]) -> None:
                 )
 
 
-def _restore(target: Target, generation: Generation, span: Span, work_dir: Path | None) -> int:
+def _restore(target: Target, generation: Generation, span: Span, work_dir: Path | None, identities: Identities) -> int:
     """Restore each base, and apply the log up to the next one, where it must arrive at that one's state. Returns how
     many were restored."""
     reached: State | None = None
     restored = 0
     for base, until in zip(span.bases, [*(each.last_index for each in span.bases[1:]), None], strict=True):
         try:
-            first, last = replay_from(target, generation, base, until, work_dir)
+            first, last = replay_from(target, generation, base, until, work_dir, identities=identities)
             if reached not in (None, first):
                 raise DamagedBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
             if last.last_index < until if until is not None else last.revision < span.revision:

@@ -7,7 +7,6 @@ import asyncio
 import json
 import os
 import shlex
-import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -18,12 +17,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.arguments import Parser
 from raftkv.cli.command import EXIT_OK
+from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
 from raftkv.cli.moments import moment, shown
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.snapshot import add_restore_flags, explained, new_member, restore_from
 from raftkv.cli.tls import add_tls_flags
 from raftkv.cli.verbs.flags import DURATION
 from raftkv.config.errors import StartError, UsageError
+from raftkv.encryption import Recipients
 from raftkv.paths import is_directory
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ Keeps a backup that is never more than seconds old, and restores any moment of i
   raftkv backup restore /backup/raftkv --to='2026-12-21 14:00' --data-dir=restored
 
 TARGET is a directory, or s3://BUCKET/PREFIX. For S3 set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and
-for another server than Amazon's AWS_ENDPOINT_URL. It needs: pip install obstore
+for another server than Amazon's AWS_ENDPOINT_URL. docs/s3.md has roles and the other settings.
 """
 _RUN = """\
 Reads the log of a member and writes it to TARGET every second, until it is stopped. Begins with a copy of the store,
@@ -98,17 +99,22 @@ def make_parser() -> Parser:
     work_dir = "scratch space for snapshots ($TMPDIR)"
     run.add_argument("--work-dir", type=Path, metavar="DIR", help=work_dir)
     run.add_argument("--listen-metrics", metavar="HOST:PORT", help="serve /metrics and /health there")
+    add_encrypt_flag(run, "the backup")
+    add_identity_flag(run, "only for --verify-every")
     listing = add("list", "print which moments can be restored", _LIST)
     listing.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
     verify = add("verify", "check that the backup is whole, or that it restores", _VERIFY)
     verify.add_argument("--full", action="store_true", help="also restore everything, and compare the state hashes")
     verify.add_argument("--work-dir", type=Path, metavar="DIR", help=work_dir)
     verify.add_argument("--max-age", type=_duration, metavar="TIME", help="fail if the backup is older, such as 5m")
+    add_identity_flag(verify, "only for --full")
     restore = add("restore", "make a member of a new cluster, as of a revision or a time", _RESTORE)
     help_ = "a revision, or a time such as '10 minutes ago' or 2026-12-21T14:00Z (the newest moment)"
     restore.add_argument("--to", metavar="REVISION|TIME", help=help_)
     restore.add_argument("--history", metavar="NAME", help="which of those that `list` prints, if there are several")
     restore.add_argument("--snapshot", metavar="FILE", help="only write a snapshot file; - for standard output")
+    add_identity_flag(restore)
+    add_encrypt_flag(restore, "the file of --snapshot")
     add_restore_flags(restore)
     restore.set_defaults(etcd_wal_dir=None, skip_hash_check=False)
     return parser
@@ -156,10 +162,16 @@ def _run(arguments: argparse.Namespace) -> int:
         raise UsageError(
             "--verify-every needs a service that keeps running", "After --once, run `backup verify --full`"
         )
+    recipients = recipients_of(arguments)
+    _check_drill_keys(arguments, recipients)
     target, health = open_target(arguments.target), Health()
     schedule = Schedule(arguments.every, arguments.base_every, arguments.keep)
     health.verify_every_s = arguments.verify_every or 0
-    drills = partial(run_drills, arguments.target, health, arguments.work_dir) if arguments.verify_every else None
+    drills = (
+        partial(run_drills, arguments.target, health, arguments.work_dir, arguments.identity)
+        if arguments.verify_every
+        else None
+    )
     handlers = logs.setup(LogConfig(level="info", format="auto", outputs=("stderr",), rotation=None))
     server = serve_health(health, arguments.listen_metrics) if arguments.listen_metrics else None
 
@@ -167,7 +179,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
     async def work() -> None:
         async with _client(arguments) as client:
-            await Service(client, target, schedule, health, arguments.work_dir).run(once=arguments.once, drills=drills)
+            service = Service(client, target, schedule, health, arguments.work_dir, recipients)
+            await service.run(once=arguments.once, drills=drills)
 
     try:
         asyncio.run(work())
@@ -177,6 +190,21 @@ def _run(arguments: argparse.Namespace) -> int:
         logs.teardown(handlers)
     _say(f"The backup in {target} has everything up to revision {health.revision}.")
     return EXIT_OK
+
+
+def _check_drill_keys(arguments: argparse.Namespace, recipients: Recipients) -> None:
+    """Now, rather than at the first drill. Raises StartError."""
+    if arguments.identity and not arguments.verify_every:
+        raise UsageError("--identity is only for --verify-every", "Leave it out: the service needs no private key")
+    if recipients and arguments.verify_every and not arguments.identity:
+        raise UsageError(
+            "--verify-every restores the backup, so with --encrypt-to it needs --identity",
+            "To keep the private key off this machine, run `backup verify --full` on another one",
+        )
+    identities = identities_of(arguments)
+    if recipients and arguments.verify_every:
+        with explained("cannot verify"):
+            identities.require(recipients, "the backup")
 
 
 def _client(arguments: argparse.Namespace) -> AsyncClient:
@@ -273,13 +301,18 @@ def _verify(arguments: argparse.Namespace) -> int:
     from raftkv.backup.scratch import remove_when_ended
     from raftkv.backup.verify import verify
 
+    if arguments.identity and not arguments.full:
+        raise UsageError("--identity is only for --full", "Add --full, or leave it out: checksums need no private key")
+    identities = identities_of(arguments)
     target, generations = _catalog(arguments)
     if not generations:
         raise StartError(f"{target} has no complete backup", "Start one: raftkv backup run")
     age_s = time.time() - generations[-1].complete_s  # before the work: a large backup takes longer than --max-age
     remove_when_ended()
     with explained(f"cannot restore from {target} in scratch space"), progress_bar("verifying") as progress:
-        verified = verify(target, generations, progress, full=arguments.full, work_dir=arguments.work_dir)
+        verified = verify(
+            target, generations, progress, full=arguments.full, work_dir=arguments.work_dir, identities=identities
+        )
     if arguments.full and not verified.restored:
         raise StartError("every snapshot expired before it was restored", "Try again, or raise --keep of the service")
     _say(f"{verified.files} files with {verified.size_bytes:,} bytes are as they were written, and fit together.")
@@ -317,6 +350,9 @@ def _restore(arguments: argparse.Namespace) -> int:
 
     wanted = _moment(arguments.to)
     # A wrong flag is found before the work.
+    identities, recipients = identities_of(arguments), recipients_of(arguments)
+    if recipients and arguments.snapshot is None:
+        raise UsageError("--encrypt-to is only for --snapshot", "A data directory cannot be encrypted")
     member = new_member(arguments) if arguments.snapshot is None else None
     has_others = member is not None and len(member.initial_cluster) > 1
     if has_others and arguments.to is None:
@@ -336,15 +372,13 @@ def _restore(arguments: argparse.Namespace) -> int:
         explained(f"cannot restore from {target}"),
         scratch_directory("restore", beside and _place_beside(beside)) as scratch,
     ):
-        path = file or scratch / "snapshot.db"
+        path = file if file and not recipients else scratch / "snapshot.db"
         with progress_bar("replaying") as progress:
-            made = make_snapshot(target, chosen, wanted, path, progress)
+            made = make_snapshot(target, chosen, wanted, path, progress, identities)
         if has_others and not made.is_final:
             raise _may_grow(arguments)
-        if is_piped:
-            with path.open("rb") as snapshot:
-                shutil.copyfileobj(snapshot, sys.stdout.buffer)
-            sys.stdout.buffer.flush()
+        if is_piped or recipients:
+            _copy_snapshot(path, file or sys.stdout.fileno(), recipients)
         history = made.history if len(generations) > 1 else ""
         details = (f", written {_time(made.time_s)}" if made.time_s else "") + (history and f", of history {history}")
         report = sys.stderr if is_piped else sys.stdout
@@ -353,6 +387,18 @@ def _restore(arguments: argparse.Namespace) -> int:
             arguments.file = path
             restore_from(arguments, f"with --to={_again(wanted)}{history and f' --history={history}'}")
     return EXIT_OK
+
+
+def _copy_snapshot(path: Path, destination: Path | int, recipients: Recipients) -> None:
+    from raftkv.backend.copies.snapshot_file import SnapshotWriter, file_pieces
+
+    writer = SnapshotWriter(destination, recipients)
+    try:
+        for piece in file_pieces(path):
+            writer.write(piece)
+        writer.finish()
+    finally:
+        writer.discard()
 
 
 def _chosen(generations: list[Generation], history: str | None) -> list[Generation]:

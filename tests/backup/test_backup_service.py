@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import signal
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -96,17 +96,22 @@ def test_a_target_that_was_away_is_caught_up(backup: Backup, client: Client, tmp
 
 
 @pytest.mark.slow
-def test_a_service_that_is_stopped_leaves_no_copy_of_the_store(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_a_service_that_is_killed_leaves_no_copy_of_the_store(backup: Backup, client: Client, tmp_path: Path) -> None:
     work_dir, target = tmp_path / "work", Path(backup.target)
     work_dir.mkdir()
     backup.start("--base-every=1s", f"--work-dir={work_dir}")
     backup.wait_for(client.put("k", "v").revision)
     target.rename(tmp_path / "unmounted")  # the next copy has to wait
-    wait_until("a copy waits", lambda: "cannot write to" in backup.log.read_text() and any(work_dir.iterdir()))
-    process = backup.process
-    assert process is not None
-    process.terminate()
-    assert process.wait(30) == -signal.SIGTERM
+    assert backup.process is not None
+    descriptors = Path(f"/proc/{backup.process.pid}/fd")
+
+    def has_a_copy() -> bool:
+        with suppress(FileNotFoundError):
+            return any(each.readlink().parent == work_dir for each in descriptors.iterdir())
+        return False
+
+    wait_until("a copy waits", lambda: "cannot write to" in backup.log.read_text() and has_a_copy())
+    backup.kill()
     assert not any(work_dir.iterdir())
 
 

@@ -52,6 +52,13 @@ def test_the_lock_is_what_pyproject_asks_for(lock: str, table: str, key: str) ->
         assert version in each.specifier, f"deploy/{lock} has {each.name} {version}: make it anew (docs/deploy.md)"
 
 
+def test_the_image_can_back_up_to_s3_and_encrypt() -> None:
+    pinned = pins("requirements.lock")
+    extras = tomllib.loads((TOP / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    for each in map(Requirement, extras["s3"] + extras["encryption"]):
+        assert pinned[each.name] in each.specifier
+
+
 def test_the_base_is_pinned_and_nothing_is_fetched_unchecked() -> None:
     bases = [rest for word, rest in instructions() if word == "ARG" and rest.startswith("BASE=")]
     assert bases == ["BASE=python:3.11-slim-bookworm"]
