@@ -48,7 +48,7 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
                 if read_bytes >= SLICE_BYTES:
                     read_bytes = 0
                     yield
-    return transactions.delete_body(count, prev_kvs)
+    return transactions.delete_body(count, prev_kvs) if responder.is_building else b""
 
 
 # --- transactions -----------------------------------------------------------------------------------------------------
@@ -106,7 +106,7 @@ def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) ->
             if message.ignore_value:  # it has copied a value of any size
                 yield
         responses.append(response)
-    return transactions.body(choice, responses)
+    return transactions.body(choice, responses) if responder.is_building else b""
 
 
 def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> Steps[bytes]:

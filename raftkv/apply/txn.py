@@ -222,7 +222,8 @@ def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
 
 def run(writer: Writer, choice: Choice, responder: Responder) -> bytes:
     """Run the chosen operations. Returns the body of the TxnResponse, without its header."""
-    return body(choice, [_RUN[field](writer, message, responder) for field, message in choice.steps])
+    responses = [_RUN[field](writer, message, responder) for field, message in choice.steps]
+    return body(choice, responses) if responder.is_building else b""
 
 
 def operations(choice: Choice) -> int:
@@ -252,8 +253,7 @@ def range_response(writer: Writer, found: RangeScan, responder: Responder) -> by
     """`found` is done, or holds more than fits."""
     if not responder.take(found.held_bytes):
         return b""
-    header, result = op_header(writer.revision), found.result()
-    return b"".join((OP_RANGE, varint(len(header) + len(result.body)), header, result.body))
+    return _framed(OP_RANGE, [op_header(writer.revision), *found.pieces()])
 
 
 def put_response(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
@@ -262,11 +262,16 @@ def put_response(writer: Writer, request: rpc_pb2.PutRequest, responder: Respond
 
 
 def delete_response(writer: Writer, body: bytes) -> bytes:
-    return framed(_OP_DELETE, op_header(writer.revision) + body)
+    return _framed(_OP_DELETE, [op_header(writer.revision), body])
 
 
 def txn_response(body: bytes) -> bytes:
-    return framed(_OP_TXN, _EMPTY_HEADER + body)  # etcd sends an empty header here, without a revision
+    return _framed(_OP_TXN, [_EMPTY_HEADER, body])  # etcd sends an empty header here, without a revision
+
+
+def _framed(tag: bytes, parts: list[bytes]) -> bytes:
+    """Copies the parts only once: they may fill half the memory budget."""
+    return b"".join([tag, varint(sum(map(len, parts))), *parts])
 
 
 def _run_range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> bytes:
@@ -300,7 +305,8 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
     """Delete a range. Returns the body of the DeleteRangeResponse: the count and, if requested, the deleted
     KeyValues."""
     deleted = writer.delete_range(request.key, request.range_end)
-    return delete_body(len(deleted), [prev_kv(writer, each, responder) for each in deleted] if request.prev_kv else [])
+    prev_kvs = [prev_kv(writer, each, responder) for each in deleted] if request.prev_kv else []
+    return delete_body(len(deleted), prev_kvs) if responder.is_building else b""
 
 
 def delete_body(count: int, prev_kvs: list[bytes]) -> bytes:

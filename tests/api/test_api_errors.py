@@ -136,8 +136,8 @@ BY_TYPE: dict[type[Exception], str] = {
 }
 
 
-OWN = {"LOG_TOO_SHORT", "LOG_DIFFERS", "TIME_UNKNOWN"}
-"""Of methods that only raftkv has."""
+OWN = {"LOG_TOO_SHORT", "LOG_DIFFERS", "TIME_UNKNOWN", "TXN_SCANS_TOO_MUCH"}
+"""Of methods and limits that only raftkv has."""
 
 
 def test_every_row_has_the_contracts_code_and_text() -> None:

@@ -36,12 +36,12 @@ def test_a_huge_response_is_rejected_and_no_member_holds_it_even_in_a_replay(new
         assert error.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
         assert text in error.value.details()
     cluster.wait_same_hash()
-    assert max(map(peak_mib, cluster.members)) < 250
+    assert max(map(peak_mib, cluster.members)) < 200
     for member in cluster.members:
         member.kill9()
         cluster.restart(member)
         assert member.client.value(b"written") == b"yes"
-        assert peak_mib(member) < 250
+        assert peak_mib(member) < 200
     cluster.wait_same_hash()
 
 

@@ -281,7 +281,8 @@ REQUESTS: Final = (
         "268435456",
         Group.REQUESTS,
         "Memory for all large answers together, from reading until they are sent. When it is used up, further large "
-        "answers wait. An answer larger than this is served alone. 0 means no limit. raftkv only.",
+        "answers wait. A larger Range is served alone; a Txn or prev_kv response may use half. 0 means no limit. "
+        "raftkv only.",
         minimum=0,
     ),
     Setting(
