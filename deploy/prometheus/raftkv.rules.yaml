@@ -211,6 +211,16 @@ groups:
           summary: A scheduled backup has stopped.
           description: "{{ $labels.instance }} has written nothing for ten minutes, or no longer answers."
           runbook: docs/operations.md#raftkvbackupbehind
+      - alert: RaftkvBackupUnverified
+        expr: >-
+          raftkv_backup_verify_failed == 1
+          or time() - raftkv_backup_verified_timestamp_seconds > 2 * (raftkv_backup_verify_interval_seconds > 0)
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled backup is not known to restore.
+          description: "The restore drill of {{ $labels.instance }} fails, or has not succeeded for two intervals."
+          runbook: docs/operations.md#raftkvbackupunverified
 
   - name: raftkv.disk
     rules:

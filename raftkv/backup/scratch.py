@@ -9,7 +9,10 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
+_REMOVAL_ATTEMPTS: Final = 3
+"""A thread or a child process may add a file while its directory is being removed."""
 _made: set[str] = set()
 
 
@@ -30,7 +33,8 @@ def remove_when_ended() -> None:
 
     def end(number: int, _frame: object) -> None:
         for directory in _made:
-            shutil.rmtree(directory, ignore_errors=True)
+            for _ in range(_REMOVAL_ATTEMPTS):
+                shutil.rmtree(directory, ignore_errors=True)
         signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
         os._exit(128 + number)  # process 1 of a container: the kernel does not end it by a signal of its own

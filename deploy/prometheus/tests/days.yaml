@@ -41,6 +41,32 @@ tests:
           - {labels: '{alertname="RaftkvBackupBehind", instance="a", severity="warning"}', value: 1}
           - {labels: '{alertname="RaftkvBackupBehind", instance="b", severity="warning"}', value: 1}
 
+  - name: daily restore drills that succeed (a), fail from the second on (b), hang (c), or are not scheduled (d)
+    interval: 5m
+    input_series:
+      - {series: 'raftkv_backup_verify_interval_seconds{job="backup", instance="a"}', values: 86400x640}
+      - {series: 'raftkv_backup_verified_timestamp_seconds{job="backup", instance="a"}', values: 0x288 86400x288 172800x62}
+      - {series: 'raftkv_backup_verify_failed{job="backup", instance="a"}', values: 0x640}
+      - {series: 'raftkv_backup_verify_interval_seconds{job="backup", instance="b"}', values: 86400x640}
+      - {series: 'raftkv_backup_verified_timestamp_seconds{job="backup", instance="b"}', values: 0x640}
+      - {series: 'raftkv_backup_verify_failed{job="backup", instance="b"}', values: 0x288 1x351}
+      - {series: 'raftkv_backup_verify_interval_seconds{job="backup", instance="c"}', values: 86400x640}
+      - {series: 'raftkv_backup_verified_timestamp_seconds{job="backup", instance="c"}', values: 0x640}
+      - {series: 'raftkv_backup_verify_failed{job="backup", instance="c"}', values: 0x640}
+      - {series: 'raftkv_backup_verify_interval_seconds{job="backup", instance="d"}', values: 0x640}
+      - {series: 'raftkv_backup_verified_timestamp_seconds{job="backup", instance="d"}', values: 0x640}
+      - {series: 'raftkv_backup_verify_failed{job="backup", instance="d"}', values: 0x640}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 25h, exp_samples: []}
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 27h
+        exp_samples: [{labels: '{alertname="RaftkvBackupUnverified", instance="b", severity="warning"}', value: 1}]
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 51h
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupUnverified", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="RaftkvBackupUnverified", instance="c", severity="warning"}', value: 1}
+
   - name: a backup service that ends on its first day
     interval: 5m
     input_series:
