@@ -15,6 +15,7 @@ import pytest
 from helpers.backup_service import S3_KEYS, Backup
 from helpers.processes import Server
 from helpers.waiting import wait_until
+from histories_support import LocalBackup
 
 from raftkv.client import Client
 from raftkv.testing._ports import free_port
@@ -32,6 +33,18 @@ def client(raftkv_server: Server) -> Iterator[Client]:
 def backup(raftkv_server: Server, client: Client, tmp_path: Path) -> Iterator[Backup]:
     (tmp_path / "target").mkdir()
     made = Backup(str(tmp_path / "target"), raftkv_server.endpoint, tmp_path)
+    yield made
+    made.kill()
+
+
+@pytest.fixture
+def local_backup(
+    raftkv_server: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[LocalBackup]:
+    monkeypatch.setattr("raftkv.backup.service.FIRST_PAUSE_S", 0.05)
+    monkeypatch.setattr("raftkv.backup.service.JOINED_FILES", 3)
+    monkeypatch.setattr("raftkv.backup.scratch.remove_when_ended", lambda: None)  # it would take pytest's signals
+    made = LocalBackup(tmp_path, raftkv_server.endpoint)
     yield made
     made.kill()
 

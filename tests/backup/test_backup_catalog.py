@@ -44,6 +44,7 @@ from raftkv.backup.verify import verify
 from raftkv.cli import backup as backup_command
 from raftkv.client import Code, Unavailable
 from raftkv.config.errors import StartError
+from raftkv.encryption import NO_IDENTITIES
 from raftkv.pb import backup_pb2, peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.testing._ports import free_port
@@ -57,7 +58,7 @@ def _put_base(target: Target, index: int, taken_s: int = 1, generation: str = GE
     """A complete copy of the store with 5 bytes."""
     name = f"{generation}/base-{index:020}-00000000"
     fields = {"format": 2, "cluster_id": "c", "last_index": index, "term": 3, "revision": 7, "time": 1}
-    fields |= {"taken": taken_s, "state_hash": 0, "origin": 0}
+    fields |= {"taken": taken_s, "state_hash": 0, "origin": 0, "encrypted_to": ""}
     target.put(f"{name}.db", b"store")
     digest = sha256(b"store").hexdigest()
     target.put(f"{name}.json", json.dumps(fields | {"size_bytes": 5, "sha256": digest}).encode())
@@ -377,7 +378,7 @@ def test_a_restore_looks_for_a_right_time_in_files_that_are_joined_meanwhile(
         return get(name)
 
     monkeypatch.setattr(target, "get", joins_first)
-    assert _taken_back(target, GENERATION, 1, 100) == 3
+    assert _taken_back(target, NO_IDENTITIES, GENERATION, 1, 100) == 3
 
 
 def test_a_wrong_clock_makes_no_old_backup_new(tmp_path: Path) -> None:
