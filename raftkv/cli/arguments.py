@@ -38,14 +38,14 @@ class Parser(argparse.ArgumentParser):
         self.verbs = action.choices
         return action
 
-    def ignore(self, flags: Iterable[Flag]) -> None:
+    def ignore(self, flags: Iterable[Flag], *, switches_take_values: bool = False) -> None:
         """Accepts these flags too, unless it has them. They have no effect, and the help leaves them out.
 
         `ignored` in the arguments lists those that were given."""
         for flag in flags:
             names = [f"--{flag.name}", *([f"-{flag.short}"] if flag.short else [])]
             if names[0] not in self._option_string_actions:
-                nargs = 0 if flag.kind is SWITCH else None
+                nargs = ("?" if switches_take_values else 0) if flag.kind is SWITCH else None
                 self.add_argument(
                     *names, action=_Ignore, nargs=nargs, dest="ignored", default=(), help=argparse.SUPPRESS
                 )

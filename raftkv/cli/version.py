@@ -30,7 +30,7 @@ def make_parser() -> Parser:
         "raftkv is compiled.",
     )
     parser.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
-    parser.ignore(SHARED_FLAGS)  # scripts for etcdctl give these to every command
+    parser.ignore(SHARED_FLAGS, switches_take_values=True)  # scripts for etcdctl give these to every command
     return parser
 
 

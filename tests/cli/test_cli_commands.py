@@ -58,6 +58,7 @@ def test_version_json(argv: list[str], capsys: Capture) -> None:
     [
         ["--endpoints", "127.0.0.1:2379", "version"],
         ["--insecure-skip-tls-verify", "version"],
+        ["version", "--debug", "true"],
         ["version", "--endpoints=127.0.0.1:2379", "--cacert=ca.pem", "--debug", "-w", "json"],
     ],
 )
