@@ -96,6 +96,7 @@ differential: setup ## Run random scripts on raftkv and the real etcd, and compa
 
 release-data: setup ## Store data of this release, for the tests of later ones (tests/releases)
 	@PYTHONPATH=tests/releases:tests:. $(BIN)/python -m make_archive
+	@PYTHONPATH=tests/releases:tests:. $(BIN)/python -m make_backup
 
 dist: setup     ## Build the source package, the pure wheel and a compiled manylinux wheel into dist/
 	@$(BIN)/python -m pip install --quiet --group dist
