@@ -164,6 +164,9 @@ def _corrupt(view: View, seen: Seen, commands: Commands) -> Finding:
     text = f"The data of {name} differs from that of the other members."
     stop = f"Stop {name}{_aside(commands.control('stop', name))}"
     disarm = f"clear the alarm: `{commands.client('alarm', 'disarm')}`"
+    if len(view.members) == 1:
+        remedy = f"No other member has the data. {stop}, and restore a backup. See docs/backup.md, 'Restore'."
+        return Finding(Level.DOWN, f"{name} has the alarm CORRUPT.", remedy, "", name)
     if is_etcd(view):
         remedy = (
             f"{stop}, and replace it by a member with an empty data directory. Then {disarm}. See {MANUAL}, "

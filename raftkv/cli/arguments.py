@@ -131,7 +131,9 @@ class Parser(argparse.ArgumentParser):
         names = [name.lstrip("-") for name in self.options() if name.startswith("--")]
         match = nearest(unknown[0].partition("=")[0], names) if unknown[0].startswith("-") else ""
         hint = f"Did you mean --{match}?" if match else f"See `{self.prog} --help`"
-        raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint)
+        # The value of a flag may be a password or a private key.
+        shown = [word.partition("=")[0] for word in unknown if word.startswith("-")] or unknown
+        raise UsageError(f"unrecognized arguments: {' '.join(shown)}", hint)
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         try:

@@ -25,7 +25,7 @@ from raftkv.cli.tls import add_tls_flags
 from raftkv.cli.verbs.flags import DURATION
 from raftkv.config.errors import StartError, UsageError
 from raftkv.encryption import Recipients
-from raftkv.paths import is_directory
+from raftkv.paths import is_directory, is_file
 
 if TYPE_CHECKING:
     from raftkv.backup.catalog import Generation
@@ -202,6 +202,9 @@ def _check_drill_keys(arguments: argparse.Namespace, recipients: Recipients) -> 
             "To keep the private key off this machine, run `backup verify --full` on another one",
         )
     identities = identities_of(arguments)
+    for file in identities.files:
+        if not is_file(Path(file)):
+            raise UsageError(f"each drill reads --identity again, so {file} will not do", "Name a regular file")
     if recipients and arguments.verify_every:
         with explained("cannot verify"):
             identities.require(recipients, "the backup")

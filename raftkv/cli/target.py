@@ -87,9 +87,17 @@ def add_target_flags(parser: Parser) -> None:
     parser.ignore(SHARED[name] for name in _WITHOUT_EFFECT)
 
 
-def _seconds(text: str) -> float:
+def _timeout_s(text: str) -> float | None:
+    """Releases before 0.2.0 ignored these timeouts, so old scripts may omit the unit. Raises ValueError."""
+    if text.isdecimal() and int(text):
+        sys.stderr.write(f"raftkv: the timeout {text} has no unit, and so no effect; write {text}s\n")
+        return None
+    return parse_seconds(text) if text else None
+
+
+def _seconds(text: str) -> float | None:
     try:
-        return parse_seconds(text)
+        return _timeout_s(text)
     except ValueError as why:
         raise argparse.ArgumentTypeError(str(why)) from None
 
@@ -103,7 +111,7 @@ def use_environment(arguments: argparse.Namespace) -> None:
     if not all(each.startswith(("http://", "unix:")) for each in addresses):
         names += ["cacert", "cert", "key"]
     parsers: dict[str, Callable[[str], object]] = dict.fromkeys(names, str)
-    parsers |= {"command_timeout": parse_seconds, "dial_timeout": parse_seconds, "insecure_transport": SWITCH.parse}
+    parsers |= {"command_timeout": _timeout_s, "dial_timeout": _timeout_s, "insecure_transport": SWITCH.parse}
     for name, parse in parsers.items():
         if getattr(arguments, name) is None:
             setattr(arguments, name, _variable(name, parse))

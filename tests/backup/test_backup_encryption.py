@@ -132,6 +132,9 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
     (tmp_path / "cut").write_text(key.private[:-1])
     save, status = ("snapshot", "save", "s", "--data-dir=none"), ("snapshot", "status", "s")
     run = ("backup", "run", ".", "--once")
+    piped, writer = os.pipe()
+    os.write(writer, key.private.encode())
+    os.close(writer)
     for words, expected in [
         ((*save, "--encrypt-to="), "'' is not an X25519 public key"),
         ((*save, key.encrypt_to[:-1]), "is not an X25519 public key"),
@@ -143,12 +146,14 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
         ((*status, "--identity=missing"), "'missing' cannot be read"),
         ((*run, key.identity), "only for --verify-every"),
         (("backup", "run", ".", key.encrypt_to, "--verify-every=1h"), "needs --identity"),
+        (("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"), "each drill reads --identity"),
         (("backup", "verify", ".", key.identity), "only for --full"),
         (("backup", "restore", ".", key.encrypt_to), "only for --snapshot"),
     ]:
         with pytest.raises(UsageError, match=expected) as rejected:
             {"snapshot": snapshot_command, "backup": backup_command}[words[0]].run(words[1:])
         assert key.private[20:-1] not in str(rejected.value)
+    os.close(piped)
 
 
 @pytest.mark.parametrize("capacity_bytes", [0, 100_000, 1_000_000])

@@ -51,7 +51,11 @@ def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
         (["save", "f", "--data-dir=d", "--endpoints=h:1"], "--data-dir is for a stopped member, --endpoints"),
         (["save", "f", "--password=x"], "--password needs --user"),
         (["save", "f", "--user=\udcff:x"], "--user: the name or the password is not UTF-8"),
-        (["save", "f", "--command-timeout=5"], "argument --command-timeout: '5' is not a duration"),
+        (["save", "f", "--command-timeout=5x"], "argument --command-timeout: '5x' is not a duration"),
+        (
+            ["save", "f", "--identity", "AGE-SECRET-KEY-1", "--auth-jwt-token=secret"],
+            "unrecognized arguments: --identity --auth-jwt-token\n",
+        ),
         (["save", "f", "--dial-timeout=-1s"], "argument --dial-timeout: '-1s' is negative"),
         (["save", "f", "--data-dir=d", "--cacert=c"], "--data-dir is for a stopped member, --cacert for"),
         (["save", "f", "--endpoints=http://a:1", "--cert=c"], "--cert needs an https:// URL, not http://a:1"),
@@ -161,6 +165,13 @@ def test_a_certificate_that_cannot_be_verified_has_its_own_advice(tmp_path: Path
     with Cluster(1, tls=True) as cluster:
         assert run(["snapshot", "save", str(tmp_path / "f"), f"--endpoints=https://{cluster.endpoints[0]}"]) == 1
     assert "Name the CA that signed the certificate of the server: --cacert FILE" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("timeout", "warns"), [("", False), ("30", True)])
+def test_timeouts_that_earlier_releases_accepted_still_save(member, tmp_path, capsys, timeout, warns) -> None:
+    flags = (f"--endpoints={member.endpoint}", f"--command-timeout={timeout}")
+    assert run(["snapshot", "save", str(tmp_path / "f"), *flags]) == 0
+    assert ("has no unit, and so no effect" in capsys.readouterr().err) is warns
 
 
 def test_flags_without_effect_say_so(member: Server, tmp_path: Path, capsys: Capture) -> None:

@@ -202,6 +202,12 @@ def test_a_failed_login_is_not_healthy() -> None:
     assert only(findings(view(member), NOW_S, Caller())).text.endswith("the login there failed: timed out.")
 
 
+def test_a_corrupt_member_without_peers_is_restored_from_a_backup() -> None:
+    found = only(findings(view(seen(1), alarms=(Alarm(1, "CORRUPT"),)), NOW_S, Caller()))
+    assert "restore a backup" in found.remedy
+    assert not found.command
+
+
 def test_a_corrupt_member_of_etcd_is_replaced() -> None:
     """`raftkv rebuild` cannot write etcd's store."""
 
