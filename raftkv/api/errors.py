@@ -27,9 +27,7 @@ KEY_NOT_FOUND: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key not found"
 VALUE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LEASE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
 TOO_MANY_OPS: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
-TXN_SCANS_TOO_MUCH: Final = Status(
-    Code.INVALID_ARGUMENT, "raftkv: the compares and deletes of this txn would scan too many keys; split it"
-)
+TXN_SCANS_TOO_MUCH: Final = Status(Code.INVALID_ARGUMENT, "raftkv: this txn would scan too many keys; split it")
 DUPLICATE_KEY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
 INVALID_SORT_OPTION: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 INVALID_CLIENT_API_VERSION: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid client api version")

@@ -16,7 +16,7 @@ from raftkv.apply.txn import Choice
 if TYPE_CHECKING:
     from raftkv.apply.responder import Responder
     from raftkv.apply.txn import View
-    from raftkv.mvcc import Writer
+    from raftkv.mvcc import KeyState, Writer
     from raftkv.pb import rpc_pb2
 
 T = TypeVar("T")
@@ -25,11 +25,9 @@ Settle: TypeAlias = Callable[[], None]
 """Called after every step that has written, to update leases and watchers."""
 
 SLICE_KEYS: Final = 1000
-"""Keys that a compare reads in one step."""
+"""Keys that compares read in one step."""
 SLICE_BYTES: Final = 1 << 20
 """Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
-LARGE_VALUE_BYTES: Final = 16 << 10
-"""A step ends after the compare of a single value of this size."""
 
 
 def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, settle: Settle) -> Steps[bytes]:
@@ -54,10 +52,28 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
 # --- transactions -----------------------------------------------------------------------------------------------------
 
 
-def choose(view: View, txn: rpc_pb2.TxnRequest) -> Steps[Choice]:
+class _Step:
+    """Counts what all compares of a transaction have read since the last yield: many short ones take long too."""
+
+    __slots__ = ("_keys", "_read_bytes")
+
+    def __init__(self) -> None:
+        self._keys = self._read_bytes = 0
+
+    def is_full_after(self, state: KeyState | None) -> bool:
+        self._keys += 1
+        self._read_bytes += 0 if state is None else len(state.value)
+        if self._keys < SLICE_KEYS and self._read_bytes < SLICE_BYTES:
+            return False
+        self._keys = self._read_bytes = 0
+        return True
+
+
+def choose(view: View, txn: rpc_pb2.TxnRequest, step: _Step | None = None) -> Steps[Choice]:
+    step = step or _Step()
     succeeded = True
     for compare in txn.compare:
-        succeeded = yield from _holds(view, compare)
+        succeeded = yield from _holds(view, compare, step)
         if not succeeded:
             break
     steps: list[tuple[str, Any]] = []
@@ -65,31 +81,33 @@ def choose(view: View, txn: rpc_pb2.TxnRequest) -> Steps[Choice]:
         field = op.WhichOneof("request")
         assert field is not None, "validation refuses an empty operation"
         message = getattr(op, field)
-        steps.append((field, (yield from choose(view, message)) if field == "request_txn" else message))
+        steps.append((field, (yield from choose(view, message, step)) if field == "request_txn" else message))
     return Choice(succeeded, steps)
 
 
-def _holds(view: View, compare: rpc_pb2.Compare) -> Steps[bool]:
+def _holds(view: View, compare: rpc_pb2.Compare, step: _Step) -> Steps[bool]:
     """Each step looks for its first key anew, because the view may read from another transaction by then."""
+    with_value = transactions.needs_value(compare)
     if not compare.range_end:
-        record = view.get(compare.key, with_value=transactions.needs_value(compare))
-        if record is not None and len(record.value) >= LARGE_VALUE_BYTES:
+        record = view.get(compare.key, with_value=with_value)
+        if step.is_full_after(record):
             yield
         return transactions.compare_key(compare, record)
-    start, found = compare.key, 0
-    while True:
-        read_bytes = 0
-        for state in view.states(start, compare.range_end, with_value=transactions.needs_value(compare)):
-            if not transactions.compare_key(compare, state):
-                return False
-            found += 1
-            read_bytes += len(state.value)
-            if found % SLICE_KEYS == 0 or read_bytes >= SLICE_BYTES:
+    start, any_key, holds = compare.key, False, True
+    while holds:
+        for state in view.states(start, compare.range_end, with_value=with_value):
+            any_key, holds = True, transactions.compare_key(compare, state)
+            if step.is_full_after(state):
                 start = state.key + b"\x00"
                 break
+            if not holds:
+                return False
         else:
-            return found > 0 or transactions.compare_key(compare, None)
+            if step.is_full_after(None):  # the interval may have had tombstones only
+                yield
+            return any_key or transactions.compare_key(compare, None)
         yield
+    return False
 
 
 def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) -> Steps[bytes]:
@@ -114,5 +132,7 @@ def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) 
         return b""
     scan = transactions.scan(writer, request)
     while not scan.step() and responder.fits(scan.held_bytes):
+        yield
+    if request.range_end:  # also after a short one: a transaction may have thousands
         yield
     return transactions.range_response(writer, scan, responder)

@@ -108,12 +108,13 @@ def check(view: View, store: Store, lessor: Lessor, choice: Choice) -> None:
 
     A negative revision means the current one, as in a Range request. (In a transaction, etcd may answer
     that it is compacted.)"""
-    deletes: list[rpc_pb2.DeleteRangeRequest] = []
+    deleted_from: bytes | None = None
     for field, message in _path(choice):
         if field == "request_delete_range":
-            deletes.append(message)
+            if message.range_end == b"\x00" and (deleted_from is None or message.key < deleted_from):
+                deleted_from = message.key
         elif field == "request_put":
-            _check_put(view, lessor, message, deletes, lease_first=not store.follows_36)
+            _check_put(view, lessor, message, deleted_from, lease_first=not store.follows_36)
         else:
             store.check_readable(message.revision)
 
@@ -136,12 +137,12 @@ def _check_put(
     view: View,
     lessor: Lessor,
     put: rpc_pb2.PutRequest,
-    deletes: Sequence[rpc_pb2.DeleteRangeRequest],
+    deleted_from: bytes | None,
     *,
     lease_first: bool,
 ) -> None:
-    """deletes: the deletions that run before this put. A put cannot keep the value or lease of a key that they delete.
-    Validation refuses such transactions, except when the deletion has no end. etcd 3.5 crashes then.
+    """deleted_from: an earlier operation deletes all keys from this one on. A put cannot keep the value or lease of a
+    deleted key. Validation refuses such transactions, except when the deletion has no end. etcd 3.5 crashes then.
 
     lease_first: check the lease before the key, as in a Put request. etcd 3.6 checks the key first."""
     has_no_lease = put.lease and put.lease not in lessor
@@ -149,15 +150,10 @@ def _check_put(
         raise LeaseNotFound
     if put.ignore_value or put.ignore_lease:
         key = put.key
-        if view.get(key, with_value=False) is None or any(_takes(delete, key) for delete in deletes):
+        if view.get(key, with_value=False) is None or (deleted_from is not None and key >= deleted_from):
             raise KeyNotFoundError
     if has_no_lease:
         raise LeaseNotFound
-
-
-def _takes(delete: rpc_pb2.DeleteRangeRequest, key: bytes) -> bool:
-    end = delete.range_end
-    return key >= delete.key and (key < end or end == b"\x00") if end else key == delete.key
 
 
 # --- compares ---------------------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from raftkv.apply.txn import needs_value
+from raftkv.mvcc import RangeQuery
 
 if TYPE_CHECKING:
     from raftkv.backend import ReadTxn
@@ -16,10 +17,12 @@ BYTES_PER_KEY: Final = 2048
 
 MAX_TXN_WORK: Final = 10_000_000
 MAX_TXN_PASSES: Final = 4
-"""The compares and deletes of a transaction may read the whole store so many times, and MAX_TXN_WORK keys more."""
+"""A transaction may scan the whole store so many times, and MAX_TXN_WORK keys more."""
 
 _VALUE_WORK: Final = (1536 << 10) // BYTES_PER_KEY
 """For a single value, whose size only reading it would tell: the largest with default settings."""
+_EDGE_KEYS: Final = 512
+"""A count reads the keys of the blocks at both ends of its interval."""
 
 
 def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> int:
@@ -34,7 +37,7 @@ def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, w
 
 def scans_too_much(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> bool:
     """Whether the transaction must stay out of the log. Every member evaluates its compares and walks the intervals
-    that it deletes, also in a replay, and all later writes wait for that."""
+    that it deletes, also in a replay. The proposer reads its ranges too. All later writes wait for that."""
     work = _txn_work(store, txn, request)
     if work <= MAX_TXN_WORK:
         return False
@@ -58,4 +61,10 @@ def _op_work(store: Store, txn: ReadTxn, op: rpc_pb2.RequestOp) -> int:
         return _txn_work(store, txn, op.request_txn)
     if field == "request_delete_range" and (delete := op.request_delete_range).range_end:
         return interval_work(store, txn, delete.key, delete.range_end, with_values=False)
+    if field == "request_range" and (read := op.request_range).range_end:
+        query = RangeQuery.from_request(read)
+        work = interval_work(store, txn, read.key, read.range_end, with_values=query.wants_value)
+        # Keys that are only counted come from the block counters. Values in the response have a limit of their own.
+        is_counted = not query.revision and (query.count_only or (query.fetch and query.filters is None))
+        return min(work, query.fetch + _EDGE_KEYS) if is_counted else work
     return 0

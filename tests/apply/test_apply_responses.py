@@ -4,6 +4,7 @@ import pytest
 from apply_support import MEMBER_ID, TERM, Machine, delete, put, txn
 
 from raftkv.apply import HASHED_RESPONSES, LOCAL_RESPONSES, Kind, ReadOnlyTxn, ResponseTooLarge, encode_batch, work
+from raftkv.apply.in_slices import SLICE_KEYS
 from raftkv.apply.read_only_txn import TooManyRanges
 from raftkv.apply.responder import UNLIMITED
 from raftkv.mvcc import FutureRevisionError, Writer
@@ -109,7 +110,7 @@ def test_a_follower_rejects_a_txn_whose_range_it_does_not_read(member):
     [
         [put(b"k0", b"", ignore_value=True)] * 10,
         [txn(ops(*(RequestOp(request_put=PutRequest(key=key, ignore_value=True)) for key in KEYS)))],
-        [txn(TxnRequest(compare=[Compare(key=b"k0", target=Compare.VALUE, result=Compare.GREATER, value=b"")] * 10))],
+        [txn(TxnRequest(compare=[Compare(key=b"k0", target=Compare.VALUE, result=Compare.GREATER, value=b"")] * 80))],
     ],
     ids=["puts that keep a value", "the same in a txn", "compares of a value"],
 )
@@ -125,6 +126,24 @@ def test_small_requests_on_large_values_count_as_work(member, requests):
     assert steps >= len(KEYS)
     apply(reference, *requests)
     assert machine.applier.state_hash == reference.applier.state_hash
+
+
+@pytest.mark.parametrize(
+    "short_scan",
+    [
+        RequestOp(request_txn=TxnRequest(compare=[Compare(key=b"k", range_end=b"l", result=Compare.GREATER)])),
+        RequestOp(request_range=RangeRequest(key=b"k", range_end=b"l", min_mod_revision=99)),
+    ],
+    ids=["compares", "ranges"],
+)
+def test_many_short_scans_do_not_run_in_one_step(member, short_scan):
+    applier, scans = member(UNLIMITED, max_work=0).applier, 1000
+    data = encode_batch(MEMBER_ID, 1, [txn(ops(*[short_scan] * scans))], LOCAL_RESPONSES)
+    applier.apply([Entry(TERM, applier.index + 1, data=data)])
+    long_entry, steps = applier.begin_long(), 1
+    while not long_entry.step():
+        steps += 1
+    assert steps >= scans * len(KEYS) // SLICE_KEYS
 
 
 def test_the_new_format_is_used_only_while_all_members_read_it(member):
@@ -162,8 +181,9 @@ def test_a_read_only_txn_begins_no_range_past_its_limit(member):
         nested(RequestOp(request_delete_range=DeleteRangeRequest(key=b"k", range_end=b"l"))),
         RequestOp(request_txn=TxnRequest(compare=[Compare(key=b"k", range_end=b"l", target=Compare.VALUE)])),
         RequestOp(request_txn=TxnRequest(compare=[Compare(key=b"k0", target=Compare.VALUE)])),
+        RequestOp(request_range=RangeRequest(key=b"k", range_end=b"l", min_mod_revision=99)),
     ],
-    ids=["deletes", "compares of an interval", "compares of a value"],
+    ids=["deletes", "compares of an interval", "compares of a value", "filtered ranges"],
 )
 def test_a_txn_may_not_scan_the_store_again_and_again(member, monkeypatch, scanning):
     monkeypatch.setattr(work, "MAX_TXN_WORK", 1000)
