@@ -179,7 +179,7 @@ def test_only_settings_that_matter_are_compared(most, third, text) -> None:
 
 @pytest.mark.parametrize("member", [seen(3, leader=0), seen(3, metrics="raftkv_disk_full 1.0\n")])
 def test_a_member_that_acknowledges_no_writes_is_no_reserve(member: Seen) -> None:
-    assert "No other one may fail now." in as_text(view(seen(1), seen(2), member), [])
+    assert "No other one may fail now." in as_json(view(seen(1), seen(2), member), [])["text"]
 
 
 def test_advice_that_would_not_help_is_not_given() -> None:
