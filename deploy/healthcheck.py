@@ -20,7 +20,7 @@ def member_flags(command: list[str]) -> list[str]:
 
 
 def problem_of(page: str, flags: list[str]) -> str:
-    """What is wrong, or an empty text."""
+    """Why the check fails; empty if the member is healthy."""
     from raftkv.config import StartError, load
 
     try:

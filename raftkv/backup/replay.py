@@ -68,7 +68,7 @@ class Replayed(NamedTuple):
 
 
 class State(NamedTuple):
-    """Of a store that is being replayed."""
+    """The state that a store has reached during a replay."""
 
     last_index: int
     revision: int

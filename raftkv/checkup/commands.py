@@ -106,7 +106,7 @@ class Commands:
         return self._beside(member, "rebuild", "--data-dir", directory, *source)
 
     def rejoin(self, member: str) -> list[str]:
-        """The steps that start a member of Compose or of `raftkv cluster` anew, without its data."""
+        """The steps that start a member of Compose or of `raftkv cluster` again, without its data."""
         if self.kind == COMPOSE:
             up = self._compose("-f", "FILE", "up", "--detach", "--no-deps", member)
             wipe = self._in_new_container("--entrypoint=rm", member, "-rf", f"{_COMPOSE_DATA_DIR}/member")

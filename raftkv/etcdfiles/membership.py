@@ -1,4 +1,4 @@
-"""Who belongs to the cluster of a stopped etcd member.
+"""Reads the member list of a stopped etcd member.
 
 Neither the database nor the log says it alone. The database may still list members of a cluster that it was restored
 from, and lacks the newest changes. The log also has changes that etcd rejected when it applied them.
