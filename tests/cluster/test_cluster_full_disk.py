@@ -184,6 +184,9 @@ def test_a_disk_that_is_filled_and_freed_again_and_again(small_cluster: Cluster,
     def is_there(value: bytes) -> bool:
         return victim.client.value(b"round") == value
 
+    def compact() -> object:
+        return others[0].client.compact(others[0].client.put(b"compacted").header.revision)
+
     for value, leader in ((b"1", others[0]), (b"2", victim), (b"3", others[1])):
         cluster.let_lead(leader)
         _take_all(small_disk / "filler")
@@ -192,7 +195,8 @@ def test_a_disk_that_is_filled_and_freed_again_and_again(small_cluster: Cluster,
         wait_until("the others take a write", partial(others[1].client.put, b"round", value))
         (small_disk / "filler").unlink()
         wait_until("it has caught up", partial(is_there, value))
-        others[0].client.compact(others[0].client.revision())
+        # A leader whose disk was full may still be transferring its leadership, which fails requests in flight.
+        wait_until("the history is compacted", compact)
     wait_until("there is no alarm", lambda: not cluster.leader().client.alarms())
     wait_until("it takes writes", lambda: victim.client.put(b"through it"))
     cluster.wait_same_hash()
