@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from raftkv.mvcc import HashResult, HashScan, Store
     from raftkv.rpc.service import Call
     from raftkv.server.durations import Durations
+    from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.compactor import Compactor
-    from raftkv.server.upkeep.slices import Slices
 
 
 class Hashes:
@@ -37,14 +37,14 @@ class Hashes:
         store: Store,
         backend: Backend,
         compactor: Compactor,
-        slices: Slices,
+        scheduler: Scheduler,
         durations: Durations,
     ) -> None:
         self._context = context
         self._store = store
         self._backend = backend
         self._compactor = compactor
-        self._slices = slices
+        self._scheduler = scheduler
         self._durations = durations
 
     def handlers(self) -> Handlers:
@@ -80,7 +80,7 @@ class Hashes:
             pin.close()
             refuse(call, status_of(refusal))
             return
-        self._slices.add(LongHash(call, header, scan, pin, durations))
+        self._scheduler.add(LongHash(call, header, scan, pin, durations))
 
     def _scan_all(self, pin: ReadPin) -> _Scan:
         return _AllScan(StoreHash(pin.txn, self._backend.tables))

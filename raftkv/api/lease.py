@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from raftkv.lease import Lessor
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.leader_calls import LeaderCalls
+    from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.quota import Quota
-    from raftkv.server.upkeep.slices import Slices
 
 
 LISTED_LEASES: Final = 2000
@@ -45,7 +45,7 @@ class LeaseService:
         lessor: Lessor,
         quota: Quota,
         leader_calls: LeaderCalls,
-        slices: Slices,
+        scheduler: Scheduler,
         watch_leader: Callable[[Call], LeaderWatch],
         new_id: Callable[[], int],
         now: Callable[[], float],
@@ -55,7 +55,7 @@ class LeaseService:
         self._lessor = lessor
         self._quota = quota
         self._leader_calls = leader_calls
-        self._slices = slices
+        self._scheduler = scheduler
         self._watch_leader = watch_leader
         self._new_id = new_id
         self._now = now
@@ -131,7 +131,7 @@ class LeaseService:
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
         listing = _Listing(self._context, call, self._lessor.ids(self._now()))
         if listing.step():
-            self._slices.add(listing)
+            self._scheduler.add(listing)
 
 
 class _Listing:

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from raftkv.mvcc import Store
     from raftkv.rpc.service import Call
     from raftkv.server.callbacks import Linearizable
+    from raftkv.server.scheduler import Scheduler
     from raftkv.server.slow_requests import SlowRequests
     from raftkv.server.upkeep.list_budget import BudgetShare, ListBudget
-    from raftkv.server.upkeep.slices import Slices
 
 
 class ReadParts(NamedTuple):
@@ -35,7 +35,7 @@ class ReadParts(NamedTuple):
     store: Store
     backend: Backend
     linearizable: Linearizable
-    slices: Slices
+    scheduler: Scheduler
     budget: ListBudget
     slow_requests: SlowRequests
     now: Callable[[], float]
@@ -130,7 +130,7 @@ class LongRead:
             self._read_on(scan)
 
     def _continue(self) -> None:
-        self._parts.slices.add(self)
+        self._parts.scheduler.add(self)
 
     def step(self) -> bool:
         if self._call.cancelled:  # so that the pages of the snapshot can be used again

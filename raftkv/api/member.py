@@ -83,7 +83,7 @@ async def _run(config: Config) -> int:
         if sys.exc_info()[0] is not None or founding is None:
             serving.close(bound_urls)
     node.stopped.add_done_callback(lambda _: ended.set())
-    server = serving.Serving(loop, config, bound_urls, tls, node.slices)
+    server = serving.Serving(loop, config, bound_urls, tls, node.scheduler)
     pages = Pages(node, Guard(config.host_whitelist, config.cors))
     if recorder is not None:
         node.on_tick(recorder.on_tick)
@@ -106,7 +106,7 @@ async def _run(config: Config) -> int:
                     routes,
                     server.stats,
                     node.auth,
-                    node.slices,
+                    node.scheduler,
                     loop,
                     config.max_recv_bytes,
                     by_certificate=config.client_tls.client_cert_auth,

@@ -142,7 +142,7 @@ class RangeStream:
             refuse(self._call, status_of(refusal))
             return
         if self.step():  # most answers fit into one slice
-            self._parts.slices.add(self)
+            self._parts.scheduler.add(self)
 
     # --- slices -------------------------------------------------------------------------------------------------------
 
@@ -165,7 +165,7 @@ class RangeStream:
         """False: this task is added again when there is room. Raises TooManyRequests."""
         if self._share is None:
             self._share = self._parts.budget.ask(size_bytes)
-            self._share.on_room = lambda: self._parts.slices.add(self)
+            self._share.on_room = lambda: self._parts.scheduler.add(self)
         return self._share.granted
 
     def _send_next(self) -> bool:
@@ -227,7 +227,7 @@ class RangeStream:
     def on_writable(self) -> None:
         if self._waits_for_client:
             self._waits_for_client = False
-            self._parts.slices.add(self)
+            self._parts.scheduler.add(self)
 
     def on_closed(self) -> None:
         self._closed = True

@@ -52,7 +52,7 @@ class Services:
         config = node.config
         context = _context(node)
         reads = ReadParts(
-            node.store, node.backend, node.linearizable, node.slices, node.list_budget, node.slow_requests, node.now
+            node.store, node.backend, node.linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
         watch_leader = partial(LeaderWatch, node, config.election_timeout_ms / 1000)
         watch = WatchService(
@@ -63,7 +63,7 @@ class Services:
             node.lessor,
             node.quota,
             node.leader_calls,
-            node.slices,
+            node.scheduler,
             watch_leader,
             node.new_lease_id,
             node.now,
@@ -165,7 +165,7 @@ def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
     """The methods of etcdserverpb.Maintenance but Status."""
     return [
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
-        Hashes(context, node.store, node.backend, node.compactor, node.slices, node.durations).handlers(),
+        Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),
         Snapshots(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop).handlers(),
         Downgrade(context, node.applier, node.linearizable).handlers(),
     ]

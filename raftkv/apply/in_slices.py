@@ -131,7 +131,9 @@ def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) 
     if not responder.is_building:
         return b""
     scan = transactions.scan(writer, request)
-    while not scan.step() and responder.fits(scan.held_bytes):
+    for _ in scan.steps():
+        if not responder.fits(scan.held_bytes):
+            break
         yield
     if request.range_end:  # also after a short one: a transaction may have thousands
         yield

@@ -274,8 +274,9 @@ def _run_range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Respond
     if not responder.is_building:
         return b""
     found = scan(writer, request)
-    while not found.step() and responder.fits(found.held_bytes):
-        pass
+    for _ in found.steps():
+        if not responder.fits(found.held_bytes):
+            break
     return range_response(writer, found, responder)
 
 

@@ -79,7 +79,7 @@ class ChildrenScan:
         # Not with `Store.range`, whose calls are counted as those of clients.
         query = RangeQuery(name, end or b"\0", count_only=True)
         scan = RangeScan(self._store, txn, query, self._store.current_revision)
-        while not scan.step():
+        for _ in scan.steps():
             pass
         self.found.append(Child(name, True, scan.result().total, 0, 0))
         return end

@@ -12,7 +12,7 @@ limited by keys and bytes, not by time, so that the same data always gives the s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -28,6 +28,7 @@ from raftkv.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame,
 from raftkv.mvcc.state import StoreState
 from raftkv.mvcc.userkeys import walk
 from raftkv.pb.splice import varint
+from raftkv.steps import Steps
 
 SLICE_KEYS: int = 2000
 """Keys or events per step: 1 to 4 ms."""
@@ -69,13 +70,14 @@ class RangeScan:
         "_joined_count",
         "_newest",
         "_order",
-        "_phases",
         "_planned",
         "_resume",
         "_resume_event",
         "_revision",
         "_state",
+        "_steps",
         "held_bytes",
+        "is_done",
         "query",
         "txn",
     )
@@ -112,32 +114,36 @@ class RangeScan:
         one."""
         self._planned = 0
         """Live keys in the interval without its edges, according to the block counters."""
-        self._phases: list[Callable[[RangeScan], bool]] = []
-        """The remaining phases, the next one at the end. A phase returns True when it is done."""
+        self.is_done = False
+        """The result is complete: `result` or `pieces` may be called."""
+        self._steps: Steps[None] | None = None
         if query.end is not None and query.end <= query.key:
+            self.is_done = True
             return
         if query.fetch or query.count_only:
             self._plan_count()
         if query.count_only:
             self._count = self._planned
-        else:
-            if not query.by_key:
-                self._order = SortedRuns(query.descend, query.limit) if query.sort_key else Backwards(query.limit)
-            self._phases.append(RangeScan._collect_plain if query.plain else RangeScan._collect_chosen)
+        elif not query.by_key:
+            self._order = SortedRuns(query.descend, query.limit) if query.sort_key else Backwards(query.limit)
+
+    def steps(self) -> Steps[None]:
+        """Runs the scan. A short one does not yield at all."""
+        if self.is_done:
+            return
+        if not self.query.count_only:
+            while not (self._collect_plain() if self.query.plain else self._collect_chosen()):
+                yield
+        while self._edges and not self._count_edges():
+            yield
+        while self._by_counters and self._revision < self._newest and not self._count_events():
+            yield
+        self.is_done = True
 
     def step(self) -> bool:
-        """Does one slice of work. True: the scan is done; call `result`."""
-        phases = self._phases
-        while phases:
-            if not phases[-1](self):
-                return False
-            phases.pop()
-        return True
-
-    @property
-    def is_done(self) -> bool:
-        """The result is complete: `result` or `pieces` may be called."""
-        return not self._phases
+        self._steps = self._steps or self.steps()
+        next(self._steps, None)
+        return self.is_done
 
     @property
     def is_joined(self) -> bool:
@@ -350,7 +356,7 @@ class RangeScan:
     def _walked_all(self, count: int) -> bool:
         """The walk reached the end of the interval, so nothing is left to count."""
         self._count = count
-        del self._phases[:-1]
+        self._edges, self._by_counters = [], False
         return True
 
     def _stop_early(self, key: bytes, seen: int) -> bool:
@@ -373,11 +379,8 @@ class RangeScan:
         if self._by_counters:
             self._planned = whole
             self._edges = edges
-            if since:
-                self._phases.append(RangeScan._count_events)
         else:
             self._edges = [(query.key, query.end)]
-        self._phases.append(RangeScan._count_edges)
 
     def _count_edges(self) -> bool:
         tables = self._state.tables

@@ -128,7 +128,7 @@ class Store(StoreState):
             frame = event_at(txn, self.tables, record[:REVISION_BYTES])
             return RangeResult(frame + _ONE, 1, 1, False, self.current_revision)
         scan = RangeScan(self, txn, query, self.current_revision)
-        while not scan.step():
+        for _ in scan.steps():
             pass
         return scan.result()
 

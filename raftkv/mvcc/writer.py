@@ -334,7 +334,7 @@ class Writer:
         Raises CompactedError, FutureRevisionError. A query cannot name the revision of this request itself (TXN-44).
         """
         scan = self.scan(query)
-        while not scan.step():
+        for _ in scan.steps():
             pass
         return scan.result()
 

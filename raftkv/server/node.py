@@ -38,6 +38,7 @@ from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
 from raftkv.server.errors import RequestTimedOut, Stopped, TooManyRequests
 from raftkv.server.lifecycle import Lifecycle
+from raftkv.server.scheduler import Scheduler
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.startup.force_new_cluster import settle_flag
@@ -52,7 +53,6 @@ from raftkv.server.upkeep.lease_keeper import LeaseKeeper
 from raftkv.server.upkeep.list_budget import ListBudget
 from raftkv.server.upkeep.loop_lag import LoopLag
 from raftkv.server.upkeep.quota import Quota
-from raftkv.server.upkeep.slices import Slices
 from raftkv.server.upkeep.space_watch import SpaceWatch
 from raftkv.server.upkeep.watch_catchup import WatchCatchUp
 from raftkv.wal import WalError
@@ -179,8 +179,8 @@ class Node:
 
     def _make_upkeep(self, booted: Booted) -> None:
         loop, config, fail = self.loop, self.config, self.life.fail
-        self.slices = Slices(loop, fail, lambda: self.ready_loop.is_due)
-        self.watch_catch_up = WatchCatchUp(self.hub, self.backend, self.slices)
+        self.scheduler = Scheduler(loop, fail, lambda: self.ready_loop.is_due)
+        self.watch_catch_up = WatchCatchUp(self.hub, self.backend, self.scheduler)
         self.wake_watchers = self.watch_catch_up.wake
         self.list_budget = ListBudget(config.max_list_bytes_in_flight)
         self.applier.max_response_bytes = self._max_response_bytes
@@ -354,7 +354,7 @@ class Node:
             space=self.space,
             hub=self.hub,
             watch_catch_up=self.watch_catch_up,
-            slices=self.slices,
+            scheduler=self.scheduler,
             leases=self.lease_keeper,
             counters=self.counters,
             durations=self.durations.apply,
@@ -440,7 +440,7 @@ class Node:
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self._loop_lag.stop()
-        self.slices.stop()
+        self.scheduler.stop()
         self.applying.give_up()
         self.defragmenter.halt()
         self.compactor.pause()
@@ -477,7 +477,7 @@ class Node:
         self.compactor.pause()
         self._converter.pause()
         self.checkpoints.pause()
-        self.slices.stop()
+        self.scheduler.stop()
 
     # --- the clock ----------------------------------------------------------------------------------------------------
 

@@ -136,7 +136,7 @@ class FakeNode:
         self.space = SimpleNamespace(has_room_for=self._has_room_for, raise_alarm=self._raise_alarm)
         self.no_space_alarms = 0
         self.proposed: list[tuple[int, bytes]] = []
-        self.slices: Any = SimpleNamespace(add=self._add_slice)
+        self.scheduler: Any = SimpleNamespace(add=self._add_slice)
         self.tasks: list[Any] = []
         self.read_error: Exception | None = None
         hashes = CompactionHashes(self.backend, self.store)
@@ -200,7 +200,7 @@ class FakeNode:
             self.store,
             self.backend,
             Late(self, "linearizable"),
-            self.slices,
+            self.scheduler,
             self.list_budget,
             self.slow_requests,
             self.now,
@@ -218,7 +218,7 @@ class FakeNode:
         calls, new_id = Late(self, "leader_calls"), Late(self, "new_lease_id")
         context = context or self.context()
         return LeaseService(
-            context, self.lessor, self.quota, calls, self.slices, self.watch_leader, new_id, self.now, 2
+            context, self.lessor, self.quota, calls, self.scheduler, self.watch_leader, new_id, self.now, 2
         )
 
     def apply(self, *requests: tuple[int, bytes]) -> list[Any]:

@@ -114,8 +114,8 @@ class Bench:
         )
         checked = {path: method._replace(admit=check_client_version) for path, method in routes.items()}
         self.auth: Any = SimpleNamespace(enabled=False)
-        slices: Any = SimpleNamespace(add=self.tasks.append)
-        self.gateway = Gateway(checked, self.stats, self.auth, slices, self.loop, 1000, by_certificate=False)
+        scheduler: Any = SimpleNamespace(add=self.tasks.append)
+        self.gateway = Gateway(checked, self.stats, self.auth, scheduler, self.loop, 1000, by_certificate=False)
 
     def _raise(self, _call: Call, _message: bytes) -> None:
         raise ValueError("on purpose")

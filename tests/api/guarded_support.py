@@ -83,7 +83,7 @@ class Guarded:
             Cluster(context, node.members, late("reconfiguration"), late("leader_calls"), late("linearizable")),
             Status(context, node, late("raft_status"), node.applier, node.backend, late("alarms"), node.space, None),
             Maintenance(context, late("defragment"), late("leadership"), late("spawn"), node.now),
-            Hashes(context, node.store, node.backend, node.compactor, node.slices, node.durations),
+            Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
             Snapshots(node.backend, node.applier, node.durations.snapshot, node.counters, late("loop")),
             Downgrade(context, node.applier, late("linearizable")),
             Auth(context, late("authenticator"), late("spawn")),

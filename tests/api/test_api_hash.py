@@ -36,7 +36,7 @@ def twin() -> Iterator[FakeNode]:
 
 def ask(node: FakeNode) -> Any:
     call: Any = FakeCall()
-    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.slices, node.durations)
+    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
     hashes.hash(call, rpc_pb2.HashRequest(), b"")
     return call
 

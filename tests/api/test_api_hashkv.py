@@ -19,7 +19,7 @@ from raftkv.server.upkeep.compaction_hashes import KEPT, MAX_OVERTAKEN
 
 def ask(node: FakeNode, revision: int = 0) -> Any:
     call: Any = FakeCall()
-    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.slices, node.durations)
+    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
     hashes.hash_kv(call, rpc_pb2.HashKVRequest(revision=revision), b"")
     return call
 

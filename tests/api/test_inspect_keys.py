@@ -24,7 +24,7 @@ from raftkv.rpc.codes import Code
 
 def keys_of(node: FakeNode, loop: Any = None) -> Keys:
     """`loop`: only Inspect.Value decodes in a thread."""
-    return Keys(node.context(), node.store, node.backend, node.slices, loop)
+    return Keys(node.context(), node.store, node.backend, node.scheduler, loop)
 
 
 def children_of(node: FakeNode, prefix: bytes = b"", **more: Any) -> pb.ChildrenResponse:

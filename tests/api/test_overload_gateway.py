@@ -58,12 +58,12 @@ class Scene:
         monkeypatch.setattr(gateway_call, "monotonic", lambda: next(ticks) * gateway_call.SLICE_S * 0.6)
         self.tasks: list[Any] = []
         self.outlet: Any = Outlet()
-        slices: Any = SimpleNamespace(add=self.tasks.append)
+        scheduler: Any = SimpleNamespace(add=self.tasks.append)
         self.exchange = HttpExchange("POST", "/v3/kv/range", [], b"", "peer", None, self.respond, self.outlet)
         method: Any = SimpleNamespace(path="/etcdserverpb.KV/Range")
         answer = WholeAnswer(self.exchange, [])
         stats = Stats().of_method(b"/etcdserverpb.KV/Range", None)
-        self.call = GatewayCall(self.exchange, method, {}, binding, answer, stats, slices)
+        self.call = GatewayCall(self.exchange, method, {}, binding, answer, stats, scheduler)
         self.responded: list[int] = []
         self.gone = 0
 

@@ -21,7 +21,7 @@ from raftkv.rpc.listener import DIRECT_BYTES, Listener
 from raftkv.rpc.send_thread import SendThread, write_now
 from raftkv.rpc.service import Service, build_routes
 from raftkv.rpc.tls.contexts import client_tls, server_tls
-from raftkv.server.upkeep.slices import Slices
+from raftkv.server.scheduler import Scheduler
 
 ANSWER = random.Random(1).randbytes(12 << 20)
 PART_BYTES = 160_001
@@ -67,11 +67,11 @@ class Server:
         self.failures = []
         self.released = 0
         self.small_calls = 0
-        self.slices = Slices(loop, self.failures.append)
+        self.scheduler = Scheduler(loop, self.failures.append)
         for _ in range(2 if is_busy else 0):
-            self.slices.add(EndlessTask())
+            self.scheduler.add(EndlessTask())
         routes = build_routes([Service("test.Echo").unary("Large", self._large).unary("Small", self._small)])
-        self.listener = Listener(loop, routes, scheduler=self.slices)
+        self.listener = Listener(loop, routes, scheduler=self.scheduler)
         self.sock, self.port = bound_socket()
         self._channels = []
 
@@ -96,7 +96,7 @@ class Server:
         for channel in self._channels:
             channel.close()
         await self.listener.drain()
-        self.slices.stop()
+        self.scheduler.stop()
 
 
 @asynccontextmanager

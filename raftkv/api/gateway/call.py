@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Method
     from raftkv.rpc.stats import MethodStats
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 _log = logging.getLogger(__name__)
 
@@ -191,7 +191,7 @@ class GatewayCall:
         "_metadata",
         "_receiver",
         "_response",
-        "_slices",
+        "_scheduler",
         "_stats",
         "_timer",
         "cancelled",
@@ -214,7 +214,7 @@ class GatewayCall:
         binding: Binding,
         answer: Answer,
         stats: MethodStats,
-        slices: Slices,
+        scheduler: Scheduler,
     ) -> None:
         self.method = method
         self.identity: Any = None
@@ -231,7 +231,7 @@ class GatewayCall:
         self._response: Any = binding.response
         self._answer = answer
         self._stats = stats
-        self._slices = slices
+        self._scheduler = scheduler
         self._receiver: StreamReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         stats.started += 1
@@ -258,7 +258,7 @@ class GatewayCall:
         self._stats.sent += 1
         if len(message) > LONG_REPLY_BYTES:
             self._receiver = None  # for the handler the call is answered
-            self._slices.add(_LongReply(self, self._form.pieces(self._response.FromString(message))))
+            self._scheduler.add(_LongReply(self, self._form.pieces(self._response.FromString(message))))
             return
         try:
             text = self._form.to_json(self._response.FromString(message))
@@ -273,10 +273,12 @@ class GatewayCall:
             release(sum(map(len, parts)))
         elif isinstance(self._answer, WholeAnswer):
             self._stats.sent += 1
-            receiver: Any = _PartedReply(self, self._answer, self._form, self._response, parts, release, self._slices)
+            receiver: Any = _PartedReply(
+                self, self._answer, self._form, self._response, parts, release, self._scheduler
+            )
             self._receiver = receiver
             self._exchange.on_writable = self.on_writable
-            self._slices.add(receiver)
+            self._scheduler.add(receiver)
         else:  # a WebSocket message begins with its length, so it must be whole
             release(sum(map(len, parts)))
             self.reply(b"".join(parts))
@@ -306,7 +308,7 @@ class GatewayCall:
         except NotTextError as refusal:
             self._is_refused = True
             # Not now: the handler is still sending, and does not expect the call to end in the middle.
-            self._slices.add(_Refusal(self, refusal))
+            self._scheduler.add(_Refusal(self, refusal))
             return True
         if self._answer.send(text):
             return True
@@ -402,7 +404,7 @@ class _PartedReply:
         "_pieces",
         "_release",
         "_response",
-        "_slices",
+        "_scheduler",
         "_waits_for_client",
     )
 
@@ -414,7 +416,7 @@ class _PartedReply:
         response: Any,
         parts: list[bytes],
         release: Release,
-        slices: Slices,
+        scheduler: Scheduler,
     ) -> None:
         self._call = call
         self._answer = answer
@@ -425,7 +427,7 @@ class _PartedReply:
         self._in_hand_bytes = 0
         """Size of the part that is being written."""
         self._release = release
-        self._slices = slices
+        self._scheduler = scheduler
         self._pieces = form.pieces_of_parts(self._messages())
         if form is TEXT:
             self._pieces = chain(self._look_through(), self._pieces)
@@ -463,7 +465,7 @@ class _PartedReply:
     def on_writable(self) -> None:
         if self._waits_for_client:
             self._waits_for_client = False
-            self._slices.add(self)
+            self._scheduler.add(self)
 
     def on_closed(self) -> None:
         rest_bytes = self._in_hand_bytes + sum(map(len, self._parts))

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import Stats
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 PREFIXES: Final = ("/v3/", "/v3beta/")
 _OLD_PREFIX: Final = "/v3beta/"
@@ -63,7 +63,7 @@ class Gateway:
         routes: Routes,
         stats: Stats,
         auth: AuthStore,
-        slices: Slices,
+        scheduler: Scheduler,
         loop: asyncio.AbstractEventLoop,
         max_message_bytes: int,
         *,
@@ -74,7 +74,7 @@ class Gateway:
         self._routes = routes
         self._stats = stats
         self._auth = auth
-        self._slices = slices
+        self._scheduler = scheduler
         self._loop = loop
         self._max_message_bytes = max_message_bytes
         self._by_certificate = by_certificate
@@ -170,7 +170,7 @@ class Gateway:
         timeout = exchange.header("grpc-timeout")
         timeout_s = 0.0 if timeout is None else _timeout_s(timeout)
         stats = self._stats.of_method(binding.path)
-        call = GatewayCall(exchange, method, metadata, binding, answer, stats, self._slices)
+        call = GatewayCall(exchange, method, metadata, binding, answer, stats, self._scheduler)
         if timeout_s:  # as in etcd's gateway, zero is no deadline
             call.expire_in(self._loop, timeout_s)
         return call

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.mvcc import Store
     from raftkv.rpc.service import Call
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 CHILDREN: Final = 500
 MOST_CHILDREN: Final = 5000
@@ -46,12 +46,12 @@ _TO_THE_END: Final = b"\0"
 
 class Keys:
     def __init__(
-        self, context: ApiContext, store: Store, backend: Backend, slices: Slices, loop: asyncio.AbstractEventLoop
+        self, context: ApiContext, store: Store, backend: Backend, scheduler: Scheduler, loop: asyncio.AbstractEventLoop
     ) -> None:
         self._context = context
         self._store = store
         self._backend = backend
-        self._slices = slices
+        self._scheduler = scheduler
         self._loop = loop
 
     def _when_allowed(self, call: Call, key: bytes, range_end: bytes, then: Callable[[Any], None]) -> None:
@@ -66,7 +66,7 @@ class Keys:
         scan = ChildrenScan(self._store, request.prefix, request.start, limit)
         task = Task(call, lambda: self._list(call, scan))
         end = prefix_end(request.prefix) or _TO_THE_END
-        self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, lambda _: self._slices.add(task))
+        self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, lambda _: self._scheduler.add(task))
 
     def _list(self, call: Call, scan: ChildrenScan) -> bool:
         if not scan.step(self._backend.read()):
@@ -95,7 +95,7 @@ class Keys:
         found = inspect_pb2.ChangesResponse()
         pieces = self._changes(request.key, limit, found)
         task = Task(call, lambda: self._add_changes(call, pieces, found))
-        self._when_allowed(call, request.key, b"", lambda _: self._slices.add(task))
+        self._when_allowed(call, request.key, b"", lambda _: self._scheduler.add(task))
 
     def _changes(self, key: bytes, limit: int, found: inspect_pb2.ChangesResponse) -> Iterator[None]:
         """Adds some in each step."""

@@ -28,7 +28,7 @@ _REQUESTS: Final = "Requests"
 class Inspect:
     def __init__(self, context: ApiContext, node: Node, status: Handler) -> None:
         """`status`: the handler of Maintenance.Status."""
-        own_id, members, slices = node.member_id, node.members, node.slices
+        own_id, members, scheduler = node.member_id, node.members, node.scheduler
         relay = Relay(own_id, node.peering.links)
         settings = Settings(context, node.config.shared)
         self.cluster: Final = ClusterCheck(
@@ -41,10 +41,10 @@ class Inspect:
             partial(describe, node),
             settings.redacted_response,
         )
-        watchers = Watchers(context, node.hub, slices).watchers
+        watchers = Watchers(context, node.hub, scheduler).watchers
         requests = Requests(context, context.traffic, node.loop).requests
         authors = Authors(context, own_id, members, relay, node.config.audit, node.spawn)
-        keys = Keys(context, node.store, node.backend, slices, node.loop)
+        keys = Keys(context, node.store, node.backend, scheduler, node.loop)
         relay.serve(
             {
                 REPORT: (inspect_pb2.ClusterRequest.FromString, self.cluster.report),
@@ -57,7 +57,7 @@ class Inspect:
         self.handlers: Final[Handlers] = {
             "raftkvpb.Inspect/Cluster": self.cluster.cluster,
             "raftkvpb.Inspect/Settings": settings.settings,
-            "raftkvpb.Inspect/Usage": Usage(context, node.backend, slices).usage,
+            "raftkvpb.Inspect/Usage": Usage(context, node.backend, scheduler).usage,
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),
             "raftkvpb.Inspect/Requests": relay.relayed(_REQUESTS, requests),
             "raftkvpb.Inspect/Authors": authors.authors,

@@ -15,17 +15,17 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.backend import Backend
     from raftkv.rpc.service import Call
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
 _TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MOST_PREFIXES} prefixes: ask for less depth")
 
 
 class Usage:
-    def __init__(self, context: ApiContext, backend: Backend, slices: Slices) -> None:
+    def __init__(self, context: ApiContext, backend: Backend, scheduler: Scheduler) -> None:
         self._context = context
         self._backend = backend
-        self._slices = slices
+        self._scheduler = scheduler
 
     def usage(self, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
         if request.depth < 1:
@@ -38,7 +38,7 @@ class Usage:
             return
         scan = UsageScan(pin.txn, self._backend.tables, request.prefix, request.depth)
         header = self._context.header_now()
-        self._slices.add(Task(call, lambda: _go_on(call, header, scan), pin.close))
+        self._scheduler.add(Task(call, lambda: _go_on(call, header, scan), pin.close))
 
 
 def _go_on(call: Call, header: bytes, scan: UsageScan) -> bool:

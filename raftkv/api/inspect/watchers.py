@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.mvcc.watch import Watcher, WatchHub
     from raftkv.rpc.service import Call
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 SLICE_WATCHERS: Final = 1000
 _END: Final = b"\x00"
@@ -22,14 +22,14 @@ _END: Final = b"\x00"
 
 
 class Watchers:
-    def __init__(self, context: ApiContext, hub: WatchHub, slices: Slices) -> None:
+    def __init__(self, context: ApiContext, hub: WatchHub, scheduler: Scheduler) -> None:
         self._context = context
         self._hub = hub
-        self._slices = slices
+        self._scheduler = scheduler
 
     def watchers(self, call: Call, request: inspect_pb2.WatchersRequest, _message: bytes) -> None:
         search = _Search(call, self._context.header_now, self._hub, request.limit)
-        self._slices.add(Task(call, search.step))
+        self._scheduler.add(Task(call, search.step))
 
 
 class _Search:

@@ -73,7 +73,7 @@ class MetricsPage:
         reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
 
     def _on_process_read(self, request: Request, reading: asyncio.Future[str]) -> None:
-        self._node.slices.add(_Scrape(request, self._pieces(reading), self._end))
+        self._node.scheduler.add(_Scrape(request, self._pieces(reading), self._end))
 
     def _pieces(self, reading: asyncio.Future[str]) -> Iterator[str]:
         yield from self._exposition.pieces()

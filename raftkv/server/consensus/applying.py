@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.server.consensus.ready_loop import ReadyLoop
     from raftkv.server.counters import Counters
+    from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.lease_keeper import LeaseKeeper
     from raftkv.server.upkeep.quota import Quota
-    from raftkv.server.upkeep.slices import Slices
     from raftkv.server.upkeep.space_watch import SpaceWatch
     from raftkv.server.upkeep.watch_catchup import WatchCatchUp
 
@@ -60,7 +60,7 @@ class Applying:
         space: SpaceWatch,
         hub: WatchHub,
         watch_catch_up: WatchCatchUp,
-        slices: Slices,
+        scheduler: Scheduler,
         leases: LeaseKeeper,
         counters: Counters,
         durations: Histogram,
@@ -83,7 +83,7 @@ class Applying:
         self._space = space
         self._hub = hub
         self._watch_catch_up = watch_catch_up
-        self._slices = slices
+        self._scheduler = scheduler
         self._leases = leases
         self._counters = counters
         self._durations = durations
@@ -169,7 +169,7 @@ class Applying:
         self._long = self._applier.begin_long()
         self._backend.reserve_batch(value_bytes, pages)
         self._long_s = 0.0
-        self._slices.add(self)
+        self._scheduler.add(self)
 
     def step(self) -> bool:
         """Apply one slice of a long entry; True while more remains."""

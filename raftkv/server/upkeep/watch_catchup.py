@@ -7,26 +7,26 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.mvcc.watch import WatchHub
-    from raftkv.server.upkeep.slices import Slices
+    from raftkv.server.scheduler import Scheduler
 
 EVENTS_PER_SLICE: Final = 500
 """A few milliseconds' work."""
 
 
 class WatchCatchUp:
-    __slots__ = ("_backend", "_hub", "_running", "_slices")
+    __slots__ = ("_backend", "_hub", "_running", "_scheduler")
 
-    def __init__(self, hub: WatchHub, backend: Backend, slices: Slices) -> None:
+    def __init__(self, hub: WatchHub, backend: Backend, scheduler: Scheduler) -> None:
         self._hub = hub
         self._backend = backend
-        self._slices = slices
+        self._scheduler = scheduler
         self._running = False
 
     def wake(self) -> None:
         """A watcher has history to read."""
         if not self._running:
             self._running = True
-            self._slices.add(self)
+            self._scheduler.add(self)
 
     def step(self) -> bool:
         self._running = self._hub.catch_up(self._backend.read(), EVENTS_PER_SLICE)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from server_support import FakeLoop
 
-from raftkv.server.upkeep.slices import MAX_SKIPPED, Slices
+from raftkv.server.scheduler import MAX_SKIPPED, Scheduler
 
 
 class Work:
@@ -36,58 +36,58 @@ def failures() -> list[Exception]:
 
 
 @pytest.fixture
-def slices(loop: Any, failures: list[Exception]) -> Slices:
-    return Slices(loop, failures.append)
+def scheduler(loop: Any, failures: list[Exception]) -> Scheduler:
+    return Scheduler(loop, failures.append)
 
 
-def test_tasks_take_turns_until_each_is_done(loop: FakeLoop, slices: Slices) -> None:
+def test_tasks_take_turns_until_each_is_done(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     for name, count in (("a", 3), ("b", 1), ("c", 2)):
-        slices.add(Work(name, count, log))
+        scheduler.add(Work(name, count, log))
     loop.run()
     assert "".join(log) == "abcaca"
-    assert (len(slices), loop.idle) == (0, True)
+    assert (len(scheduler), loop.idle) == (0, True)
 
 
-def test_one_slice_in_a_turn_so_that_sockets_are_served_in_between(loop: FakeLoop, slices: Slices) -> None:
+def test_one_slice_in_a_turn_so_that_sockets_are_served_in_between(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
-    slices.add(Work("a", 2, log))
-    slices.add(Work("b", 2, log))
+    scheduler.add(Work("a", 2, log))
+    scheduler.add(Work("b", 2, log))
     assert log == []
     for expected in ("a", "ab", "aba", "abab"):
         loop.turn()
         assert "".join(log) == expected
 
 
-def test_a_newcomer_waits_for_one_round(loop: FakeLoop, slices: Slices) -> None:
+def test_a_newcomer_waits_for_one_round(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
-    slices.add(Work("a", 9, log))
+    scheduler.add(Work("a", 9, log))
     loop.turn()
-    slices.add(Work("b", 1, log))
+    scheduler.add(Work("b", 1, log))
     loop.turn()
     loop.turn()
     assert "".join(log) == "aab"
 
 
-def test_a_task_that_raises_ends_the_member(loop: FakeLoop, slices: Slices, failures: list[Exception]) -> None:
-    slices.add(Broken())
+def test_a_task_that_raises_ends_the_member(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
+    scheduler.add(Broken())
     loop.run()
     assert [str(failure) for failure in failures] == ["our mistake"]
 
 
-def test_nothing_is_done_after_the_stop(loop: FakeLoop, slices: Slices, failures: list[Exception]) -> None:
+def test_nothing_is_done_after_the_stop(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
     log: list[str] = []
-    slices.add(Work("a", 2, log))
-    slices.stop()
+    scheduler.add(Work("a", 2, log))
+    scheduler.stop()
     loop.run()
-    assert (log, failures, len(slices)) == ([], [], 0)
+    assert (log, failures, len(scheduler)) == ([], [], 0)
 
 
 def test_urgent_work_goes_first_and_stops_nothing(loop: Any, failures: list[Exception]) -> None:
     log: list[str] = []
     urgent = True
-    slices = Slices(loop, failures.append, lambda: urgent)
-    slices.add(Work("a", 2, log))
+    scheduler = Scheduler(loop, failures.append, lambda: urgent)
+    scheduler.add(Work("a", 2, log))
     for _ in range(MAX_SKIPPED):
         loop.turn()
     assert log == []
