@@ -27,7 +27,6 @@ from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.send_thread import Parts, SendThread, write_now
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
-from raftkv.rpc.tcp_options import keep_alive, stop_pacing_if_local
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
 
 if TYPE_CHECKING:
@@ -39,6 +38,8 @@ logger = logging.getLogger(__name__)
 HOUSEKEEPING_S: Final = 1.0
 """Interval between checks of all connections: keepalive, incomplete frames, draining."""
 BACKLOG: Final = 1024
+TCP_KEEPALIVE_S: Final = 30
+"""The kernel probes an idle connection this often, as in etcd, and closes it after nine unanswered probes."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
 DIRECT_BYTES: Final = 1 << 20
@@ -127,7 +128,7 @@ class Listener:
         """Listen on a bound socket. With `tls` connections are TLS. With `takes_plain` as well, plain text is accepted
         too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
         make_protocol = self._factory(tls, takes_plain)
-        keep_alive(sock)  # accepted sockets inherit it
+        _enable_keepalive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:
             starting = cast(
                 "Awaitable[asyncio.Server]",
@@ -141,7 +142,7 @@ class Listener:
 
     def adopt(self, sock: socket.socket, tls: Tls | None = None, *, takes_plain: bool = False) -> asyncio.Future[Any]:
         """Serve a connection that was accepted elsewhere, as those of a socket that was started like this."""
-        keep_alive(sock)
+        _enable_keepalive(sock)
         return asyncio.ensure_future(
             self._loop.connect_accepted_socket(self._factory(tls, takes_plain), sock), loop=self._loop
         )
@@ -319,7 +320,6 @@ class _ServerProtocol(asyncio.Protocol):
             self._transport.abort()
             return
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        stop_pacing_if_local(transport)
 
     def data_received(self, data: bytes) -> None:
         connection = self._connection
@@ -519,6 +519,13 @@ class _Farewell:
     def pause(self) -> None: ...
 
     def resume(self) -> None: ...
+
+
+def _enable_keepalive(sock: socket.socket) -> None:
+    if sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, TCP_KEEPALIVE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, TCP_KEEPALIVE_S)
 
 
 def _has_arrived(transport: asyncio.Transport) -> bool:
