@@ -24,7 +24,6 @@ from raftkv.rpc.http2.frames import PREFACE
 from raftkv.rpc.http2.in_flight import BytesInFlight
 from raftkv.rpc.http_exchange import HttpHandler
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
-from raftkv.rpc.send_thread import Parts, SendThread, write_now
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
@@ -42,8 +41,6 @@ TCP_KEEPALIVE_S: Final = 30
 """The kernel probes an idle connection this often, as in etcd, and closes it after nine unanswered probes."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
-DIRECT_BYTES: Final = 1 << 20
-"""Smaller output goes through the transport: to wake the send thread would cost more than it saves."""
 
 
 def _do_nothing() -> None: ...
@@ -60,7 +57,7 @@ class _Connection(Protocol):
         """The client may still be sending when `finished`."""
 
     def receive_data(self, data: bytes, now: float) -> None: ...
-    def take_parts(self) -> Parts: ...
+    def take_parts(self) -> list[bytes | memoryview]: ...
     def connection_lost(self) -> None: ...
     def on_tick(self, now: float) -> None: ...
     def drain(self, now: float) -> None: ...
@@ -78,9 +75,6 @@ class Scheduler(Protocol):
 
     def add(self, task: _Task) -> None: ...
 
-    def __len__(self) -> int:
-        """Number of tasks that wait for a step."""
-
 
 class Listener:
     """Serves one set of routes on any number of sockets. `drain` lets calls finish, `close` does not."""
@@ -97,7 +91,6 @@ class Listener:
         """`scheduler`: connections with much to send take turns there. None: they do not wait for each other."""
         self._loop: Final = loop
         self.scheduler: Final = scheduler
-        self.send_thread: Final = SendThread(loop)
         self.limits: Final = limits
         self.stats: Final = stats if stats is not None else Stats()
         self._context: Final = ServerContext(routes, http_handler, limits, self.stats, self._request_sweep)
@@ -171,7 +164,6 @@ class Listener:
             protocol.abort()
         if self._handshakes is not None:
             self._handshakes.end("the server is leaving")
-        self.send_thread.stop()
         self._check_drained()
 
     def flush(self) -> None:
@@ -197,10 +189,6 @@ class Listener:
             return True
         self.stats.connections_refused += 1
         return False
-
-    def has_several_tasks(self) -> bool:
-        """The loop has long work for more than one connection. A lone answer is faster without the send thread."""
-        return self.scheduler is not None and len(self.scheduler) > 1
 
     def on_open(self, protocol: _ServerProtocol) -> bool:
         """False: there are too many connections."""
@@ -257,7 +245,6 @@ class Listener:
     def _check_drained(self) -> None:
         if self._drained is not None and not self._protocols and not self._drained.done():
             self._drained.set_result(None)
-            self.send_thread.stop()
             if self._drain_limit is not None:
                 self._drain_limit.cancel()
 
@@ -292,7 +279,6 @@ class _ServerProtocol(asyncio.Protocol):
         "_in_flight",
         "_listener",
         "_loop",
-        "_thread_bytes",
         "_transport",
     )
 
@@ -309,8 +295,6 @@ class _ServerProtocol(asyncio.Protocol):
         self._flush_due = False
         self._in_flight = _NONE_IN_FLIGHT
         """The part of the connection's output that counts towards a budget."""
-        self._thread_bytes = 0
-        """Output that the send thread has. Until it is done, nothing else is written."""
 
     # --- asyncio.Protocol
 
@@ -423,48 +407,22 @@ class _ServerProtocol(asyncio.Protocol):
     def flush(self) -> None:
         self._flush_due = False
         connection = self._connection
-        if connection is None or self._thread_bytes:
+        if connection is None:
             return
         self._settle_in_flight()
         parts = connection.take_parts()
         if parts:
-            self._write(self._write_directly(parts) if len(parts) > 1 else parts)
-        self._close_if_finished()
-
-    def _write(self, parts: Parts) -> None:
-        if parts:
             self._transport.writelines(parts)
-        if self._in_flight.size_bytes:  # the transport may write only at the end of this turn of the loop
-            self._loop.call_soon(self._settle_in_flight)
-
-    def _write_directly(self, parts: Parts) -> Parts:
-        """Writes large output to the socket itself if it can. Returns what is left for the transport."""
-        transport, size_bytes = self._transport, sum(map(len, parts))
-        if (
-            size_bytes < DIRECT_BYTES
-            or transport.get_write_buffer_size()
-            or transport.is_closing()
-            or transport.get_extra_info("ssl_object") is not None
-        ):
-            return parts
-        fd: int = transport.get_extra_info("socket").fileno()
-        if self._listener.has_several_tasks() and self._listener.send_thread.write(fd, parts, self._on_written):
-            self._thread_bytes = size_bytes
-            return []
-        return write_now(fd, parts)  # uvloop would hold the GIL, and the send thread would wait for it
-
-    def _on_written(self, rest: Parts) -> None:
-        self._thread_bytes = 0
-        if not self._transport.is_closing():
-            self._write(rest)
-            self.flush()
+            if self._in_flight.size_bytes:  # the transport may write only at the end of this loop iteration
+                self._loop.call_soon(self._settle_in_flight)
+        self._close_if_finished()
 
     def _settle_in_flight(self) -> None:
         if self._in_flight.size_bytes:
-            self._in_flight.settle(self._transport.get_write_buffer_size() + self._thread_bytes)
+            self._in_flight.settle(self._transport.get_write_buffer_size())
 
     def _close_if_finished(self) -> None:
-        if self._connection is not None and self._connection.finished and not (self._flush_due or self._thread_bytes):
+        if self._connection is not None and self._connection.finished and not self._flush_due:
             self._end(self._connection)
 
     def _end(self, connection: _Connection) -> None:
@@ -505,7 +463,7 @@ class _Farewell:
     def receive_data(self, data: bytes, now: float) -> None:
         self._is_silent = False
 
-    def take_parts(self) -> Parts:
+    def take_parts(self) -> list[bytes | memoryview]:
         return []
 
     def connection_lost(self) -> None:

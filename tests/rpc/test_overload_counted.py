@@ -205,9 +205,6 @@ class Turns:
     def add(self, task: Any) -> None:
         self.tasks.append(task)
 
-    def __len__(self) -> int:
-        return len(self.tasks)
-
 
 def test_large_replies_wait_for_their_turn_and_small_ones_do_not() -> None:
     counter, turns = Counter(), Turns()
