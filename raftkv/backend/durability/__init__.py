@@ -3,7 +3,6 @@
 checkpoint_file   names the last durable snapshot, and has its two meta pages
 checkpoints       make a newer snapshot durable while the store is in use; write_back helps in small steps
 datadir           every file of the data directory, its lock, and the order of renames
-mapped_pages      takes new pages out of the map, so that the kernel writes them with less work
 recovery          prepares the directory for the next open after any crash
 last_commit       how far the commits reached that a crash undid
 """

@@ -10,7 +10,6 @@ import os
 from pathlib import Path
 
 from raftkv.backend.durability.checkpoint_file import CheckpointRecord, write_checkpoint
-from raftkv.backend.durability.mapped_pages import MappedPages
 from raftkv.backend.durability.write_back import write_back
 from raftkv.backend.handles import ReadTxn
 from raftkv.backend.lmdb_file import MetaPages
@@ -60,13 +59,12 @@ class Durability:
     `distrusted`: the kernel failed to write pages of this file, so no further checkpoint of it can be trusted.
     """
 
-    __slots__ = ("_directory", "_fd", "_pages", "_pin", "distrusted", "in_flight", "record")
+    __slots__ = ("_directory", "_fd", "_pin", "distrusted", "in_flight", "record")
 
     def __init__(self, directory: Path, fd: int, record: CheckpointRecord, pin: ReadTxn) -> None:
         """`pin`: the snapshot of `record`, opened before the first commit to this file."""
         self._directory = directory
         self._fd = fd
-        self._pages = MappedPages(fd)
         self._pin = pin
         """Keeps LMDB from reusing the pages of the durable snapshot. Invariant: open from the first commit to the
         last."""
@@ -78,8 +76,6 @@ class Durability:
         """`txn` is the snapshot; `metas` and `consistent` (index, term) are its own. One at a time; `end` it."""
         assert self.in_flight is None, "a checkpoint is in flight"
         assert txn.id() == metas.newest.txn_id
-        # All pages that the file has gained are changed. Most others are not, and readers would have to map them again.
-        self._pages.unmap(self.record.metas.size_bytes, metas.size_bytes)
         record = CheckpointRecord(metas, *consistent, clean, self.record.boot_id)
         self.in_flight = Checkpoint(self._directory, self._fd, txn, record)
         return self.in_flight
