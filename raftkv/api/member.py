@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import uvloop
 
-from raftkv import large_blocks
 from raftkv.api import errors, serving
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.pages.metrics_page import MetricsPage
@@ -124,7 +123,6 @@ async def _run(config: Config) -> int:
     # Objects from the start stay until the end, so the garbage collector can skip them.
     gc.collect()
     gc.freeze()
-    large_blocks.keep_in_heap()
     readiness.serves_clients()
     await ended.wait()
     notify(STOPPING)

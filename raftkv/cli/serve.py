@@ -10,7 +10,6 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv import large_blocks
 from raftkv.cli import version
 from raftkv.cli.command import EXIT_OK
 from raftkv.cli.helptext import serve_help
@@ -66,7 +65,6 @@ def _start(config: Config) -> int:
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")
     _allow_open_files()
-    large_blocks.keep_apart()
     return _load_node()(config)
 
 
