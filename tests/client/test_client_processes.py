@@ -232,14 +232,17 @@ def test_many_threads_share_a_client(client: Client) -> None:
 
 def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     unary = Connection.unary
+    used: list[Connection] = []
 
     def close_meanwhile(connection: Connection, *call: Any) -> bytes:
+        used.append(connection)
         client.close()  # as another thread does
         return unary(connection, *call)
 
     monkeypatch.setattr(Connection, "unary", close_meanwhile)
     client.put("a", "1")
-    assert client._calls.cluster.member._open == 0
+    assert [connection._socket.fileno() for connection in used] == [-1]
+    assert client._calls.cluster.member._idle == []
 
 
 def test_a_program_may_end_without_closing_its_client(endpoint: str) -> None:

@@ -1,8 +1,7 @@
 """Connections, waiting and background work for threads.
 
 A call is driven by the thread that makes it: no event loop and no other thread takes part. Each connection serves one
-thread at a time, and waits in a pool between calls. Only if many threads call at once, some share a connection: see
-`crowd.py`.
+thread at a time, and waits in a pool between calls.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ from raftkv.rpc.stats import Stats
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
-    from raftkv.client._io.crowd import Crowd
     from raftkv.rpc.calls.client_call import Metadata
     from raftkv.rpc.tls.contexts import Tls
 
@@ -40,8 +38,6 @@ T = TypeVar("T")
 sleep: Final = time.sleep
 Signal: Final = threading.Event
 
-MOST_CONNECTIONS: Final = 8
-"""Connections to one member that serve one thread at a time. From here on sharing one takes less processor time."""
 READ_BYTES: Final = 16 * 1024
 """Asked for at first. A larger buffer would cost more than the whole call."""
 LONG_READ_BYTES: Final = 256 * 1024
@@ -295,39 +291,29 @@ class Member:
         authority = "localhost" if endpoint.path else str(endpoint).partition("://")[2]
         self._heads: Final = RequestHeads(authority, "raftkv-client", is_tls=endpoint.is_tls)
         self._idle: list[Connection] = []
-        self._open = 0
-        """Connections that exist, idle or not."""
         self._closed = 0
         """How often `close` was called."""
-        self._crowd: Crowd | None = None
-        self._lock = threading.Lock()
-        """For `_open` and `_crowd`."""
         _of_this_process.add(self)
 
     def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
         """Raises RpcError. Its text begins with TEXT_NOT_SENT if the request has not left this process."""
-        crowd = self._crowd
-        if crowd is not None and crowd.is_busy:
-            return crowd.unary(path, message, timeout_s, metadata)
         closed = self._closed
         connection = self._borrow(timeout_s)
-        if connection is None:
-            return self._share().unary(path, message, timeout_s, metadata)
         try:
             answer = connection.unary(path, message, timeout_s, metadata)
         except RpcError:
             self._give_back(connection, closed)
             raise
         except TimeoutError as error:
-            self._drop(connection)
+            connection.close()
             if _is_of_handler(error):
                 raise
             raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE) from None
         except OSError as error:
-            self._drop(connection)
+            connection.close()
             raise RpcError(Code.UNAVAILABLE, f"error reading from server: {error.strerror or error}") from error
         except BaseException:
-            self._drop(connection)
+            connection.close()
             raise
         self._give_back(connection, closed)
         return answer
@@ -337,40 +323,20 @@ class Member:
         return Stream(self._connect(self._connect_timeout_s), path, metadata)
 
     def forget(self) -> None:
-        idle, self._idle = self._idle, []
-        for connection in idle:
-            connection.close()
-        if self._crowd is not None:
-            _left_behind.append(self._crowd)
-        self._crowd = None
-        self._open = 0
-        self._lock = threading.Lock()
+        self._close_idle()
 
     def close(self) -> None:
         """Close what no thread uses now. Threads close the others after their calls."""
         self._closed += 1
         self._close_idle()
-        with self._lock:
-            crowd, self._crowd = self._crowd, None
-        if crowd is not None:
-            crowd.close()
 
-    def _borrow(self, timeout_s: float) -> Connection | None:
-        """None if so many threads call that this one should share a connection. Raises RpcError."""
+    def _borrow(self, timeout_s: float) -> Connection:
+        """An idle connection, or a new one. Raises RpcError."""
         while (connection := self._take()) is not None:
             if connection.is_usable:
                 return connection
-            self._drop(connection)
-        with self._lock:
-            if self._open >= MOST_CONNECTIONS:
-                return None
-            self._open += 1
-        try:
-            return self._connect(timeout_s)
-        except BaseException:
-            with self._lock:
-                self._open -= 1
-            raise
+            connection.close()
+        return self._connect(timeout_s)
 
     def _give_back(self, connection: Connection, closed: int) -> None:
         """`closed`: as it was before the call."""
@@ -380,26 +346,13 @@ class Member:
 
     def _close_idle(self) -> None:
         while (connection := self._take()) is not None:
-            self._drop(connection)
+            connection.close()
 
     def _take(self) -> Connection | None:
         try:
             return self._idle.pop()
         except IndexError:
             return None
-
-    def _drop(self, connection: Connection) -> None:
-        connection.close()
-        with self._lock:
-            self._open -= 1
-
-    def _share(self) -> Crowd:
-        from raftkv.client._io.crowd import Crowd  # few programs need it, and it loads asyncio
-
-        with self._lock:
-            if self._crowd is None:
-                self._crowd = Crowd(self.endpoint, self._tls, self._connect_timeout_s)
-            return self._crowd
 
     def _connect(self, timeout_s: float) -> Connection:
         """Raises RpcError."""
@@ -430,8 +383,6 @@ class _Inherited(Protocol):
 
 
 _of_this_process: Final[weakref.WeakSet[_Inherited]] = weakref.WeakSet()
-_left_behind: Final[list[Crowd]] = []
-"""Event loops of the parent process. To destroy one here would disturb it there: both share what the kernel watches."""
 
 
 def _after_fork() -> None:
