@@ -12,8 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
-from raftkv.api.client_version import check_client_version
-from raftkv.api.errors import NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
+from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
 from raftkv.api.leader_watch import HasLeader
 from raftkv.api.methods import MethodRow, OnLearner, Right, method_rows
 from raftkv.auth import AuthError, AuthStore, Identity
@@ -278,3 +277,18 @@ class _IdentifiedStream:
 
     def on_writable(self) -> None:
         self._receiver.on_writable()
+
+
+def check_client_version(metadata: Callable[[str], str | None]) -> Status | None:
+    """The version that a client reports must be UTF-8. Nothing else follows from it.
+
+    This depends on the metadata alone, so a server asks once for all calls with the same request head.
+    """
+    version = metadata("client-api-version")
+    if version is None or version.isascii():
+        return None
+    try:
+        version.encode("utf-8")
+    except UnicodeEncodeError:  # a lone surrogate stands for a byte that is not UTF-8
+        return INVALID_CLIENT_API_VERSION
+    return None

@@ -87,7 +87,6 @@ async def _run(config: Config) -> int:
     if recorder is not None:
         node.on_tick(recorder.on_tick)
     services = Services(node, recorder)
-    server.start_workers(services.routes())
     metrics = MetricsPage(node, server, pages, services.routes(), services.registry, recorder)
     pages.add(MetricsPage.PATH, metrics.answer)
     services.cluster.bind(metrics.excerpt)

@@ -18,7 +18,7 @@ import os
 import resource
 import socket
 import stat
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from enum import Enum
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.peers import PeerService
     from raftkv.server.security.tls import MemberTls
-    from raftkv.workers.pool import WorkerPool
 
 _log = logging.getLogger(__name__)
 
@@ -219,12 +218,6 @@ class _Server(Protocol):
     def drain(self) -> Awaitable[None]: ...
 
 
-class _Talking(Protocol):
-    """A server with clients: their answers may have to wait until something is applied."""
-
-    def flush(self) -> None: ...
-
-
 class Serving:
     """The servers of one member. Call `open_probes` and `open_peers`, then `open_clients`, and `drain` at the end."""
 
@@ -244,13 +237,11 @@ class Serving:
         self._tls = tls
         self._limits = _limits(config)
         self._servers: list[_Server] = []
-        self._talking: list[_Talking] = []
+        self._talking: list[Listener] = []
         self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
         """Of all client connections, through any URL."""
         self.peer_stats = Stats()
         """Of the connections of other members."""
-        self.workers: WorkerPool | None = None
-        """None without --workers."""
 
     def tls_sides(self) -> dict[str, Tls]:
         """The TLS settings in use, by name."""
@@ -273,31 +264,6 @@ class Serving:
             drain_timeout_s=PEER_DRAIN_S,
         )
         await self._open_listener(Purpose.PEER, build_routes((service.service(),)), handler, limits)
-
-    def start_workers(self, methods: Routes) -> None:
-        """Their processes start while the member does. `methods`: those that will be served."""
-        if not self._config.workers:
-            return
-        # Imported here, because small members have no workers.
-        from raftkv.workers.pool import WorkerPool
-
-        self.workers = WorkerPool(
-            self._loop,
-            self._config.workers,
-            methods,
-            self._limits,
-            self.stats,
-            self._tls.clients,
-            serves_http=not self.urls(Purpose.HTTP),
-        )
-        self._servers.append(self.workers)
-
-    def refresh_stats(self, then: Callable[[], None]) -> None:
-        """Call `then` when `stats` has what workers have counted."""
-        if self.workers is None:
-            then()
-        else:
-            self.workers.refresh(then)
 
     async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
         pages_apart = bool(self.urls(Purpose.HTTP))
@@ -329,11 +295,6 @@ class Serving:
         self._servers.append(listener)
         if purpose in (Purpose.CLIENT, Purpose.HTTP):
             self._talking.append(listener)
-        workers = self.workers if purpose is Purpose.CLIENT else None
-        if workers is not None:
-            self._talking.append(workers)
-            workers.open(listener, routes, handler)
-            await workers.started()
         for bound in self._bound_urls:
             if bound.purpose is not purpose:
                 continue
@@ -342,10 +303,7 @@ class Serving:
                 bound.sock.listen(BACKLOG)
             except OSError as failure:
                 raise _refusal(purpose, bound.url, failure) from failure
-            if workers is not None:
-                workers.listen(bound.sock, is_tls=bound.url.is_tls, takes_plain=bound.takes_plain)
-            else:
-                await listener.start(bound.sock, self._tls_of(bound), takes_plain=bound.takes_plain)
+            await listener.start(bound.sock, self._tls_of(bound), takes_plain=bound.takes_plain)
 
     def _tls_of(self, bound: BoundUrl) -> Tls | None:
         if not bound.url.is_tls:

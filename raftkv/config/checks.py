@@ -292,15 +292,6 @@ def _grpcio_tls(subject: Subject) -> None:
             subject.refuse(f"--rpc-server=grpcio does not support {what}", "Use --rpc-server=native, or leave it out.")
 
 
-def _workers(subject: Subject) -> None:
-    if subject.values["workers"] and subject.values["rpc-server"] == "grpcio":
-        subject.refuse(
-            "--workers serve with raftkv's own gRPC server, but --rpc-server is grpcio",
-            "Leave out one of the two.",
-            "workers",
-        )
-
-
 def _log_outputs(subject: Subject) -> None:
     outputs = subject.values["log-outputs"]
     if "default" in outputs and len(outputs) > 1:
@@ -360,7 +351,6 @@ CHECKS: Final[tuple[Callable[[Subject], None], ...]] = (
     _tls_pairs,
     _tls_versions,
     _grpcio_tls,
-    _workers,
     _log_outputs,
     _gates,
     _things_to_mention,

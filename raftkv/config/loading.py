@@ -287,7 +287,6 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         value_compression=take("value-compression"),
         feature_gates=take("feature-gates"),
         rpc_server=take("rpc-server"),
-        workers=take("workers"),
         listen_client_urls=take("listen-client-urls"),
         advertise_client_urls=take("advertise-client-urls"),
         listen_client_http_urls=take("listen-client-http-urls"),

@@ -146,8 +146,6 @@ class Config:
     """Every known gate."""
     rpc_server: str
     """native or grpcio."""
-    workers: int
-    """Processes that serve client connections. 0: this one does."""
 
     listen_client_urls: tuple[Url, ...]
     advertise_client_urls: tuple[Url, ...]

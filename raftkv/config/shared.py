@@ -20,7 +20,6 @@ PLAIN: Final = (
     "value-compression",
     "feature-gates",
     "rpc-server",
-    "workers",
     "max-txn-ops",
     "max-request-bytes",
     "max-list-bytes-in-flight",

@@ -43,9 +43,6 @@ WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
 
 
-def _do_nothing() -> None: ...
-
-
 class _Connection(Protocol):
     """The connection object of a socket, whichever protocol it speaks."""
 
@@ -107,8 +104,6 @@ class Listener:
         self._sweep: asyncio.TimerHandle | None = None
         self._drained: asyncio.Future[None] | None = None
         self._drain_limit: asyncio.TimerHandle | None = None
-        self.on_closed: Callable[[], None] = _do_nothing
-        """Called when a connection is closed."""
 
     @property
     def connections(self) -> int:
@@ -120,7 +115,11 @@ class Listener:
     ) -> asyncio.Future[asyncio.Server]:
         """Listen on a bound socket. With `tls` connections are TLS. With `takes_plain` as well, plain text is accepted
         too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
-        make_protocol = self._factory(tls, takes_plain)
+        if self._housekeeping is None:
+            self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
+        make_protocol: Callable[[], asyncio.Protocol] = (
+            self._make_protocol if tls is None else self._secured().factory(tls, takes_plain)
+        )
         _enable_keepalive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:
             starting = cast(
@@ -132,13 +131,6 @@ class Listener:
         started = asyncio.ensure_future(starting, loop=self._loop)
         started.add_done_callback(self._on_started)
         return started
-
-    def adopt(self, sock: socket.socket, tls: Tls | None = None, *, takes_plain: bool = False) -> asyncio.Future[Any]:
-        """Serve a connection that was accepted elsewhere, as those of a socket that was started like this."""
-        _enable_keepalive(sock)
-        return asyncio.ensure_future(
-            self._loop.connect_accepted_socket(self._factory(tls, takes_plain), sock), loop=self._loop
-        )
 
     def drain(self) -> asyncio.Future[None]:
         """Stop accepting, let open calls finish, and close what is still open after drain_timeout_s."""
@@ -202,7 +194,6 @@ class Listener:
         if protocol in self._protocols:
             del self._protocols[protocol]
             self.stats.connections_closed += 1
-            self.on_closed()
             self._check_drained()
 
     # --- internal
@@ -216,11 +207,6 @@ class Listener:
     def _on_flush_due(self) -> None:
         self._is_flush_planned = False
         self.flush()
-
-    def _factory(self, tls: Tls | None, takes_plain: bool) -> Callable[[], asyncio.Protocol]:
-        if self._housekeeping is None:
-            self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
-        return self._make_protocol if tls is None else self._secured().factory(tls, takes_plain)
 
     def _make_protocol(self) -> _ServerProtocol:
         return _ServerProtocol(self, self._loop, self._context)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from raftkv.api.client_version import check_client_version
+from raftkv.api.admission import check_client_version
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.http_exchange import HttpExchange

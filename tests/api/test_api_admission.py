@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode, raw
 
-from raftkv.api.admission import Admission, RefusedStream
-from raftkv.api.client_version import check_client_version
+from raftkv.api.admission import Admission, RefusedStream, check_client_version
 from raftkv.api.methods import method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.pb.pool import POOL

@@ -144,7 +144,6 @@ def test_a_second_start_leaves_the_socket_of_a_member_that_waits(
 def test_a_connection_that_outlives_its_server_does_not_stop_the_next_start(
     tmp_path: Path, doors: list[BoundUrl]
 ) -> None:
-    """A worker may have it when its member is killed."""
     path = tmp_path / "kv.sock"
     with socket.socket(socket.AF_UNIX) as client:
         with socket.socket(socket.AF_UNIX) as killed:

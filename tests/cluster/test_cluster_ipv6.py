@@ -118,8 +118,8 @@ def test_certificates_of_ipv4_peers_match_on_a_dual_stack_socket(new_machine, tm
 @pytest.mark.parametrize(
     ("listen", "flag"),
     [
-        ("[::]", "--workers=0"),
-        ("0.0.0.0", "--workers=1"),
+        ("[::]", "--rpc-server=native"),
+        ("0.0.0.0", "--rpc-server=native"),
         ("0.0.0.0", "--rpc-server=grpcio"),
         ("[::]", "--rpc-server=grpcio"),
     ],

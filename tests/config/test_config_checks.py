@@ -389,6 +389,12 @@ def test_default_values_of_unsupported_settings_are_fine() -> None:
     )
 
 
+def test_workers_are_accepted_without_effect() -> None:
+    (notice,) = load(["--name=a", "--workers=2"], {}).notices
+    assert notice.text == "settings are accepted but have no effect"
+    assert notice.fields == {"workers": "the member serves all connections itself"}
+
+
 def test_without_effect_is_mentioned() -> None:
     config = load(["--name=a", "--max-wals=3", "--feature-gates=StopGRPCServiceOnDefrag=true"], {})
     gate, settings = config.notices

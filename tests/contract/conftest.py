@@ -1,6 +1,6 @@
 """Members under contract: one per worker and RPC server for most tests, fresh ones where history matters.
 
-Tests run on raftkv's own RPC server. Those marked `all_rpc_servers` run through a worker and on grpcio's server, too.
+Tests run on raftkv's own RPC server. Those marked `all_rpc_servers` run on grpcio's server, too.
 """
 
 import os
@@ -11,28 +11,26 @@ import grpc
 import pytest
 from contract_auth import CHEAP_HASHES, Guarded
 from contract_gateway import Gateway, Lines
-from contract_support import Client, new_prefix, rpc_flags
+from contract_support import Client, new_prefix
 from helpers.grpc_calls import connect
 from helpers.processes import Program, Server
 
 _ETCD = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
 _NATIVE = "native"
-_OTHERS = [pytest.param(kind, marks=pytest.mark.slow) for kind in ("workers", "grpcio")]  # the same tests again
+_GRPCIO = pytest.param("grpcio", marks=pytest.mark.slow)  # the same tests again
 
 StartServer = Callable[..., Server]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line(
-        "markers", "all_rpc_servers: runs on raftkv's RPC server, through a worker, and on grpcio's"
-    )
+    config.addinivalue_line("markers", "all_rpc_servers: runs on raftkv's RPC server and on grpcio's")
     config.addinivalue_line("markers", "native_only(reason): what the RPC server on grpcio does not do")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """All RPC servers call the same handlers, so one of them is enough for what a handler answers."""
     needs_all = metafunc.definition.get_closest_marker("all_rpc_servers") is not None
-    servers = ["etcd"] if _ETCD else [_NATIVE, *_OTHERS] if needs_all else [_NATIVE]
+    servers = ["etcd"] if _ETCD else [_NATIVE, _GRPCIO] if needs_all else [_NATIVE]
     for fixture, scope in (("shared_server", "session"), ("start_server", "function")):
         if fixture in metafunc.fixturenames:
             metafunc.parametrize(fixture, servers, indirect=True, scope=scope)
@@ -46,7 +44,7 @@ def shared_server(
     if subject_program.kind == "etcd":
         flags = ["--experimental-watch-progress-notify-interval=200ms"]
     else:
-        flags = ["--watch-progress-notify-interval=200ms", *rpc_flags(request.param)]
+        flags = ["--watch-progress-notify-interval=200ms", f"--rpc-server={request.param}"]
     server = Server(subject_program, tmp_path_factory.mktemp("contract"), flags)
     try:
         yield server.start()
@@ -83,7 +81,7 @@ def start_server(
     marker = request.node.get_closest_marker("native_only")
     if marker is not None and request.param == "grpcio":
         pytest.skip(marker.args[0])
-    own = [] if request.param == "etcd" else rpc_flags(request.param)
+    own = [] if request.param == "etcd" else [f"--rpc-server={request.param}"]
     with ExitStack() as stack:
 
         def start(*flags: str) -> Server:
@@ -112,7 +110,7 @@ def guarded_server(
     shared_server: Server, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
     """The same on which auth is on; passwords are cheap to check."""
-    kind = next((flag for flag in shared_server.command() if flag.startswith(("--rpc-server=", "--workers="))), None)
+    kind = next((flag for flag in shared_server.command() if flag.startswith("--rpc-server=")), None)
     flags = [CHEAP_HASHES, *([kind] if kind else [])]
     server = Server(subject_program, tmp_path_factory.mktemp("guarded"), flags)
     try:

@@ -51,11 +51,6 @@ def refused(status: tuple[grpc.StatusCode, str]) -> Iterator[None]:
     assert (error.code(), error.details()) == status
 
 
-def rpc_flags(kind: str) -> list[str]:
-    """How a member is told to use this RPC server: native, workers or grpcio."""
-    return ["--workers=1"] if kind == "workers" else [f"--rpc-server={kind}"]
-
-
 def prefix_end(prefix: bytes) -> bytes:
     """End of the interval of all keys with this prefix (contract section 2.2)."""
     kept = prefix.rstrip(b"\xff")

@@ -18,7 +18,7 @@ from typing import Final
 import grpc
 import pytest
 from contract_gateway import Socket, b64
-from contract_support import TIMEOUT_S, Client, Code, Stream, new_prefix, prefix_end, rpc_flags
+from contract_support import TIMEOUT_S, Client, Code, Stream, new_prefix, prefix_end
 from helpers.processes import Program, Server
 from helpers.secure import SecureServer, credentials
 from helpers.waiting import wait_until
@@ -84,7 +84,7 @@ class Door:
         return context
 
 
-@pytest.fixture(params=list(product(("native", "workers", "grpcio"), ("http", "https", "unix", "unixs"))), ids="-".join)
+@pytest.fixture(params=list(product(("native", "grpcio"), ("http", "https", "unix", "unixs"))), ids="-".join)
 def door(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Door]:
@@ -93,7 +93,7 @@ def door(
         pytest.skip("the RPC servers are chosen by a flag of raftkv's")
     directory = tmp_path_factory.mktemp("drain")
     make = SecureServer if scheme in ("https", "unixs") else Server
-    server = make(subject_program, directory, rpc_flags(kind))
+    server = make(subject_program, directory, [f"--rpc-server={kind}"])
     path = ""
     if scheme.startswith("unix"):
         path = str(directory / f"localhost:{server.client_port}")

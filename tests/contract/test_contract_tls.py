@@ -14,7 +14,7 @@ from typing import Any, Final
 import grpc
 import pytest
 from contract_auth import BOTH, DENIED, USER_EMPTY, USER_NOT_FOUND, Admin, with_metadata
-from contract_support import Client, Code, refused, rpc_flags
+from contract_support import Client, Code, refused
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from helpers.certificates import Authority, Pair
@@ -27,14 +27,14 @@ NewServer = Callable[..., SecureServer]
 TIMEOUT_S: Final = 20.0
 
 
-@pytest.fixture(params=["native", "workers", "grpcio"])
+@pytest.fixture(params=["native", "grpcio"])
 def kind(request: pytest.FixtureRequest, subject_program: Program) -> list[str]:
     """Flags for each of the RPC servers in turn."""
     if subject_program.kind == "etcd":
         if request.param != "native":
             pytest.skip("the real etcd has one RPC server")
         return []
-    return rpc_flags(request.param)
+    return [f"--rpc-server={request.param}"]
 
 
 @pytest.fixture

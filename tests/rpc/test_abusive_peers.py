@@ -189,20 +189,14 @@ def test_g_41_a_client_that_stops_reading_is_closed_too() -> None:
     serve(scenario, LIMITS._replace(keepalive_interval_s=1.0, keepalive_timeout_s=0.5))
 
 
-@pytest.mark.parametrize("how", ["started", "adopted"])
-def test_the_kernel_asks_whether_a_client_is_still_there(how: str) -> None:
+def test_the_kernel_asks_whether_a_client_is_still_there() -> None:
     """A watch over HTTP/1.1 has no pings: without this, one whose client has vanished would stay open for ever."""
 
     async def main() -> None:
         listener = Listener(asyncio.get_running_loop(), EchoService().routes, None, LIMITS)
         sock, port = bound_socket()
-        if how == "started":
-            await listener.start(sock)
-        else:
-            sock.listen()
+        await listener.start(sock)
         with socket.create_connection(("127.0.0.1", port)) as client:
-            if how == "adopted":
-                await listener.adopt(sock.accept()[0])
             await until(lambda: listener.connections == 1)
             served = server_end(client)
             assert served.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1

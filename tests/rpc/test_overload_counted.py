@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from helpers.async_waiting import until
-from helpers.worker_pool import serving_by_worker
 from rpc_kit import Peer, bound_socket, message, plain_block, request, run
 
 from raftkv.rpc.channel import Channel
@@ -278,29 +277,5 @@ def test_output_that_the_client_never_reads_is_released_with_its_connection() ->
         await until(lambda: counter.released == (30 << 20) + 5 and not listener.connections)
         writer.close()
         await listener.drain()
-
-    run(main)
-
-
-def test_the_same_through_a_worker() -> None:
-    """The member holds the answer, and hears from the worker what the kernel has taken."""
-    counter = Counter()
-    held: list[Call] = []
-
-    def large(call: Call, _message: bytes) -> None:
-        held.append(call)
-        call.reply_in_parts([bytes(1 << 20)] * 30, counter.release)
-
-    async def main() -> None:
-        routes = build_routes([Service("test.Echo").unary("Large", large)])
-        async with serving_by_worker(routes, Limits()) as (port, pool):
-            writer = await ask_and_read_nothing(port)
-            await until(lambda: bool(held) and counter.released > 0)
-            assert counter.released < 30 << 20
-            held[0].cut_off()
-            held[0].cut_off()
-            await until(lambda: counter.released == 30 << 20)
-            await until(lambda: not pool.connections)
-            writer.close()
 
     run(main)

@@ -10,7 +10,6 @@ from typing import Any
 import grpc
 import pytest
 from helpers.async_waiting import until
-from helpers.worker_pool import serving_by_worker
 from rpc_kit import EchoService, bound_socket, run
 
 from raftkv.rpc.codes import Code
@@ -24,7 +23,7 @@ Scenario = Callable[[grpc.aio.Channel, EchoService, Stats], Awaitable[None]]
 LIMITS = Limits(max_message_bytes=2 * 1024 * 1024, drain_timeout_s=1.0)
 
 
-@pytest.fixture(params=["native", pytest.param("worker", marks=pytest.mark.slow), "grpcio"])
+@pytest.fixture(params=["native", "grpcio"])
 def serve(request: pytest.FixtureRequest) -> Callable[..., None]:
     def with_server(scenario: Scenario, **options: Any) -> None:
         async def call(port: int, service: EchoService, stats: Stats) -> None:
@@ -34,10 +33,6 @@ def serve(request: pytest.FixtureRequest) -> Callable[..., None]:
 
         async def main() -> None:
             service = EchoService()
-            if request.param == "worker":
-                async with serving_by_worker(service.routes, LIMITS) as (port, pool):
-                    await call(port, service, pool.stats)
-                return
             if request.param == "native":
                 listener = Listener(asyncio.get_running_loop(), service.routes, None, LIMITS)
                 sock, port = bound_socket()
@@ -74,7 +69,7 @@ def test_unary_calls_side_by_side(serve: Callable[..., None]) -> None:
             found = stats.of_method(b"/test.Echo/Unary")
             return found.started, found.received, found.sent, found.handled[0]
 
-        await until(lambda: counts() == (200, 200, 200, 200))  # a worker tells them once a second
+        await until(lambda: counts() == (200, 200, 200, 200))
 
     serve(scenario)
 

@@ -36,7 +36,7 @@ UNARY = b"/test.Echo/Unary"
 EXPIRED = datetime.timedelta(days=-1)
 VERSION_2, VERSION_3 = bytes.fromhex("a003020101"), bytes.fromhex("a003020102")
 """In DER."""
-ALL_SERVERS = pytest.mark.parametrize("kind", ["native", pytest.param("worker", marks=pytest.mark.slow), "grpcio"])
+ALL_SERVERS = pytest.mark.parametrize("kind", ["native", "grpcio"])
 
 
 async def refusal_of(server: Serving, *args: Any, **more: Any) -> str:

@@ -12,7 +12,6 @@ from typing import Any
 import grpc
 import uvloop
 from helpers.certificates import Authority, Pair
-from helpers.worker_pool import serving_by_worker
 from rpc_kit import EchoService, bound_socket, run_on
 
 from raftkv.rpc.channel import Channel
@@ -119,9 +118,6 @@ async def serving(
             yield Serving(port, service, listener.stats, tls, listener)
         finally:
             await listener.drain()
-    elif kind == "worker":
-        async with serving_by_worker(routes_of(service), limits, _page, tls, takes_plain=takes_plain) as (port, pool):
-            yield Serving(port, service, pool.stats, tls, None)
     else:
         server = GrpcioServer(routes_of(service), limits)
         port = server.add_port("127.0.0.1:0", tls)

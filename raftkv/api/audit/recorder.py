@@ -16,16 +16,15 @@ from collections import deque
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api.audit.link import Link, Message
+from raftkv.api.audit.subprocesses import END_TIMEOUT_S, own_python, wait_for
 from raftkv.api.audit.writer import LOST, RECORDS, STDOUT
 from raftkv.config.errors import StartError
 from raftkv.config.remedies import remedy_for
-from raftkv.workers.command import END_TIMEOUT_S, own_python, wait_for
-from raftkv.workers.link import Link
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Record
     from raftkv.config.model import AuditConfig
-    from raftkv.workers.messages import Message
 
 _log = logging.getLogger(__name__)
 
@@ -96,7 +95,7 @@ class AuditRecorder:
                 break
             await asyncio.sleep(0.01)
         link.close()
-        await self._loop.run_in_executor(None, wait_for, (process,))
+        await self._loop.run_in_executor(None, wait_for, process)
 
     # --- the process
 

@@ -16,8 +16,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from raftkv.api.audit.subprocesses import own_python
 from raftkv.config.logfile import backups_of
-from raftkv.workers.command import own_python
 
 _GZIP: Final = b"\x1f\x8b"
 _REVOKE: Final = "LeaseRevoke"

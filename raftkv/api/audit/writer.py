@@ -14,16 +14,15 @@ from json.encoder import encode_basestring as encode_text
 from time import time
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.api.audit.link import Link, Message
 from raftkv.config.logfile import RotatingFile
 from raftkv.config.logoutput import LogOutput, StreamOutput
 from raftkv.config.model import LogRotation
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.workers.link import Link
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Record
-    from raftkv.workers.messages import Message
 
 STDOUT: Final = "-"
 RECORDS: Final = 0

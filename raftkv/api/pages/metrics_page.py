@@ -46,7 +46,6 @@ class MetricsPage:
     ) -> None:
         """`routes`: the methods that are served. Their counters are shown from the start, as 0."""
         self._node = node
-        self._server = server
         self._under_way = 0
         self._durations = new_histogram("raftkv_scrape_duration_seconds")
         descriptors = Descriptors(node.loop)
@@ -66,9 +65,6 @@ class MetricsPage:
             request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many scrapes at once\n")
             return
         self._under_way += 1
-        self._server.refresh_stats(lambda: self._read_process(request))
-
-    def _read_process(self, request: Request) -> None:
         reading = self._node.loop.run_in_executor(None, process_text)
         reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
 

@@ -186,10 +186,10 @@ MEMBER: Final = (
         INT,
         "0",
         Group.MEMBER,
-        "Processes that serve the connections of clients, so that the member itself only orders and applies requests. "
-        "0: the member serves them. raftkv only.",
+        "Number of additional processes that serve client connections. raftkv only.",
         minimum=0,
         maximum=64,
+        no_effect="the member serves all connections itself",
     ),
 )
 

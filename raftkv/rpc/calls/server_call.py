@@ -167,26 +167,6 @@ class ServerCall(ServerStream):
         self._settle(Code.OK)
         outbox.end(self, OK_TRAILERS)
 
-    def begin_reply(self, size: int) -> None:
-        """Answer a unary call with a message of this size whose parts come later, with `continue_reply`."""
-        if not self.done:
-            self.head.stats.sent += 1
-            self._respond()
-            self._receiver = None
-            self._settle(Code.OK)
-            self.outbox.enqueue(self, PREFIX.pack(0, size))
-
-    def continue_reply(self, part: bytes, release: Release, *, is_last: bool) -> bool:
-        """False: the client has gone. Then `release` is not called."""
-        if self.server.streams.get(self.id) is not self:
-            return False
-        outbox = self.outbox
-        outbox.report(self, release, len(part))
-        outbox.enqueue(self, part)
-        if is_last:
-            outbox.end(self, OK_TRAILERS)
-        return True
-
     def fail(self, code: Code, text: str) -> None:
         self.fail_with(code, text, b"")
 

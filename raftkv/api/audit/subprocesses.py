@@ -1,11 +1,10 @@
-"""How a member starts and ends other processes of raftkv."""
+"""Starts and stops the processes that write and search the audit log."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-from collections.abc import Iterable
 from typing import Final
 
 END_TIMEOUT_S: Final = 5.0
@@ -18,11 +17,10 @@ def own_python(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]
     return [sys.executable, "-P", "-m", module, *arguments], environment
 
 
-def wait_for(processes: Iterable[subprocess.Popen[bytes]]) -> None:
-    """Runs in a thread, after the links to the processes are closed: then each of them ends by itself."""
-    for process in processes:
-        try:
-            process.wait(END_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+def wait_for(process: subprocess.Popen[bytes]) -> None:
+    """Runs in a thread, after the link to the process is closed, which makes it exit."""
+    try:
+        process.wait(END_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()

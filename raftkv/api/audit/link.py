@@ -1,4 +1,4 @@
-"""A Unix socket that carries batches of messages between the member and a worker.
+"""A Unix socket that carries batches of messages between the member and the process that writes its audit log.
 
 Everything that one side has to say in a turn of its event loop leaves in one write. Messages are packed by `marshal`,
 which is in C and several times as fast as anything else in the standard library. Both processes run the same Python,
@@ -14,12 +14,10 @@ import socket
 from collections import deque
 from collections.abc import Callable
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, TypeAlias
 
-from raftkv.workers.messages import CONTINUE_REPLY
-
-if TYPE_CHECKING:
-    from raftkv.workers.messages import Message
+Message: TypeAlias = tuple[int, int, Any]
+"""Kind, count and content. `writer.py` defines the kinds."""
 
 BUFFER_BYTES: Final = 1 << 20
 """Asked for in the kernel, and kept here for reading. The kernel may give less."""
@@ -31,11 +29,7 @@ FORMAT: Final = 2
 """The newest format of `marshal` that does not look for repeated objects, which takes longer than it saves."""
 
 _LENGTH: Final = Struct("<I")
-"""In front of each batch. With _IS_PART it is a part of a long answer."""
-_IS_PART: Final = 1 << 31
-_PART: Final = Struct("<IQ?")
-"""Length, number of the call, and whether it is the last part. The part follows."""
-_PART_EXTRA: Final = _PART.size - _LENGTH.size
+"""In front of each batch."""
 
 
 class Link:
@@ -58,7 +52,7 @@ class Link:
         self._may_wait = may_wait
         self._out: list[Message] = []
         self._unsent: deque[memoryview] = deque()
-        """Bounded by what the other side asked for: answers, and streams up to their high mark."""
+        """The sender bounds it by waiting for `is_clear`."""
         self._buffer = bytearray(BUFFER_BYTES)
         self._held = 0
         """Bytes in the buffer that are no whole batch yet."""
@@ -77,12 +71,6 @@ class Link:
         if not self._out:
             self._loop.call_soon(self.flush)
         self._out.append(message)
-
-    def send_part(self, number: int, part: bytes | memoryview, *, is_last: bool) -> None:
-        """Send a part of a long answer: as it is, not as a message, so that it is not copied here."""
-        self.flush()
-        if not self.closed:
-            self._queue(memoryview(_PART.pack(_IS_PART | _PART_EXTRA + len(part), number, is_last)), memoryview(part))
 
     def flush(self) -> None:
         if not self._out or self.closed:
@@ -125,7 +113,7 @@ class Link:
                 self._loop.add_writer(self._sock.fileno(), self._write_on)
                 return
             except OSError:
-                self._loop.call_soon(self._lose)  # not now: whoever sends does not expect that its calls end meanwhile
+                self._loop.call_soon(self._lose)  # not now: the sender does not expect a callback
                 return
             if sent == len(data):
                 unsent.popleft()
@@ -137,7 +125,7 @@ class Link:
         self._write()
 
     def _wait(self) -> None:
-        """Wait for the other side. Clients wait meanwhile too, as they do for a busy event loop."""
+        """Block until the other side has read something."""
         waiting = select.poll()
         waiting.register(self._sock, select.POLLOUT)
         waiting.poll()
@@ -159,14 +147,10 @@ class Link:
         at = 0
         while len(view) - at >= _LENGTH.size and not self.closed:
             [length] = _LENGTH.unpack_from(view, at)
-            end = at + _LENGTH.size + (length & ~_IS_PART)
+            end = at + _LENGTH.size + length
             if end > len(view):
                 break
-            if length & _IS_PART:
-                _, number, is_last = _PART.unpack_from(view, at)
-                batch = [(CONTINUE_REPLY, number, (bytes(view[at + _PART.size : end]), is_last))]
-            else:
-                batch = marshal.loads(view[at + _LENGTH.size : end])
+            batch = marshal.loads(view[at + _LENGTH.size : end])
             at = end
             self._on_batch(batch)
         if at:
@@ -178,7 +162,7 @@ class Link:
         """The buffer must hold all of the batch that has begun."""
         needed = BUFFER_BYTES
         if self._held >= _LENGTH.size:
-            needed = max(needed, _LENGTH.size + (_LENGTH.unpack_from(self._buffer)[0] & ~_IS_PART))
+            needed = max(needed, _LENGTH.size + _LENGTH.unpack_from(self._buffer)[0])
         if needed > len(self._buffer) or (needed == BUFFER_BYTES and len(self._buffer) > KEPT_BYTES):
             buffer = bytearray(needed)
             buffer[: self._held] = memoryview(self._buffer)[: self._held]

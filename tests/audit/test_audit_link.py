@@ -5,8 +5,7 @@ import socket
 
 from helpers.async_waiting import until
 
-from raftkv.workers.link import BUFFER_BYTES, Link
-from raftkv.workers.messages import CONTINUE_REPLY, Message
+from raftkv.api.audit.link import BUFFER_BYTES, Link, Message
 
 
 def ends() -> tuple[Link, Link, list[list[Message]], list[str]]:
@@ -46,27 +45,6 @@ def test_a_batch_may_be_larger_than_the_buffers() -> None:
             [(0, size, size)] for size in sizes
         ]
         assert left.is_clear
-        left.close()
-        right.close()
-
-    asyncio.run(main())
-
-
-def test_parts_of_long_answers_keep_their_place() -> None:
-    async def main() -> None:
-        left, right, received, _ = ends()
-        part = bytes(range(256)) * 20_000
-        left.send((0, 1, b"before"))
-        left.send_part(7, memoryview(part), is_last=False)
-        left.send_part(7, b"end", is_last=True)
-        left.send((0, 2, b"behind"))
-        await until(lambda: len(received) == 4)
-        assert [message for batch in received for message in batch] == [
-            (0, 1, b"before"),
-            (CONTINUE_REPLY, 7, (part, False)),
-            (CONTINUE_REPLY, 7, (b"end", True)),
-            (0, 2, b"behind"),
-        ]
         left.close()
         right.close()
 
