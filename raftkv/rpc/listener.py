@@ -27,6 +27,7 @@ from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
+from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
@@ -62,15 +63,10 @@ class _Connection(Protocol):
     def resume(self) -> None: ...
 
 
-class _Task(Protocol):
-    def step(self) -> bool:
-        """Do one step. True: call it again. False: the task is done, or will be added again."""
-
-
 class Scheduler(Protocol):
     """Runs long tasks step by step, one step per turn of the event loop, so that urgent work goes first."""
 
-    def add(self, task: _Task) -> None: ...
+    def add(self, steps: Steps[None]) -> None: ...
 
 
 class Listener:
@@ -263,6 +259,7 @@ class _ServerProtocol(asyncio.Protocol):
         "_first",
         "_flush_due",
         "_in_flight",
+        "_is_scheduled",
         "_listener",
         "_loop",
         "_transport",
@@ -279,6 +276,7 @@ class _ServerProtocol(asyncio.Protocol):
         """Received so far, while it could still become the preface of HTTP/2. Shorter than the preface."""
         self._accepted_at = loop.time()
         self._flush_due = False
+        self._is_scheduled = False
         self._in_flight = _NONE_IN_FLIGHT
         """The part of the connection's output that counts towards a budget."""
 
@@ -362,10 +360,9 @@ class _ServerProtocol(asyncio.Protocol):
         )
         now = self._loop.time()
         if is_http2:
-            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now)
+            request_turn = None if self._listener.scheduler is None else self._request_turn
+            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now, request_turn)
             self._in_flight = connection.outbox.in_flight
-            if self._listener.scheduler is not None:
-                connection.outbox.request_turn = self._request_turn
             self._connection = connection
         else:
             self._connection = Http1Connection(
@@ -381,14 +378,20 @@ class _ServerProtocol(asyncio.Protocol):
 
     def _request_turn(self) -> None:
         assert self._listener.scheduler is not None, "without a scheduler connections take no turns"
-        self._listener.scheduler.add(self)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._listener.scheduler.add(self._send_in_turns())
 
-    def step(self) -> bool:
-        """This connection's turn to send more of what it has queued."""
-        if isinstance(self._connection, ServerConnection):
-            self._connection.outbox.begin_turn()
+    def _send_in_turns(self) -> Steps[None]:
+        """Each step sends more of what the connection has queued."""
+        while isinstance(self._connection, ServerConnection):
+            outbox = self._connection.outbox
+            outbox.begin_turn()
             self.flush()
-        return False
+            if not outbox.waits_for_turn:
+                break
+            yield
+        self._is_scheduled = False
 
     def flush(self) -> None:
         self._flush_due = False

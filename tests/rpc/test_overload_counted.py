@@ -230,8 +230,8 @@ def test_large_replies_wait_for_their_turn_and_small_ones_do_not() -> None:
         assert await channel.unary_future(b"/test.Echo/Small", b"quick") == b"quick"
         assert (len(turns.tasks), ends) == (1, [])
         while not ends:
-            if turns.tasks:
-                assert not turns.tasks.pop().step()
+            assert len(turns.tasks) <= 1
+            turns.tasks = [steps for steps in turns.tasks if next(steps, "done") != "done"]
             await asyncio.sleep(0.001)
         assert (ends, sizes) == ([Code.OK], [3 << 20])
         await until(lambda: counter.released == (3 << 20) + 5)

@@ -56,8 +56,9 @@ class ServerConnection(Http2Connection[ServerStream]):
         tls_common_name: str | None,
         wake: Callable[[], None],
         now: float,
+        request_turn: Callable[[], None] | None = None,
     ) -> None:
-        super().__init__(context.limits, context.stats, wake, now)
+        super().__init__(context.limits, context.stats, wake, now, request_turn)
         self.context = context
         self.peer = peer
         self.is_tls = is_tls

@@ -75,10 +75,17 @@ class Http2Connection(Generic[S]):
         "streams",
     )
 
-    def __init__(self, limits: Limits, stats: Stats, wake: Callable[[], None], now: float) -> None:
+    def __init__(
+        self,
+        limits: Limits,
+        stats: Stats,
+        wake: Callable[[], None],
+        now: float,
+        request_turn: Callable[[], None] | None = None,
+    ) -> None:
         self.limits = limits
         self.stats = stats
-        self.outbox = Outbox(wake, limits.stream_low_bytes)
+        self.outbox = Outbox(wake, limits.stream_low_bytes, request_turn)
         self.now = now
         """Of the event being handled, in the loop's time."""
         self.streams: dict[int, S] = {}

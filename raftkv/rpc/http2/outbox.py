@@ -61,9 +61,9 @@ class Outbox:
         "_paused",
         "_payload_sent",
         "_reports",
+        "_request_turn",
         "_ring",
         "_stream_low_bytes",
-        "_waits_turn",
         "_wake",
         "_writable",
         "control_bytes",
@@ -72,22 +72,24 @@ class Outbox:
         "in_flight",
         "initial_window",
         "queued_bytes",
-        "request_turn",
         "turn_room",
+        "waits_for_turn",
         "window",
     )
 
-    def __init__(self, wake: Callable[[], None], stream_low_bytes: int) -> None:
+    def __init__(
+        self, wake: Callable[[], None], stream_low_bytes: int, request_turn: Callable[[], None] | None
+    ) -> None:
         self._wake = wake
         """Asks the owner to call `take` soon; called once until it does."""
         self._awake = False
         """`wake` was called, and `take` has not been called since."""
         self._stream_low_bytes = stream_low_bytes
         """Limits.stream_low_bytes: a throttled stream may go on below it."""
-        self.request_turn: Callable[[], None] | None = None
-        """Set by the transport's owner if connections with much to send take turns. It must call `begin_turn` and
-        `take` when it is this connection's turn."""
-        self._waits_turn = False
+        self._request_turn = request_turn
+        """None unless connections with much to send take turns. The owner calls `begin_turn` and `take` when it is this
+        connection's turn."""
+        self.waits_for_turn = False
         """A turn was requested and has not begun. Until then the streams in the ring send nothing."""
         self._has_turn = False
         """It is this connection's turn, until the next `take`."""
@@ -294,7 +296,7 @@ class Outbox:
 
     def begin_turn(self) -> None:
         """It is this connection's turn: the streams in the ring may send at the next `take`."""
-        self._waits_turn = False
+        self.waits_for_turn = False
         self._has_turn = True
 
     def take(self) -> list[bytes | memoryview]:
@@ -302,7 +304,7 @@ class Outbox:
         self._awake = False
         if self._paused:
             return []
-        if (self._ring or self._writable) and self.window >= 0 and not self._waits_turn:
+        if (self._ring or self._writable) and self.window >= 0 and not self.waits_for_turn:
             self._turn_ring()
         parts = self._parts
         if not parts:
@@ -355,12 +357,12 @@ class Outbox:
             else:
                 stream.in_ring = False
         if ring and self.window > 0:
-            if self.request_turn is None:
+            if self._request_turn is None:
                 self._awake = True
                 self._wake()
             else:
-                self._waits_turn = True
-                self.request_turn()
+                self.waits_for_turn = True
+                self._request_turn()
         if self._writable:
             streams, self._writable = self._writable, []
             for stream in streams:
