@@ -18,13 +18,12 @@ from raftkv.rpc.calls.grpc_protocol import (
 )
 from raftkv.rpc.calls.message_sending import MESSAGE_HEAD, enqueue_message, write_message
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.http2.connection import Http2Connection, Stream
 from raftkv.rpc.http2.frames import END_STREAM, ErrorCode
 from raftkv.rpc.http2.headers import Header, MalformedHeadersError, check_response
-from raftkv.rpc.http2.stream import Stream
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE
 
 if TYPE_CHECKING:
-    from raftkv.rpc.calls.client_connection import ClientConnection
     from raftkv.rpc.deadlines import Deadlines
     from raftkv.rpc.limits import Limits
 
@@ -145,7 +144,7 @@ class ClientCall(Stream):
         self._gzip = False
         self._reader: MessageReader | None = None
 
-    def attach(self, connection: ClientConnection, stream_id: int, head: bytes) -> None:
+    def attach(self, connection: Http2Connection[ClientCall], stream_id: int, head: bytes) -> None:
         """The call now has a stream: set up what Stream needs, then send `head`, the HEADERS frame, and the
         messages that the call holds. `head` is empty if it has been sent."""
         raise NotImplementedError
@@ -298,7 +297,7 @@ class UnaryCall(ClientCall):
         self._ctx = ctx
         self._response: bytes | None = None
 
-    def attach(self, connection: ClientConnection, stream_id: int, head: bytes) -> None:
+    def attach(self, connection: Http2Connection[ClientCall], stream_id: int, head: bytes) -> None:
         Stream.__init__(self, connection, stream_id)
         request = self._request
         framed = len(request) + 5
@@ -344,7 +343,7 @@ class StreamCall(ClientCall):
         self._half_closed = False
         self._is_held = False
 
-    def attach(self, connection: ClientConnection, stream_id: int, head: bytes) -> None:
+    def attach(self, connection: Http2Connection[ClientCall], stream_id: int, head: bytes) -> None:
         Stream.__init__(self, connection, stream_id)
         self.outbox.send_whole((head,), 0)
         early, self._early = self._early, []

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from raftkv.rpc.calls.server_call import ServerStream
+from raftkv.rpc.calls.server_context import ConnectionInfo
+from raftkv.rpc.http2.connection import Http2Connection
 from raftkv.rpc.http2.frames import ErrorCode
 from raftkv.rpc.http2.headers import HeaderFields, literal, literal_indexed_name
 from raftkv.rpc.http_exchange import HttpExchange
-
-if TYPE_CHECKING:
-    from raftkv.rpc.calls.server_connection import ServerConnection
 
 logger = logging.getLogger(__name__)
 
@@ -24,9 +22,11 @@ logger = logging.getLogger(__name__)
 class HttpStream(ServerStream):
     __slots__ = ("_body", "_exchange", "_fields", "_received_bytes", "_responded")
 
-    def __init__(self, connection: ServerConnection, stream_id: int, fields: HeaderFields) -> None:
+    def __init__(
+        self, connection: Http2Connection[ServerStream], info: ConnectionInfo, stream_id: int, fields: HeaderFields
+    ) -> None:
         super().__init__(connection, stream_id)
-        self.server = connection
+        self.info = info
         self._fields = fields
         self._body = bytearray()
         """At most Limits.max_http_body_bytes. Counted among the connection's incomplete messages."""
@@ -35,26 +35,26 @@ class HttpStream(ServerStream):
         self._responded = False
 
     def on_data(self, payload: bytes | memoryview, end_stream: bool) -> None:
-        server = self.server
+        connection = self.connection
         if self._responded:
             # The client sends the rest of a body that was too large. It is not told to stop: curl 7 would take the
             # reset for an error, and would not show the answer.
             if end_stream and self.local_closed:
-                server.forget(self)
+                connection.forget(self)
             return
         self._received_bytes += len(payload)
         expected_bytes = self._fields.content_length
         if expected_bytes is not None and (
             self._received_bytes > expected_bytes or (end_stream and self._received_bytes != expected_bytes)
         ):
-            server.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
+            connection.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
             return
         if payload:
             self._body += payload
-            server.partial_bytes += len(payload)
-        limits = server.limits
-        if self._received_bytes > limits.max_http_body_bytes or server.partial_bytes > limits.max_partial_bytes:
-            server.stats.http_bodies_refused += 1
+            connection.partial_bytes += len(payload)
+        limits = connection.limits
+        if self._received_bytes > limits.max_http_body_bytes or connection.partial_bytes > limits.max_partial_bytes:
+            connection.stats.http_bodies_refused += 1
             self._respond(413, (("content-type", "text/plain"),), b"request body too large\n")
         elif end_stream:
             self._dispatch()
@@ -87,8 +87,8 @@ class HttpStream(ServerStream):
         raise AssertionError("a request over HTTP/2 cannot become a WebSocket")
 
     def _dispatch(self) -> None:
-        handler = self.server.context.http_handler
-        if handler is None or not self.server.is_tls:
+        handler = self.info.context.http_handler
+        if handler is None or not self.info.is_tls:
             text = b"HTTP/2 serves gRPC here: the content-type must begin with application/grpc\n"
             self._respond(415, (("content-type", "text/plain"),), text)
             return
@@ -97,7 +97,7 @@ class HttpStream(ServerStream):
         try:
             handler(self._exchange)
         except Exception:
-            self.server.stats.handler_errors += 1
+            self.connection.stats.handler_errors += 1
             logger.exception("HTTP handler raised an exception", extra={"kv": {"target": self._exchange.target}})
             self._exchange.respond(500)
 
@@ -108,20 +108,19 @@ class HttpStream(ServerStream):
             headers.insert(0, ("host", pseudo[b":authority"].decode("latin-1")))
         body = bytes(self._body)
         self._release_body()
-        server = self.server
         return HttpExchange(
             pseudo[b":method"].decode("latin-1"),
             pseudo[b":path"].decode("latin-1"),
             headers,
             body,
-            server.peer,
-            server.tls_common_name,
+            self.info.peer,
+            self.info.tls_common_name,
             self._respond,
             self,
         )
 
     def _release_body(self) -> None:
-        self.server.partial_bytes -= len(self._body)
+        self.connection.partial_bytes -= len(self._body)
         self._body.clear()
 
     def _respond(self, status: int, headers: Sequence[tuple[str, str]], body: bytes) -> None:
@@ -144,8 +143,8 @@ class HttpStream(ServerStream):
         try:
             function()
         except Exception:
-            self.server.stats.handler_errors += 1
-            logger.exception("HTTP handler raised an exception", extra={"kv": {"peer": self.server.peer}})
+            self.connection.stats.handler_errors += 1
+            logger.exception("HTTP handler raised an exception", extra={"kv": {"peer": self.info.peer}})
 
 
 def _head_block(status: int, headers: Sequence[tuple[str, str]]) -> bytes:

@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final
 
 from raftkv.rpc.calls.grpc_protocol import PREFIX
-from raftkv.rpc.http2.stream import Stream
+from raftkv.rpc.http2.connection import Stream
 
 COPIED_BYTES: Final = 4096
 """A queued message below this size is joined with its prefix. A larger one is only copied when it is sent."""

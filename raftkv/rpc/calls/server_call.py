@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from struct import Struct
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from raftkv.rpc.calls.grpc_protocol import (
     OK_TRAILERS,
@@ -21,10 +21,10 @@ from raftkv.rpc.calls.grpc_protocol import (
     error_trailers,
 )
 from raftkv.rpc.calls.message_sending import enqueue_message, write_message
-from raftkv.rpc.calls.server_context import CallHead
+from raftkv.rpc.calls.server_context import CallHead, ConnectionInfo
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.http2.connection import Http2Connection, Stream
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, HEADERS, ErrorCode
-from raftkv.rpc.http2.stream import Stream
 from raftkv.rpc.service import (
     TEXT_DEADLINE,
     Method,
@@ -35,9 +35,6 @@ from raftkv.rpc.service import (
     UnaryHandler,
     UnaryWaiter,
 )
-
-if TYPE_CHECKING:
-    from raftkv.rpc.calls.server_connection import ServerConnection
 
 logger = logging.getLogger(__name__)
 
@@ -53,10 +50,9 @@ _END_ALL: Final = END_HEADERS | END_STREAM
 class ServerStream(Stream):
     """What a gRPC call and an HTTP request have in common."""
 
-    __slots__ = ("server",)
+    __slots__ = ("info",)
 
-    server: ServerConnection
-    """`connection` by its own type."""
+    info: ConnectionInfo
 
     def on_disconnect(self, text: str) -> None:
         self.on_reset(ErrorCode.CANCEL)
@@ -80,9 +76,11 @@ class ServerCall(ServerStream):
         "identity",
     )
 
-    def __init__(self, connection: ServerConnection, stream_id: int, head: CallHead) -> None:
+    def __init__(
+        self, connection: Http2Connection[ServerStream], info: ConnectionInfo, stream_id: int, head: CallHead
+    ) -> None:
         super().__init__(connection, stream_id)
-        self.server = connection
+        self.info = info
         self.head = head
         self.cancelled = False
         self.done = False
@@ -107,11 +105,11 @@ class ServerCall(ServerStream):
 
     @property
     def peer(self) -> str:
-        return self.server.peer
+        return self.info.peer
 
     @property
     def tls_common_name(self) -> str | None:
-        return self.server.tls_common_name
+        return self.info.tls_common_name
 
     def metadata(self, key: str) -> str | None:
         return self.head.metadata(key)
@@ -140,8 +138,8 @@ class ServerCall(ServerStream):
         self.done = True
         stats.handled[0] += 1
         if self.deadline is not None:
-            self.server.context.deadlines.discard(self, self._tick)
-        del self.server.streams[stream_id]
+            self.info.context.deadlines.discard(self, self._tick)
+        del self.connection.streams[stream_id]
 
     def _reply_queued(self, message: bytes) -> None:
         """A reply that is larger than a frame or a window, or that a slow client holds up."""
@@ -201,15 +199,15 @@ class ServerCall(ServerStream):
         return has_room
 
     def cut_off(self) -> None:
-        server = self.server
-        if server.streams.get(self.id) is self:
+        connection = self.connection
+        if connection.streams.get(self.id) is self:
             # gRPC clients report this as RESOURCE_EXHAUSTED.
-            server.reset(self.id, ErrorCode.ENHANCE_YOUR_CALM)
-            server.forget(self)
+            connection.reset(self.id, ErrorCode.ENHANCE_YOUR_CALM)
+            connection.forget(self)
             self.on_reset(ErrorCode.ENHANCE_YOUR_CALM)
         else:
             self.outbox.abandon()
-            server.fail(ErrorCode.ENHANCE_YOUR_CALM, "replies are not read")
+            connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "replies are not read")
 
     def finish(self) -> None:
         if self.done:
@@ -226,7 +224,7 @@ class ServerCall(ServerStream):
         """The request head has been read: refuse the call or, if it is a stream, call its handler."""
         head = self.head
         if head.refusal is not None:
-            self.server.stats.calls_rejected += 1
+            self.connection.stats.calls_rejected += 1
             self.fail_with(*head.refusal)
             return
         method = self.method
@@ -245,7 +243,7 @@ class ServerCall(ServerStream):
         head = self.head
         if end_stream and head.fast and self._reader is None and len(payload) >= 5:
             compressed, size = PREFIX.unpack_from(payload)
-            if not compressed and size == len(payload) - 5 and size <= self.server.limits.max_message_bytes:
+            if not compressed and size == len(payload) - 5 and size <= self.connection.limits.max_message_bytes:
                 head.stats.received += 1
                 try:
                     head.method.handler(self, bytes(payload[5:]))  # type: ignore[union-attr, call-arg]  # fast: unary
@@ -258,8 +256,8 @@ class ServerCall(ServerStream):
         self.local_closed = True
         if not self.remote_closed:
             # The client need not send the rest of its request (RFC 9113 section 8.1).
-            self.server.reset(self.id, ErrorCode.NO_ERROR)
-        self.server.forget(self)
+            self.connection.reset(self.id, ErrorCode.NO_ERROR)
+        self.connection.forget(self)
 
     def on_reset(self, code: int) -> None:
         if self.done:
@@ -270,7 +268,7 @@ class ServerCall(ServerStream):
 
     def on_deadline(self) -> None:
         self.cancelled = True
-        self.server.stats.calls_expired += 1
+        self.connection.stats.calls_expired += 1
         self.outbox.drop(self)
         self.fail(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
 
@@ -284,8 +282,7 @@ class ServerCall(ServerStream):
 
     def expire_at(self, deadline: float) -> None:
         self.deadline = deadline
-        server = self.server
-        self._tick = server.context.deadlines.add(self, deadline, server.now)
+        self._tick = self.info.context.deadlines.add(self, deadline, self.connection.now)
 
     # --- internal
 
@@ -298,7 +295,7 @@ class ServerCall(ServerStream):
         if expected_bytes is not None:
             self._received_bytes += len(payload)
             if self._received_bytes > expected_bytes or (end_stream and self._received_bytes != expected_bytes):
-                self.server.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
+                self.connection.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
                 return
         try:
             self._read(payload, end_stream)
@@ -311,7 +308,7 @@ class ServerCall(ServerStream):
         """Raises RpcError when the request breaks a rule of gRPC."""
         reader = self._reader
         if reader is None:
-            reader = self._reader = MessageReader(self.server.limits.max_message_bytes, self.head.gzip)
+            reader = self._reader = MessageReader(self.connection.limits.max_message_bytes, self.head.gzip)
         for message in reader.feed(payload):
             self._on_message(message)
             if self.done:
@@ -325,7 +322,7 @@ class ServerCall(ServerStream):
         if self._request is not None and self._receiver is None:
             held_bytes += len(self._request)
         self._hold(held_bytes)
-        if self.server.partial_bytes > self.server.limits.max_partial_bytes:
+        if self.connection.partial_bytes > self.connection.limits.max_partial_bytes:
             raise RpcError(Code.RESOURCE_EXHAUSTED, "too many incomplete messages on one connection")
 
     def _on_message(self, message: bytes) -> None:
@@ -349,7 +346,7 @@ class ServerCall(ServerStream):
 
     def _hold(self, size_bytes: int) -> None:
         """Count the request bytes that are kept until the rest comes."""
-        self.server.partial_bytes += size_bytes - self._partial_bytes
+        self.connection.partial_bytes += size_bytes - self._partial_bytes
         self._partial_bytes = size_bytes
 
     def _respond(self) -> None:
@@ -361,7 +358,7 @@ class ServerCall(ServerStream):
         self.done = True
         self.head.stats.handled[code] += 1
         if self.deadline is not None:
-            self.server.context.deadlines.discard(self, self._tick)
+            self.info.context.deadlines.discard(self, self._tick)
         if self._partial_bytes:
             self._hold(0)
 
@@ -380,7 +377,7 @@ class ServerCall(ServerStream):
         self.fail(Code.INTERNAL, "internal error")
 
     def _log_handler_error(self) -> None:
-        self.server.stats.handler_errors += 1
+        self.connection.stats.handler_errors += 1
         fields = {"method": self.method.path, "peer": self.peer}
         logger.exception("request handler raised an exception", extra={"kv": fields})
 
@@ -390,8 +387,10 @@ class TimedServerCall(ServerCall):
 
     __slots__ = ("_began_s",)
 
-    def __init__(self, connection: ServerConnection, stream_id: int, head: CallHead) -> None:
-        super().__init__(connection, stream_id, head)
+    def __init__(
+        self, connection: Http2Connection[ServerStream], info: ConnectionInfo, stream_id: int, head: CallHead
+    ) -> None:
+        super().__init__(connection, info, stream_id, head)
         self._began_s = perf_counter()
 
     def reply(self, message: bytes) -> None:

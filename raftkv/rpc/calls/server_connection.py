@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv.rpc.calls.http_stream import HttpStream
 from raftkv.rpc.calls.server_call import ServerCall, ServerStream, TimedServerCall
-from raftkv.rpc.calls.server_context import CallHead, ServerContext
+from raftkv.rpc.calls.server_context import CallHead, ConnectionInfo, ServerContext
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.connection import Http2Connection
 from raftkv.rpc.http2.frames import ErrorCode, Http2Error
@@ -36,16 +36,13 @@ class ServerConnection(Http2Connection[ServerStream]):
     __slots__ = (
         "_accept_until",
         "_drain_began_at",
+        "_info",
         "_last_ping_at",
         "_make_call",
         "_reader",
         "_remembered",
         "_skipped",
         "_strikes",
-        "context",
-        "is_tls",
-        "peer",
-        "tls_common_name",
     )
 
     def __init__(
@@ -59,10 +56,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         request_turn: Callable[[], None] | None = None,
     ) -> None:
         super().__init__(context.limits, context.stats, wake, now, request_turn)
-        self.context = context
-        self.peer = peer
-        self.is_tls = is_tls
-        self.tls_common_name = tls_common_name
+        self._info = ConnectionInfo(context, peer, is_tls, tls_common_name)
         self._reader = HeaderReader(context.interpret, context.limits.max_header_list_bytes)
         self._remembered: dict[bytes, tuple[CallHead, float | None]] = self._reader.remembered
         self._skipped: deque[tuple[int, int]] = deque(maxlen=SKIPPED_MEMORY)
@@ -146,7 +140,7 @@ class ServerConnection(Http2Connection[ServerStream]):
             self.stats.calls_refused += 1
             self.reset(stream_id, ErrorCode.REFUSED_STREAM)
         elif head.method is not None:
-            call = self._make_call(self, stream_id, head)
+            call = self._make_call(self, self._info, stream_id, head)
             self.streams[stream_id] = call
             self._begun += 1
             head.stats.started += 1
@@ -162,12 +156,12 @@ class ServerConnection(Http2Connection[ServerStream]):
     def _open_other(self, stream_id: int, head: CallHead, end_stream: bool) -> None:
         """The header block of anything but a call that we serve."""
         if head.refusal is not None:
-            call = ServerCall(self, stream_id, head)
+            call = ServerCall(self, self._info, stream_id, head)
             self.streams[stream_id] = call
             call.remote_closed = end_stream
             call.open()
         elif head.fields is not None:
-            self.streams[stream_id] = HttpStream(self, stream_id, head.fields)
+            self.streams[stream_id] = HttpStream(self, self._info, stream_id, head.fields)
             if end_stream:
                 self._end_request(stream_id)
         else:

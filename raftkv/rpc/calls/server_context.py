@@ -153,3 +153,15 @@ def _is_trailers(headers: tuple[Header, ...]) -> bool:
     except MalformedHeadersError:
         return False
     return True
+
+
+class ConnectionInfo:
+    """What the calls of one connection know about it beyond HTTP/2: its server, and who is at the other end."""
+
+    __slots__ = ("context", "is_tls", "peer", "tls_common_name")
+
+    def __init__(self, context: ServerContext, peer: str, is_tls: bool, tls_common_name: str | None) -> None:
+        self.context = context
+        self.peer = peer
+        self.is_tls = is_tls
+        self.tls_common_name = tls_common_name

@@ -11,19 +11,16 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.flood import FloodLimit
 from raftkv.rpc.http2.frames import ErrorCode, Http2Error
-from raftkv.rpc.http2.outbox import Outbox
-from raftkv.rpc.http2.stream import Stream
+from raftkv.rpc.http2.outbox import OutboundStream, Outbox
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
 
 logger = logging.getLogger(__name__)
-
-S = TypeVar("S", bound=Stream)
 
 RESET_MEMORY: Final = 16_384
 """Streams that we reset lately: frames that still come for them are ignored. When full the older half is forgotten, and
@@ -36,6 +33,58 @@ LARGE_DATA_BYTES: Final = 16 * 1024
 KEEPALIVE_PING: Final = b"keepaliv"
 STREAMS_PER_TOKEN: Final = 100
 """A new initial window costs a visit to every open stream: this many streams count as one more SETTINGS frame."""
+
+
+class Stream(OutboundStream):
+    """One open stream. It leaves its connection's table when both sides have closed, or at a reset.
+
+    A server's call, an HTTP exchange and a client's call derive from it. It knows nothing of messages.
+    """
+
+    __slots__ = ("connection", "local_closed", "outbox", "recv_window", "remote_closed")
+
+    def __init__(self, connection: Http2Connection[Any], stream_id: int) -> None:
+        outbox: Outbox = connection.outbox
+        super().__init__(stream_id, outbox.initial_window)
+        self.connection = connection
+        self.outbox = outbox
+        self.recv_window: int = connection.stream_window_bytes
+        self.local_closed = False
+        self.remote_closed = False
+
+    def has_room(self) -> bool:
+        """False: more than the high mark is queued. The sender must stop until `on_writable`."""
+        if self.queued_bytes < self.connection.limits.stream_high_bytes:
+            return True
+        self.throttled = True
+        return False
+
+    def takes_more(self) -> bool:
+        """False: the receiver does not keep up, so its window is not opened again."""
+        return True
+
+    def on_end_sent(self) -> None:
+        self.local_closed = True
+        if self.remote_closed:
+            self.connection.forget(self)
+
+    def on_data(self, payload: bytes | memoryview, end_stream: bool) -> None:
+        """DATA without padding. A view keeps more in memory than its own bytes: copy it, or use it soon.
+
+        When `end_stream` is set, `remote_closed` is already true."""
+        raise NotImplementedError
+
+    def on_reset(self, code: int) -> None:
+        """The peer reset the stream, or we did because the peer broke a rule. It has already left the connection's
+        table."""
+        raise NotImplementedError
+
+    def on_disconnect(self, text: str) -> None:
+        """The connection is lost or given up. The stream has already left its table."""
+        raise NotImplementedError
+
+
+S = TypeVar("S", bound=Stream)
 
 
 class Http2Connection(Generic[S]):

@@ -28,7 +28,6 @@ from raftkv.rpc.http2.frames import (
 from raftkv.rpc.http2.in_flight import BytesInFlight
 
 if TYPE_CHECKING:
-    from raftkv.rpc.http2.stream import Stream
     from raftkv.rpc.service import Release
 
 TAKE_BYTES: Final = 512 * 1024
@@ -45,6 +44,35 @@ first."""
 _DATA_HEAD: Final = Struct(">IBI")
 _FRAME_END: Final = b""
 """Between the chunks of a stream's queue: the DATA frame ends here, even if there is room for more."""
+
+
+class OutboundStream:
+    """The sending side of a stream. Only the outbox changes its window and its queue."""
+
+    __slots__ = ("chunks", "ending", "id", "in_ring", "queued_bytes", "send_window", "throttled", "trailers")
+
+    def __init__(self, stream_id: int, send_window: int) -> None:
+        self.id = stream_id
+        self.send_window = send_window
+        """Negative after the peer shrank its initial window (section 6.9.2)."""
+        self.chunks: deque[bytes | memoryview] | None = None
+        """DATA that waits for windows. Bounded by the sender: `has_room` returns False beyond the high mark, and a
+        unary call has one reply."""
+        self.queued_bytes = 0
+        self.in_ring = False
+        self.ending = False
+        """Our side closes as soon as the queue is empty, with `trailers` or else with END_STREAM on DATA."""
+        self.trailers = b""
+        self.throttled = False
+        """The sender was told to stop, and must be told by `on_writable` when it may go on."""
+
+    def on_end_sent(self) -> None:
+        """Our END_STREAM is in the outbox."""
+        raise NotImplementedError
+
+    def on_writable(self) -> None:
+        """The queue fell below the low mark."""
+        raise NotImplementedError
 
 
 class Outbox:
@@ -111,13 +139,13 @@ class Outbox:
         self.turn_room = TAKE_BYTES
         """Stream messages that may still skip the queue before the next `take`; the rest queue, so that a fast
         producer reaches its high mark. May go below zero by one message."""
-        self._ring: deque[Stream] = deque()
+        self._ring: deque[OutboundStream] = deque()
         """Streams with something queued and a window to send it. Bounded by the number of streams."""
         self._moved_bytes = 0
         """From the streams' queues to `_parts`."""
         self.queued_bytes = 0
         """All streams' queues together. New streams are refused beyond Limits.max_queued_bytes."""
-        self._writable: list[Stream] = []
+        self._writable: list[OutboundStream] = []
         """Streams to be told that they may send again."""
         self._reports: dict[int, deque[tuple[Release, int]]] = {}
         """By stream: callbacks for parts of its queue, in order, each with the size of its part."""
@@ -160,7 +188,7 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def send_message(self, stream: Stream, frames: tuple[bytes, ...], data_bytes: int) -> None:
+    def send_message(self, stream: OutboundStream, frames: tuple[bytes, ...], data_bytes: int) -> None:
         """The same for a stream that stays open. `turn_room` must be positive."""
         self.turn_room -= data_bytes
         self.window -= data_bytes
@@ -171,7 +199,7 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def enqueue(self, stream: Stream, chunk: bytes) -> None:
+    def enqueue(self, stream: OutboundStream, chunk: bytes) -> None:
         """Queue bytes of a stream's DATA; they are cut into frames as windows allow."""
         chunks = stream.chunks
         if chunks is None:
@@ -182,12 +210,12 @@ class Outbox:
         self.queued_bytes += size
         self._schedule(stream)
 
-    def begin_frame(self, stream: Stream) -> None:
+    def begin_frame(self, stream: OutboundStream) -> None:
         """The next bytes of the stream go into a new DATA frame. Only for a stream that has bytes in its queue."""
         assert stream.chunks is not None, "a stream with queued bytes has chunks"
         stream.chunks.append(_FRAME_END)
 
-    def end(self, stream: Stream, trailers: bytes) -> None:
+    def end(self, stream: OutboundStream, trailers: bytes) -> None:
         """Close our side of a stream behind what it has queued: with `trailers`, or else with END_STREAM on DATA."""
         stream.trailers = trailers
         stream.ending = True
@@ -197,17 +225,17 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def report(self, stream: Stream, release: Release, size_bytes: int) -> None:
+    def report(self, stream: OutboundStream, release: Release, size_bytes: int) -> None:
         """Call `release` when the last `size_bytes` of the stream's queue are sent or dropped, perhaps in several
         parts."""
         self._reports.setdefault(stream.id, deque()).append((release, size_bytes))
         self.counted_bytes += size_bytes
 
-    def promise_room(self, stream: Stream) -> None:
+    def promise_room(self, stream: OutboundStream) -> None:
         """Tell a stream with an empty queue at the next `take` that it may send again."""
         self._writable.append(stream)
 
-    def drop(self, stream: Stream) -> None:
+    def drop(self, stream: OutboundStream) -> None:
         """Forget what a stream has queued. Its place in the ring lapses at its turn."""
         if stream.chunks is not None:
             self.queued_bytes -= stream.queued_bytes
@@ -244,7 +272,7 @@ class Outbox:
 
     # --- what the peer allows
 
-    def set_initial_window(self, size_bytes: int, streams: Iterable[Stream]) -> None:
+    def set_initial_window(self, size_bytes: int, streams: Iterable[OutboundStream]) -> None:
         """The peer's SETTINGS_INITIAL_WINDOW_SIZE, which moves the windows of open streams too (section 6.9.2). Raises
         Http2Error."""
         change_bytes = size_bytes - self.initial_window
@@ -272,7 +300,7 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def widen_stream(self, stream: Stream, increment: int) -> bool:
+    def widen_stream(self, stream: OutboundStream, increment: int) -> bool:
         """WINDOW_UPDATE for a stream. False: the window is now larger than HTTP/2 allows."""
         stream.send_window += increment
         if stream.send_window > MAX_WINDOW:
@@ -326,7 +354,7 @@ class Outbox:
 
     # --- the ring
 
-    def _schedule(self, stream: Stream) -> None:
+    def _schedule(self, stream: OutboundStream) -> None:
         """Give the stream a place in the ring if it has something that may be sent."""
         if stream.in_ring or not (stream.send_window > 0 or (stream.ending and not stream.queued_bytes)):
             return
@@ -368,7 +396,7 @@ class Outbox:
             for stream in streams:
                 stream.on_writable()
 
-    def _send_queued(self, stream: Stream, most_bytes: int) -> int:
+    def _send_queued(self, stream: OutboundStream, most_bytes: int) -> int:
         """At most so many bytes as DATA frames, if the windows allow it, and the stream's end behind its last byte."""
         sent = min(most_bytes, self.window, stream.send_window, stream.queued_bytes)
         if sent > 0:
@@ -399,7 +427,7 @@ class Outbox:
             stream.on_end_sent()
         return max(sent, 0) + FRAME_HEADER_BYTES
 
-    def _cut_frames(self, stream: Stream, size_bytes: int, last_flags: int) -> None:
+    def _cut_frames(self, stream: OutboundStream, size_bytes: int, last_flags: int) -> None:
         """Take so many bytes from the stream's queue, as DATA frames. `last_flags`: of the last one."""
         chunks, parts, stream_id = stream.chunks, self._parts, stream.id
         assert chunks is not None, "a stream with queued bytes has chunks"
@@ -426,7 +454,7 @@ class Outbox:
             size_bytes -= sent
             parts[head_at] = _DATA_HEAD.pack(sent << 8 | DATA, 0 if size_bytes else last_flags, stream_id)
 
-    def _count_in_flight(self, stream: Stream, sent: int) -> None:
+    def _count_in_flight(self, stream: OutboundStream, sent: int) -> None:
         """Keep bytes counted that go from the stream's queue to the transport, until the kernel has them."""
         waiting = self._reports.get(stream.id)
         while waiting and sent:
