@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 from time import perf_counter
 from typing import Final
@@ -85,8 +86,8 @@ class Backend:
         "_write",
         "before_commit",
         "commit_durations",
+        "failed",
         "is_torn",
-        "on_failed",
         "recovered",
         "refuse_pins",
         "size_bytes",
@@ -119,6 +120,7 @@ class Backend:
         quota_bytes: int | None,
         map_size_bytes: int | None,
         step_bytes: int,
+        commit_durations: Histogram,
     ) -> None:
         """Use `Backend.open`."""
         self._directory = directory
@@ -133,10 +135,10 @@ class Backend:
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
-        self.commit_durations: Histogram | None = None
+        self.commit_durations: Final = commit_durations
         """For metrics, in seconds."""
-        self.on_failed: Callable[[Exception], None] | None = None
-        """Called when a write has failed and no more can follow."""
+        self.failed: Final[Future[Exception]] = Future()
+        """Done when a write has failed and no more can follow. Its callbacks run inside `poison`."""
         self._poisoned: BaseException | None = None
         self._write: WriteTxn | None = None
         """The open write transaction, with everything since the last commit."""
@@ -158,6 +160,7 @@ class Backend:
         map_size_bytes: int | None = None,
         reserve_step_bytes: int = RESERVE_STEP_BYTES,
         boot_id: str | None = None,
+        commit_durations: Histogram | None = None,
     ) -> Backend:
         """Opens the store in `directory`, or makes an empty one there.
 
@@ -168,7 +171,9 @@ class Backend:
         datadir.make_directory(directory)
         lock = datadir.DirectoryLock(directory)
         try:
-            self = cls(directory, lock, quota_bytes, map_size_bytes, reserve_step_bytes)
+            self = cls(
+                directory, lock, quota_bytes, map_size_bytes, reserve_step_bytes, commit_durations or Histogram(())
+            )
             record, self.recovered = recover(directory, boot_id or read_boot_id())
             self._attach(record)
         except lmdb.Error as error:
@@ -320,19 +325,18 @@ class Backend:
             self._read.abort()
             self._read = None
         self._note_commit()
-        if self.commit_durations is not None:
-            self.commit_durations.observe(perf_counter() - started_s)
+        self.commit_durations.observe(perf_counter() - started_s)
 
     def poison(self, failure: Exception) -> None:
         """After a failed write or commit: drops the open transaction, and refuses all further writes.
 
         The state in memory is now ahead of the disk. A later commit would store its consistent index without its data,
-        and the log would not replay that data. Calls `on_failed`. The next start replays from the last checkpoint.
+        and the log would not replay that data. Resolves `failed`. The next start replays from the last checkpoint.
         """
         self._poisoned = self._poisoned or failure
         self.abort()
-        if self.on_failed is not None:
-            self.on_failed(failure)
+        if not self.failed.done():
+            self.failed.set_result(failure)
 
     def _refuse_if_poisoned(self) -> None:
         if self._poisoned is not None:

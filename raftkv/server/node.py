@@ -148,8 +148,7 @@ class Node:
         self._wal = booted.wal
         self.log = booted.storage
         self._directory_lock = booted.lock
-        self.backend.on_failed = self.life.fail
-        self.backend.commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
+        self.backend.failed.add_done_callback(lambda failed: self.life.fail(failed.result()))
         self.lessor.granted_ttls = new_histogram("etcd_debugging_lease_ttl_total")
         self.min_lease_ttl_s = min_ttl_s(self.config.election_ticks, self.config.heartbeat_interval_ms)
 

@@ -34,7 +34,7 @@ def backend(tmp_path: Path) -> Backend:
 
 def test_poisoned_it_takes_no_more(backend: Backend, tmp_path: Path) -> None:
     told: list[Exception] = []
-    backend.on_failed = told.append
+    backend.failed.add_done_callback(lambda failed: told.append(failed.result()))
     failure = RuntimeError("a mistake of ours")
     backend.poison(failure)
     assert told == [failure]
@@ -48,7 +48,7 @@ def test_poisoned_it_takes_no_more(backend: Backend, tmp_path: Path) -> None:
 def test_a_failed_commit_poisons_it_whoever_asked(backend: Backend, tmp_path: Path) -> None:
     """A long read commits to get its snapshot. Besides its own error, all further writes must fail."""
     told: list[Exception] = []
-    backend.on_failed = told.append
+    backend.failed.add_done_callback(lambda failed: told.append(failed.result()))
     backend.before_commit = lambda _: (_ for _ in ()).throw(MemoryError("no pages"))
     with pytest.raises(BackendError, match="commit failed"):
         backend.pin()

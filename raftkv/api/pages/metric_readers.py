@@ -163,13 +163,11 @@ def _cluster_version(version: str) -> Series:
 
 def _disk(node: Node) -> dict[str, Reader]:
     durations, defragmenter = node.durations, node.defragmenter
-    commits = node.backend.commit_durations
-    assert commits is not None, "the node measures them"
     return {
         "etcd_disk_wal_fsync_duration_seconds": lambda: durations.wal_fsync,
         "etcd_disk_wal_write_duration_seconds": lambda: durations.wal_write,
         "etcd_disk_wal_write_bytes_total": lambda: node.counters.wal_bytes,
-        "etcd_disk_backend_commit_duration_seconds": lambda: commits,
+        "etcd_disk_backend_commit_duration_seconds": lambda: node.backend.commit_durations,
         "etcd_disk_backend_defrag_duration_seconds": lambda: defragmenter.durations,
         "etcd_disk_backend_snapshot_duration_seconds": lambda: durations.snapshot,
         "etcd_disk_defrag_inflight": lambda: int(defragmenter.running),

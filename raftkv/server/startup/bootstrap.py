@@ -27,6 +27,7 @@ from raftkv.config import StartError
 from raftkv.config.remedies import remedy_for
 from raftkv.lease import Lessor
 from raftkv.membership import Members
+from raftkv.metrics import new_histogram
 from raftkv.mvcc import Store
 from raftkv.paths import exists, sync_directory
 from raftkv.raft import ConfState, HardState, Snapshot
@@ -192,7 +193,8 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the log after a crash
         # Checked before the store is reset to its last checkpoint, which does not show this any more.
         _refuse_short_log(contents, last_applied(store_dir), config)
-    backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes)
+    commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
+    backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
     _defragment_if_due(config, backend)
     tables = backend.tables
     compress = config.value_compression == "zstd"
