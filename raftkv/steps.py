@@ -2,6 +2,9 @@
 
 Such work is a generator. It yields after every few milliseconds, and returns its result. `server/scheduler.py` runs it
 between other work; code without an event loop uses `run_to_end`.
+
+Anything may be written between two steps, and the backend's shared transaction may end. So only work on a pinned
+snapshot may keep a transaction or a cursor across a yield. Other work keeps the key to continue from.
 """
 
 from __future__ import annotations

@@ -49,6 +49,7 @@ COMPILED = (
 )
 PURE = (
     "__init__.py",
+    "children.py",
     "compaction.py",
     "conversion.py",
     "hashkv.py",

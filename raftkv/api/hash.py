@@ -6,26 +6,24 @@ between other work and on a snapshot of their own.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import closing
 from time import perf_counter
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
-from raftkv.api.errors import refuse, status_of
-from raftkv.apply.store_hash import StoreHash
-from raftkv.backend import BackendError
-from raftkv.mvcc import MvccError
+from raftkv.api.long_call import start_unary
+from raftkv.apply.store_hash import hash_store
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
     from raftkv.api.admission import Handlers
     from raftkv.api.context import ApiContext
-    from raftkv.backend import Backend, ReadPin
-    from raftkv.histogram import Histogram
-    from raftkv.mvcc import HashResult, HashScan, Store
+    from raftkv.backend import Backend
+    from raftkv.mvcc import HashResult, Store
     from raftkv.rpc.service import Call
     from raftkv.server.durations import Durations
     from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.compactor import Compactor
+    from raftkv.steps import Steps
 
 
 class Hashes:
@@ -51,7 +49,7 @@ class Hashes:
         return {"etcdserverpb.Maintenance/Hash": self.hash, "etcdserverpb.Maintenance/HashKV": self.hash_kv}
 
     def hash(self, call: Call, _request: rpc_pb2.HashRequest, _message: bytes) -> None:
-        self._start(call, self._scan_all, self._durations.hash)
+        start_unary(self._scheduler, call, self._hash_store(call))
 
     def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest, _message: bytes) -> None:
         self._hash_revision(call, request.revision)
@@ -65,54 +63,21 @@ class Hashes:
         if known is not None:
             call.reply(self._context.header_now() + _body(known))
             return
-        self._start(call, lambda pin: self._scan_revisions(pin, revision), self._durations.hash_kv)
+        start_unary(self._scheduler, call, self._hash_kv(call, revision))
 
-    def _start(self, call: Call, make_scan: Callable[[ReadPin], _Scan], durations: Histogram) -> None:
-        try:
-            pin = self._backend.pin()
-        except BackendError as failure:
-            refuse(call, status_of(failure))
-            return
-        header = self._context.header_now()
-        try:
-            scan = make_scan(pin)
-        except MvccError as refusal:
-            pin.close()
-            refuse(call, status_of(refusal))
-            return
-        self._scheduler.add(LongHash(call, header, scan, pin, durations))
+    def _hash_store(self, call: Call) -> Steps[None]:
+        began_s, header = perf_counter(), self._context.header_now()
+        with closing(self._backend.pin()) as pin:
+            crc = yield from hash_store(pin.txn, self._backend.tables)
+        self._durations.hash.observe(perf_counter() - began_s)
+        call.reply(header + rpc_pb2.HashResponse(hash=crc).SerializeToString())
 
-    def _scan_all(self, pin: ReadPin) -> _Scan:
-        return _AllScan(StoreHash(pin.txn, self._backend.tables))
-
-    def _scan_revisions(self, pin: ReadPin, revision: int) -> _Scan:
-        return _RevisionScan(self._store.hash_scan(pin.txn, revision))
-
-
-class _Scan(Protocol):
-    def step(self) -> bool:
-        """Do one slice. True: it was the last."""
-
-    def body(self) -> bytes:
-        """The encoded response without its header."""
-
-
-class _AllScan:
-    def __init__(self, scan: StoreHash) -> None:
-        self._scan = scan
-        self.step = scan.step
-
-    def body(self) -> bytes:
-        return rpc_pb2.HashResponse(hash=self._scan.result()).SerializeToString()
-
-
-class _RevisionScan:
-    def __init__(self, scan: HashScan) -> None:
-        self._scan = scan
-        self.step = scan.step
-
-    def body(self) -> bytes:
-        return _body(self._scan.result())
+    def _hash_kv(self, call: Call, revision: int) -> Steps[None]:
+        began_s, header = perf_counter(), self._context.header_now()
+        with closing(self._backend.pin()) as pin:
+            found = yield from self._store.hash_kv(lambda: pin.txn, revision)
+        self._durations.hash_kv.observe(perf_counter() - began_s)
+        call.reply(header + _body(found))
 
 
 def _body(found: HashResult) -> bytes:
@@ -120,29 +85,3 @@ def _body(found: HashResult) -> bytes:
         hash=found.hash, compact_revision=found.compact_revision, hash_revision=found.hash_revision
     )
     return response.SerializeToString()
-
-
-class LongHash:
-    """One hash being computed, as a task among the slices."""
-
-    __slots__ = ("_began_s", "_call", "_durations", "_header", "_pin", "_scan")
-
-    def __init__(self, call: Call, header: bytes, scan: _Scan, pin: ReadPin, durations: Histogram) -> None:
-        self._began_s = perf_counter()
-        self._durations = durations
-        self._call = call
-        self._header = header
-        self._scan = scan
-        self._pin = pin
-
-    def step(self) -> bool:
-        if self._call.cancelled:
-            self._pin.close()
-            return False
-        if not self._scan.step():
-            return True
-        body = self._scan.body()
-        self._pin.close()
-        self._durations.observe(perf_counter() - self._began_s)
-        self._call.reply(self._header + body)
-        return False

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from raftkv.api.errors import TXN_SCANS_TOO_MUCH, refuse, status_of
+from raftkv.api.long_call import start_unary
 from raftkv.api.long_read import LongRead
 from raftkv.api.range_stream import RangeStream
 from raftkv.api.registry_counts import ROOT
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.server.upkeep.compactor import Compactor
     from raftkv.server.upkeep.quota import Quota
+    from raftkv.steps import Steps
 
 
 class KV:
@@ -170,14 +172,14 @@ class KV:
         if refused is not None:
             refuse(call, refused)
         elif request.serializable:
-            self.on_range_confirmed((call, request, count), None)
+            self._on_range_confirmed((call, request, count), None)
         else:
-            self._linearizable(self.on_range_confirmed, (call, request, count))
+            self._linearizable(self._on_range_confirmed, (call, request, count))
 
     def range_stream(self, call: Call) -> RangeStream:
-        return RangeStream(self._context, self._parts, call, self.on_range_confirmed)
+        return RangeStream(self._context, self._parts, call)
 
-    def on_range_confirmed(
+    def _on_range_confirmed(
         self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], error: Exception | None
     ) -> None:
         """`error`: why the read cannot be linearizable."""
@@ -195,31 +197,33 @@ class KV:
         try:
             query = RangeQuery.from_request(request)
             if query.point:
-                body = header + store.range(self._backend.read(), query).body
-                call.reply(body)
-                if count is not None:
-                    count.sent_bytes += len(body)
-                return
-            scan = store.scan(self._backend.read(), query)
+                body = store.range(self._backend.read(), query).body
+            else:
+                scan = store.scan(self._backend.read(), query)
+                steps = scan.steps()
+                next(steps, None)
+                if not scan.is_done or scan.held_bytes > LARGE_BYTES:
+                    self._finish_long_range(asked, query, scan, steps)
+                    return
+                body = scan.result().body
         except MvccError as refusal:
             refuse(call, status_of(refusal))
             return
-        if scan.step() and scan.held_bytes <= LARGE_BYTES:  # as most are
-            body = header + scan.result().body
-            call.reply(body)
-            if count is not None:
-                count.sent_bytes += len(body)
-            return
-        self._finish_long_range(asked, query, scan)
+        call.reply(header + body)
+        if count is not None:
+            count.sent_bytes += len(header) + len(body)
 
     def _finish_long_range(
-        self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], query: RangeQuery, scan: Scan
+        self,
+        asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None],
+        query: RangeQuery,
+        scan: Scan,
+        steps: Steps[None],
     ) -> None:
         """Apart from `_scan_range`, where a closure would make every short range slower."""
         call, request, count = asked
-        self._finish_long(
-            call, count, check_range_access, request, lambda: self._store.scan(self._backend.read(), query), scan
-        )
+        check = self._access(check_range_access, request)
+        self._finish_long(call, count, check, scan, steps, lambda: self._store.scan(self._backend.read(), query))
 
     # --- transactions that only read ----------------------------------------------------------------------------------
 
@@ -241,15 +245,16 @@ class KV:
 
         header = self._context.header_now()
         scan = new_scan()
+        steps = scan.steps()
         try:
-            is_read = scan.step()
+            next(steps, None)
         except MvccError as refusal:
             refuse(call, status_of(refusal))
             return
-        if is_read and scan.held_bytes <= LARGE_BYTES:
+        if scan.is_done and scan.held_bytes <= LARGE_BYTES:
             call.reply(header + b"".join(scan.pieces()))
         else:
-            self._finish_long(call, None, check_txn_access, request, new_scan, scan)
+            self._finish_long(call, None, self._access(check_txn_access, request), scan, steps, new_scan)
 
     # --- both ---------------------------------------------------------------------------------------------------------
 
@@ -261,10 +266,11 @@ class KV:
         self,
         call: Call,
         count: PrefixCount | None,
-        check: Callable[[Caller, Any], None],
-        request: Any,
-        new_scan: Callable[[], Scan],
+        check: IdentityCheck,
         scan: Scan,
+        steps: Steps[None],
+        new_scan: Callable[[], Scan],
     ) -> None:
-        """`scan` has done its first slice, which shows that the answer is, or may become, a large one."""
-        LongRead(self._context, self._parts, call, count, self._access(check, request), new_scan).start(scan)
+        """The first step of `scan` has shown that the response is, or may become, a large one."""
+        read = LongRead(self._context, self._parts, call, count, check)
+        start_unary(self._parts.scheduler, call, read.finish(scan, steps, new_scan, call.reply_in_parts))

@@ -4,17 +4,18 @@ for only it counts down (L-24)."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, refuse, status_of
+from raftkv.api.long_call import start_unary
 from raftkv.apply import LEASE_GRANT_COST_BYTES, Kind
 from raftkv.apply.access import check_lease_read, check_lease_write
 from raftkv.auth import AuthError, PermissionDenied
 from raftkv.lease import granted_ttl_s
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.pb.splice import framed
 from raftkv.server.errors import NodeError
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.quota import Quota
+    from raftkv.steps import Steps
 
 
 LISTED_LEASES: Final = 2000
@@ -129,41 +131,27 @@ class LeaseService:
             stream.on_tick(now)
 
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
-        listing = _Listing(self._context, call, self._lessor.ids(self._now()))
-        if listing.step():
-            self._scheduler.add(listing)
+        start_unary(self._scheduler, call, self._list_leases(call))
 
+    def _list_leases(self, call: Call) -> Steps[None]:
+        context, remaining = self._context, iter(self._lessor.ids(self._now()))
+        pieces: list[bytes] = []
+        while True:
+            ids = list(islice(remaining, LISTED_LEASES))
+            if context.auth.enabled and not context.permits(call, partial(self._check_leases, ids)):
+                return
+            leases = [rpc_pb2.LeaseStatus(ID=each) for each in ids]
+            pieces.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
+            if len(ids) < LISTED_LEASES:
+                break
+            yield
+        call.reply(context.header_now() + b"".join(pieces))
 
-class _Listing:
-    """The list of all leases, and its task among the slices if there are many."""
-
-    __slots__ = ("_call", "_context", "_ids", "_pieces")
-
-    def __init__(self, context: ApiContext, call: Call, ids: Iterable[int]) -> None:
-        self._context = context
-        self._call = call
-        self._ids = iter(ids)
-        self._pieces: list[bytes] = []
-
-    def step(self) -> bool:
-        if self._call.cancelled:
-            return False
-        ids = list(islice(self._ids, LISTED_LEASES))
-
-        def check(identity: Identity) -> None:
-            self._context.auth.check_authenticated(identity)
-            caller = self._context.caller(identity)
-            for each in ids:
-                check_lease_read(caller, each)
-
-        if self._context.auth.enabled and not self._context.permits(self._call, check):
-            return False
-        messages = (rpc_pb2.LeaseStatus(ID=each).SerializeToString() for each in ids)
-        self._pieces.append(b"".join([framed(b"\x12", each) for each in messages]))
-        if len(ids) == LISTED_LEASES:
-            return True
-        self._call.reply(self._context.header_now() + b"".join(self._pieces))
-        return False
+    def _check_leases(self, ids: list[int], identity: Identity) -> None:
+        self._context.auth.check_authenticated(identity)
+        caller = self._context.caller(identity)
+        for each in ids:
+            check_lease_read(caller, each)
 
 
 class _Renewal:

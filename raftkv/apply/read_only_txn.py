@@ -18,11 +18,10 @@ from raftkv.pb.splice import varint
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from raftkv.apply.in_slices import Steps
-    from raftkv.apply.txn import Choice
     from raftkv.backend import ReadTxn
     from raftkv.mvcc import Store
     from raftkv.pb import rpc_pb2
+    from raftkv.steps import Steps
 
 MAX_WALKS: Final = 8
 """Most ranges that one step reads, not counting single keys."""
@@ -37,45 +36,46 @@ class TooManyRanges(Exception):
 
 
 class ReadOnlyTxn:
-    """Used like a RangeScan: call `step()` until it returns True, then `pieces()`. It reads the state in which it was
-    created."""
+    """Used like a RangeScan: run `steps()`, then call `pieces()`. It reads the state in which it was created."""
 
     __slots__ = (
-        "_at",
         "_branches",
-        "_choosing",
         "_done_bytes",
         "_header",
         "_max_bytes",
-        "_pieces",
-        "_replies",
-        "_scans",
+        "_request",
+        "_responses",
+        "_scan",
+        "_step_end_bytes",
         "_store",
         "_succeeded",
         "_view",
+        "_walks",
+        "is_done",
     )
+
+    is_joined: Final = True
+    """`pieces` returns at once, without more work."""
 
     def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest, max_bytes: int = UNLIMITED) -> None:
         """`max_bytes`: no further range begins beyond it. The last one may have any size, like a Range."""
         self._max_bytes = max_bytes
         self._store = store
+        self._request = request
         self._view = Snapshot(store, txn)
-        self._choosing: Steps[Choice] | None = in_slices.choose(self._view, request)
-        """Evaluates the compares. None: it is known which branch runs."""
         self._succeeded = False
         self._header = op_header(store.current_revision)
         # Create all scans now: each one is planned for the current state.
         self._branches = (self._plan(request.failure), self._plan(request.success))
-        self._scans: list[RangeScan] = []
-        """Those of the branch that runs."""
-        self._at = 0
-        """Position of the current scan."""
-        self._pieces: Iterator[bytes] | None = None
-        """Result of the current scan, once it has ended."""
-        self._replies: list[list[bytes]] = []
-        """For each scan, the pieces of its RangeResponse after the header."""
+        self._scan: RangeScan | None = None
+        """The range that is being read."""
+        self._responses: list[list[bytes]] = []
+        """For each complete range, the pieces of its RangeResponse after the header."""
         self._done_bytes = 0
-        """Size of the complete replies."""
+        """Their size."""
+        self._walks, self._step_end_bytes = 0, SLICE_BYTES
+        """The step ends at MAX_WALKS, or when the responses have this size."""
+        self.is_done = False
 
     def _plan(self, branch: Iterable[rpc_pb2.RequestOp]) -> list[RangeScan] | MvccError:
         """The scans of a branch, or why it cannot run."""
@@ -96,81 +96,56 @@ class ReadOnlyTxn:
         self._view.txn = txn
 
     @property
-    def is_done(self) -> bool:
-        return self._choosing is None and self._at == len(self._scans)
-
-    @property
-    def is_joined(self) -> bool:
-        """`pieces` returns at once, without more work."""
-        return True
-
-    @property
     def held_bytes(self) -> int:
         """Memory that the results take so far."""
-        return self._done_bytes + (self._scans[self._at].held_bytes if self._at < len(self._scans) else 0)
+        return self._done_bytes + (0 if self._scan is None else self._scan.held_bytes)
 
     @property
     def expected_bytes(self) -> int:
         """Memory that the results may take in the end, without the ranges that have not begun."""
-        return self._done_bytes + (self._scans[self._at].expected_bytes if self._at < len(self._scans) else 0)
+        return self._done_bytes + (0 if self._scan is None else self._scan.expected_bytes)
 
-    def step(self) -> bool:
-        """Do one step. Returns True when everything is read; then call `pieces`.
-
-        Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision, and
+    def steps(self) -> Steps[None]:
+        """Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision, and
         TooManyRanges, but not in the first step."""
-        if self._choosing is not None and not self._choose(self._choosing):
-            return False
-        if self._done_bytes > self._max_bytes and not self.is_done:
-            raise TooManyRanges(self._max_bytes)
-        walks, most_bytes = 0, self.held_bytes + SLICE_BYTES
-        while not self.is_done:
-            scan = self._scans[self._at]
-            if walks == MAX_WALKS or self.held_bytes > most_bytes or not self._read_on(scan):
-                return False
-            walks += not scan.query.point
-        return True
-
-    def _choose(self, choosing: Steps[Choice]) -> bool:
-        """Returns True when all compares are evaluated."""
-        try:
-            next(choosing)
-        except StopIteration as end:
-            self._succeeded = end.value.succeeded
-        else:
-            return False
-        scans = self._branches[self._succeeded]
+        choice = yield from in_slices.choose(self._view, self._request)
+        self._succeeded = choice.succeeded
+        scans = self._branches[choice.succeeded]
         if isinstance(scans, MvccError):
             raise scans
-        self._choosing = None
-        self._scans, self._replies = scans, [[] for _ in scans]
         self._store.ranges += len(scans)
-        return True
+        for scan in scans:
+            if self._walks == MAX_WALKS or self._done_bytes > self._step_end_bytes:
+                yield from self._end_step()
+            self._scan, scan.txn = scan, self.txn
+            for _ in scan.steps():
+                yield from self._end_step()
+                scan.txn = self.txn
+            pieces = []
+            for piece in scan.pieces():
+                pieces.append(piece)
+                if not scan.is_joined:
+                    yield from self._end_step()
+            self._scan = None
+            self._responses.append(pieces)
+            self._done_bytes += sum(map(len, pieces))
+            self._walks += not scan.query.point
+        self.is_done = True
 
-    def _read_on(self, scan: RangeScan) -> bool:
-        """Returns True when this range is complete."""
-        if self._pieces is None:
-            scan.txn = self._view.txn
-            if not scan.step():
-                return False
-            self._pieces = scan.pieces()
-        for piece in self._pieces:
-            self._replies[self._at].append(piece)
-            if not scan.is_joined:
-                return False
-        self._done_bytes += sum(map(len, self._replies[self._at]))
-        self._pieces = None
-        self._at += 1
-        return True
+    def _end_step(self) -> Steps[None]:
+        yield
+        if self._done_bytes > self._max_bytes:
+            raise TooManyRanges(self._max_bytes)
+        self._walks, self._step_end_bytes = 0, self.held_bytes + SLICE_BYTES
 
     def pieces(self) -> Iterator[bytes]:
         """The body of the TxnResponse, without its header."""
         assert self.is_done
-        if len(self._scans) > 1:
+        if len(self._responses) > 1:
             self._store.transactions += 1
         if self._succeeded:
             yield SUCCEEDED
-        for pieces in self._replies:
+        for pieces in self._responses:
             size_bytes = len(self._header) + sum(map(len, pieces))
             reply = OP_RANGE + varint(size_bytes)
             yield RESPONSES + varint(len(reply) + size_bytes) + reply + self._header

@@ -14,7 +14,6 @@ The hash is computed in short steps on one snapshot.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
@@ -27,6 +26,7 @@ from raftkv.mvcc.userkeys import walk
 
 if TYPE_CHECKING:
     from raftkv.backend import ReadTxn, Tables
+    from raftkv.steps import Steps
 
 SLICE_RECORDS: Final = 2000
 """Most records per step. They take a few milliseconds."""
@@ -48,39 +48,17 @@ _META: Final = (
 """Records of the table `meta` that log entries have set."""
 
 
-class StoreHash:
-    """Call `step` until it returns True, then `result`."""
-
-    __slots__ = ("_crc", "_records")
-
-    def __init__(self, txn: ReadTxn, tables: Tables) -> None:
-        self._crc = 0
-        self._records = _records(txn, tables)
-
-    def step(self) -> bool:
-        """Hash some records. Returns True when all are done."""
-        crc, bytes_left = self._crc, SLICE_BYTES
-        for record in islice(self._records, SLICE_RECORDS):
-            crc = google_crc32c.extend(crc, record)
-            bytes_left -= len(record)
-            if bytes_left <= 0:
-                break
-        else:
-            self._crc = crc
-            return self._is_at_end()
-        self._crc = crc
-        return False
-
-    def _is_at_end(self) -> bool:
-        """Returns True if there are no more records. If there is one, hashes it."""
-        record = next(self._records, None)
-        if record is None:
-            return True
-        self._crc = google_crc32c.extend(self._crc, record)
-        return False
-
-    def result(self) -> int:
-        return self._crc
+def hash_store(txn: ReadTxn, tables: Tables) -> Steps[int]:
+    """`txn`: a pinned snapshot."""
+    crc, records_left, bytes_left = 0, SLICE_RECORDS, SLICE_BYTES
+    for record in _records(txn, tables):
+        crc = google_crc32c.extend(crc, record)
+        records_left -= 1
+        bytes_left -= len(record)
+        if records_left <= 0 or bytes_left <= 0:
+            yield
+            records_left, bytes_left = SLICE_RECORDS, SLICE_BYTES
+    return crc
 
 
 def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ Read in this order:
 
 from raftkv.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError, MvccError
 from raftkv.mvcc.frames import KeyState
-from raftkv.mvcc.hashkv import HashResult, HashScan
+from raftkv.mvcc.hashkv import HashResult
 from raftkv.mvcc.long_writer import LongWriter, Span
 from raftkv.mvcc.packing import CompressedAhead, Compressor
 from raftkv.mvcc.pages import RangePages
@@ -32,7 +32,6 @@ __all__ = [
     "Filters",
     "FutureRevisionError",
     "HashResult",
-    "HashScan",
     "KeyNotFoundError",
     "KeyState",
     "LeaseMove",

@@ -18,8 +18,11 @@ from raftkv.mvcc.userkeys import walk
 from raftkv.mvcc.watch.range_index import prefix_end
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.backend.handles import ReadTxn
     from raftkv.mvcc.store import Store
+    from raftkv.steps import Steps
 
 SLICE_CHILDREN: Final = 50
 """Per step: a few milliseconds."""
@@ -38,48 +41,44 @@ class Child(NamedTuple):
     """Main revision of that event."""
 
 
-class ChildrenScan:
-    """Each step reads the newest state, so it holds no snapshot."""
+def list_children(
+    store: Store, read: Callable[[], ReadTxn], prefix: bytes, start: bytes, limit: int
+) -> Steps[tuple[list[Child], bytes | None]]:
+    """At most `limit` children from `start` on, and where the list continues; None if it is complete.
 
-    def __init__(self, store: Store, prefix: bytes, start: bytes, limit: int) -> None:
-        """`start`: where to begin, if it is after `prefix`."""
-        self._store = store
-        self._prefix = prefix
-        self._end = prefix_end(prefix)
-        self._limit = limit
-        self.next: bytes | None = max(prefix, start)
-        """Where the list goes on. None: it is complete."""
-        self.found: list[Child] = []
+    Each step reads the newest state from `read`, so no snapshot is held.
+    """
+    found: list[Child] = []
+    end, passed = prefix_end(prefix), 0
+    position: bytes | None = max(prefix, start)
+    while position is not None and len(found) < limit:
+        txn, child = read(), None
+        start, position = position, None
+        for key, record in walk(txn, store.tables, start, end):
+            passed += 1
+            if is_live(record):
+                child = _child(store, txn, prefix, key, record)
+                found.append(child)
+                position = prefix_end(child.name) if child.is_prefix else key + b"\0"
+                break
+            if passed >= SLICE_KEYS:
+                position = key + b"\0"
+                break
+        if passed >= SLICE_KEYS or (child is not None and len(found) % SLICE_CHILDREN == 0):
+            passed = 0
+            yield
+    return found, position
 
-    def step(self, txn: ReadTxn) -> bool:
-        """Finds some more. True: these are all, or as many as were asked for."""
-        most = min(self._limit, len(self.found) + SLICE_CHILDREN)
-        passed = 0
-        while self.next is not None and len(self.found) < most and passed < SLICE_KEYS:
-            start, self.next = self.next, None
-            for key, record in walk(txn, self._store.tables, start, self._end):
-                passed += 1
-                if is_live(record):
-                    self.next = self._add(txn, key, record)
-                    break
-                if passed >= SLICE_KEYS:
-                    self.next = key + b"\0"
-                    break
-        return self.next is None or len(self.found) >= self._limit
 
-    def _add(self, txn: ReadTxn, key: bytes, record: bytes) -> bytes | None:
-        """Where to go on."""
-        name = prefix_of(key, len(self._prefix), 1)
-        if name == self._prefix:
-            revision = record[:REVISION_BYTES]
-            size = event_bytes(stored_at(txn, self._store.tables, revision))
-            self.found.append(Child(key, False, 1, size, unpack_revision(revision)[0]))
-            return key + b"\0"
-        end = prefix_end(name)
-        # Not with `Store.range`, whose calls are counted as those of clients.
-        query = RangeQuery(name, end or b"\0", count_only=True)
-        scan = RangeScan(self._store, txn, query, self._store.current_revision)
-        for _ in scan.steps():
-            pass
-        self.found.append(Child(name, True, scan.result().total, 0, 0))
-        return end
+def _child(store: Store, txn: ReadTxn, prefix: bytes, key: bytes, record: bytes) -> Child:
+    """The child of `prefix` that the live `key` is, or is in."""
+    name = prefix_of(key, len(prefix), 1)
+    if name == prefix:
+        revision = record[:REVISION_BYTES]
+        size = event_bytes(stored_at(txn, store.tables, revision))
+        return Child(key, False, 1, size, unpack_revision(revision)[0])
+    # Not with `Store.range`, whose calls are counted as those of clients.
+    scan = RangeScan(store, txn, RangeQuery(name, prefix_end(name) or b"\0", count_only=True), store.current_revision)
+    for _ in scan.steps():
+        pass
+    return Child(name, True, scan.result().total, 0, 0)

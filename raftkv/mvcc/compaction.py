@@ -51,7 +51,7 @@ class Compaction:
         """Events removed since start, for metrics."""
         self.unhashed: tuple[int, int] | None = None
         """(compact revision before, compact revision) of the last compaction since the start, while its hash may still
-        be computed: that must happen before the next `step`. None afterwards."""
+        be computed: that must happen before the next `remove_batch`. None afterwards."""
 
     @property
     def pending(self) -> bool:
@@ -80,13 +80,13 @@ class Compaction:
         self.unhashed = (state.compacted_revision, revision)
         state.compacted_revision = revision
 
-    def step(self, txn: WriteTxn, max_events: int = SLICE_EVENTS) -> bool:
-        """Does one slice in the open write transaction. True: nothing is left to remove.
+    def remove_batch(self, txn: WriteTxn, max_events: int = SLICE_EVENTS) -> None:
+        """Processes the next events in the open write transaction. Call it while `pending`.
 
         No Writer may be open in `txn`.
         """
         if not self.pending:
-            return True
+            return
         state = self._state
         tables, compacted = state.tables, state.compacted_revision
         end = pack_revision(compacted, LAST_SUB)
@@ -112,7 +112,6 @@ class Compaction:
             txn.put(Meta.COMPACT_FINISHED, pack_u64(compacted), True, True, False, tables.meta)
             self.finished = compacted
         state.blocks.flush(txn)
-        return done
 
     def _move(self, txn: WriteTxn, position: bytes) -> None:
         self._position = position

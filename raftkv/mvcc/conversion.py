@@ -24,7 +24,7 @@ _LIVE_BYTES: Final = CURRENT_HEADER_BYTES + len(LIVE)
 
 
 class Conversion:
-    """Call `step` while `pending`."""
+    """Call `convert_batch` while `pending`."""
 
     __slots__ = ("_position", "_state")
 
@@ -40,11 +40,11 @@ class Conversion:
     def load(self, txn: ReadTxn) -> None:
         self._position = txn.get(Meta.CONVERSION_POSITION, None, self._state.tables.meta)
 
-    def step(self, txn: WriteTxn) -> bool:
-        """Converts one slice in the open write transaction. True: nothing is left. No Writer may be open in `txn`."""
+    def convert_batch(self, txn: WriteTxn) -> None:
+        """Converts the next records in the open write transaction. No Writer may be open in `txn`."""
         position = self._position
         if position is None:
-            return True
+            return
         number, resume = position[0], position[1:]
         db = self._table(number)
         records_left, bytes_left = SLICE_RECORDS, SLICE_BYTES
@@ -54,7 +54,7 @@ class Conversion:
             key, stored = cursor.item()
             if records_left <= 0 or bytes_left <= 0:
                 self._move(txn, bytes((number,)) + key)
-                return False
+                return
             records_left -= 1
             bytes_left -= len(stored)
             converted = self._event(stored) if db is self._state.tables.events else _record(stored)
@@ -64,7 +64,6 @@ class Conversion:
                 txn.put(key, converted, True, True, False, db)
             found = cursor.set_range(key + b"\x00")
         self._move(txn, bytes((number + 1,)) if number < 2 else None)
-        return self._position is None
 
     def _table(self, number: int) -> Db:
         tables = self._state.tables

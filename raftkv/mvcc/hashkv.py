@@ -15,6 +15,7 @@ is chosen at the end.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -27,6 +28,7 @@ from raftkv.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.mvcc.state import StoreState
 from raftkv.mvcc.userkeys import get_record
 from raftkv.pb.splice import varint
+from raftkv.steps import Steps
 
 SLICE_EVENTS: Final = 2000
 """Events per step: about 3 ms."""
@@ -53,65 +55,55 @@ def etcd_revision(revision: bytes) -> bytes:
     return revision[:8] + b"_\x00\x00\x00\x00" + revision[8:]
 
 
-class HashScan:
-    """One HashKV in slices. `txn` may be replaced by another transaction on the same snapshot, as in RangeScan.
+def hash_kv(state: StoreState, read: Callable[[], ReadTxn], revision: int, compacted: int) -> Steps[HashResult]:
+    """`read` gives the transaction for each step. No compaction may remove anything from it meanwhile."""
+    current = state.current_revision
+    revision = revision or current
+    sums = _Sums(state, revision, compacted)
+    # For a negative revision etcd responds with the hash of no revisions.
+    position = pack_revision(0, 0) if revision >= 0 else None
+    while position is not None and (position := sums.add_from(read(), position)) is not None:
+        yield
+    return HashResult(sums.crc, compacted, revision, current)
 
-    `Store.hash_scan` makes it, and checks the revision.
-    """
 
-    __slots__ = (
-        "_any_alive",
-        "_compact",
-        "_compact_end",
-        "_crc",
-        "_crc_if_dead",
-        "_current",
-        "_position",
-        "_revision",
-        "_state",
-        "txn",
-    )
+class _Sums:
+    __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_revision", "_state")
 
-    def __init__(self, state: StoreState, txn: ReadTxn, revision: int, compacted: int) -> None:
+    def __init__(self, state: StoreState, revision: int, compacted: int) -> None:
         self._state = state
-        self.txn = txn
-        self._current = state.current_revision
-        self._revision = revision or self._current
+        self._revision = revision
         self._compact = compacted
-        self._compact_end = pack_revision(max(self._compact, 0), LAST_SUB)
-        self._crc = self._crc_if_dead = google_crc32c.extend(0, _BUCKET)
-        """`_crc_if_dead` is the hash if no key exists at the hashed revision. Updated only until one is found."""
-        self._any_alive = self._revision == self._current and state.live_keys > 0
-        self._position = pack_revision(0, 0)
+        self._crc: int = google_crc32c.extend(0, _BUCKET)
+        self._crc_if_dead: int = self._crc
+        """The hash if no key exists at the hashed revision. Updated only until one is found."""
+        self._any_alive = revision == state.current_revision and state.live_keys > 0
 
-    def step(self) -> bool:
-        """Hashes one slice. True: done; call `result`."""
-        if self._revision < 0:  # etcd answers with the hash of no revisions
-            return True
-        end = pack_revision(self._revision, LAST_SUB)
+    @property
+    def crc(self) -> int:
+        return self._crc if self._any_alive else self._crc_if_dead
+
+    def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
+        """Adds the events of one step. Returns where the next step begins, or None at the end."""
+        end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
         events_left, bytes_left = SLICE_EVENTS, SLICE_BYTES
-        cursor = self.txn.cursor(self._state.tables.events)
-        if not cursor.set_range(self._position):
-            return True
+        cursor = txn.cursor(self._state.tables.events)
+        if not cursor.set_range(position):
+            return None
         for revision, event in cursor.iternext():
             if revision > end:
-                return True
+                break
             if events_left <= 0 or bytes_left <= 0:
-                self._position = revision
-                return False
+                return revision
             events_left -= 1
             bytes_left -= event_bytes(event)
-            if revision > self._compact_end:
-                self._add_readable(revision, event)
+            if revision > compact_end:
+                self._add_readable(txn, revision, event)
             elif event[0] != DELETE_TYPE:
-                self._add_compacted(revision, event)
-        return True
+                self._add_compacted(txn, revision, event)
+        return None
 
-    def result(self) -> HashResult:
-        crc = self._crc if self._any_alive else self._crc_if_dead
-        return HashResult(crc, self._compact, self._revision, self._current)
-
-    def _add_readable(self, revision: bytes, event: bytes) -> None:
+    def _add_readable(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
         if event[0] == DELETE_TYPE:
             key = event_key(event)
             hashed = etcd_revision(revision) + b"t\x0a" + varint(len(key)) + key
@@ -120,24 +112,26 @@ class HashScan:
         self._crc = google_crc32c.extend(self._crc, hashed)
         if not self._any_alive:
             self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
-            self._any_alive = event[0] != DELETE_TYPE and self._is_newest(event_key(event), revision, self._revision)
+            self._any_alive = event[0] != DELETE_TYPE and self._is_newest(
+                txn, event_key(event), revision, self._revision
+            )
 
-    def _add_compacted(self, revision: bytes, event: bytes) -> None:
+    def _add_compacted(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
         """Adds a put at or below the compact revision."""
         key = event_key(event)
         hashed = etcd_revision(revision) + key_value(unpack(event))
-        if self._is_newest(key, revision, self._revision):
+        if self._is_newest(txn, key, revision, self._revision):
             self._crc = google_crc32c.extend(self._crc, hashed)
             self._any_alive = True
-        elif not self._any_alive and self._is_newest(key, revision, self._compact):
+        elif not self._any_alive and self._is_newest(txn, key, revision, self._compact):
             self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
 
-    def _is_newest(self, key: bytes, revision: bytes, bound: int) -> bool:
+    def _is_newest(self, txn: ReadTxn, key: bytes, revision: bytes, bound: int) -> bool:
         """Whether `revision` is the newest revision of `key` up to the main revision `bound`."""
         tables = self._state.tables
-        record = get_record(self.txn, tables, key)
+        record = get_record(txn, tables, key)
         if record is None:
             return False
         if record < newer_than(bound):
             return record[:REVISION_BYTES] == revision
-        return older_revision(self.txn.cursor(tables.history), key, bound) == revision
+        return older_revision(txn.cursor(tables.history), key, bound) == revision

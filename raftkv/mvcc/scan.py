@@ -75,7 +75,6 @@ class RangeScan:
         "_resume_event",
         "_revision",
         "_state",
-        "_steps",
         "held_bytes",
         "is_done",
         "query",
@@ -116,7 +115,6 @@ class RangeScan:
         """Live keys in the interval without its edges, according to the block counters."""
         self.is_done = False
         """The result is complete: `result` or `pieces` may be called."""
-        self._steps: Steps[None] | None = None
         if query.end is not None and query.end <= query.key:
             self.is_done = True
             return
@@ -139,11 +137,6 @@ class RangeScan:
         while self._by_counters and self._revision < self._newest and not self._count_events():
             yield
         self.is_done = True
-
-    def step(self) -> bool:
-        self._steps = self._steps or self.steps()
-        next(self._steps, None)
-        return self.is_done
 
     @property
     def is_joined(self) -> bool:

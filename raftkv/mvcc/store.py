@@ -11,7 +11,7 @@ the transactions, and pass them in. Leases, users, Raft and the network are not 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from raftkv.backend.handles import ReadTxn, WriteTxn
@@ -21,13 +21,14 @@ from raftkv.mvcc.compaction import Compaction
 from raftkv.mvcc.conversion import Conversion
 from raftkv.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.mvcc.frames import KeyState
-from raftkv.mvcc.hashkv import HashScan
+from raftkv.mvcc.hashkv import HashResult, hash_kv
 from raftkv.mvcc.pages import RangePages
 from raftkv.mvcc.query import RangeQuery, interval
 from raftkv.mvcc.records import HEADER_BYTES, event_at, frame_at, newest_state, newest_states
 from raftkv.mvcc.scan import RangeResult, RangeScan
 from raftkv.mvcc.state import FIRST_REVISION, StoreState
 from raftkv.mvcc.writer import DELETE_BYTES, Writer
+from raftkv.steps import Steps
 
 _ONE = b"\x20\x01"
 """The field count = 1 of RangeResponse."""
@@ -133,7 +134,7 @@ class Store(StoreState):
         return scan.result()
 
     def scan(self, txn: ReadTxn, query: RangeQuery) -> RangeScan:
-        """Runs `query` in slices: call `step()` until it returns True, then `result()`."""
+        """Runs `query` in steps: run `steps()`, then call `result()`."""
         self.ranges += 1
         return RangeScan(self, txn, query, self.current_revision)
 
@@ -160,15 +161,16 @@ class Store(StoreState):
             return None
         return frame_at(txn, self.tables, key, revision)
 
-    def hash_scan(self, txn: ReadTxn, revision: int, *, compacted: int | None = None) -> HashScan:
-        """HashKV at `revision` (0 = current) in slices. Raises CompactedError, FutureRevisionError.
+    def hash_kv(self, read: Callable[[], ReadTxn], revision: int, *, compacted: int | None = None) -> Steps[HashResult]:
+        """HashKV at `revision` (0 = current). `read` gives the transaction for each step. Raises CompactedError,
+        FutureRevisionError.
 
         `compacted`: an earlier compact revision to hash for. Only right before compaction has removed anything
         since."""
         if compacted is None:
             self.check_readable(revision)
             compacted = self.compacted_revision
-        return HashScan(self, txn, revision, compacted)
+        return hash_kv(self, read, revision, compacted)
 
     # --- compaction ---
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.backend.handles import ReadTxn
-from raftkv.backend.schema import Tables, pack_revision
+from raftkv.backend.schema import Tables
 from raftkv.mvcc.errors import MvccError
 from raftkv.mvcc.frames import locate_key
 from raftkv.mvcc.packing import event_bytes, head
 from raftkv.mvcc.records import is_live
 from raftkv.mvcc.userkeys import walk
 from raftkv.mvcc.watch.range_index import prefix_end
+from raftkv.steps import Steps
 
 SLICE_KEYS: Final = 1000
 """Keys or events per step: a few milliseconds."""
@@ -54,64 +55,44 @@ def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
     return key[:at]
 
 
-class UsageScan:
-    """First goes through the keys, then through the events of all revisions."""
+def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Steps[dict[bytes, Usage]]:
+    """What is below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
+    prefixes = _Prefixes(len(prefix), depth)
+    for number, (key, record) in enumerate(walk(txn, tables, prefix, prefix_end(prefix)), 1):
+        if is_live(record):
+            prefixes.usage_of(key).keys += 1
+        if number % SLICE_KEYS == 0:
+            yield
+    events_left = bytes_left = 0
+    for _, stored in txn.cursor(tables.events):
+        if events_left <= 0 or bytes_left <= 0:
+            yield
+            events_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        events_left -= 1
+        bytes_left -= len(stored)
+        event = head(stored)
+        begin, end = locate_key(event)
+        key = event[begin:end]
+        if key.startswith(prefix):
+            usage = prefixes.usage_of(key)
+            usage.revisions += 1
+            usage.size_bytes += event_bytes(stored)
+    return prefixes.found
 
-    __slots__ = ("_begin", "_by_parent", "_depth", "_event", "_key", "_prefix", "_tables", "_txn", "found")
 
-    def __init__(self, txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> None:
-        self._txn = txn
-        self._tables = tables
-        self._prefix = prefix
-        self._begin = len(prefix)
+class _Prefixes:
+    __slots__ = ("_begin", "_by_parent", "_depth", "found")
+
+    def __init__(self, begin: int, depth: int) -> None:
+        self._begin = begin
         self._depth = depth
-        self._key: bytes | None = prefix
-        """Where the walk through the keys goes on. None: it is complete."""
-        self._event = pack_revision(0, 0)
         self.found: dict[bytes, Usage] = {}
         """Prefix -> what is below it. At most MOST_PREFIXES."""
         self._by_parent: dict[bytes, Usage] = {}
-        """A key up to its last slash -> the same. That is found faster than the prefix, which depends on nothing else.
-        At most MOST_PARENTS, then it begins anew."""
+        """A cache: a key up to its last slash -> the same. The prefix depends on nothing else, and takes longer to
+        find. Cleared at MOST_PARENTS."""
 
-    def step(self) -> bool:
-        """Counts one slice. True: it was the last. Raises TooManyPrefixesError."""
-        if self._key is not None:
-            self._key = self._count_keys(self._key)
-            return False
-        return self._count_events()
-
-    def _count_keys(self, start: bytes) -> bytes | None:
-        left = SLICE_KEYS
-        for key, record in walk(self._txn, self._tables, start, prefix_end(self._prefix)):
-            if not left:
-                return key
-            left -= 1
-            if is_live(record):
-                self._usage(key).keys += 1
-        return None
-
-    def _count_events(self) -> bool:
-        left, bytes_left, prefix = SLICE_KEYS, SLICE_BYTES, self._prefix
-        cursor = self._txn.cursor(self._tables.events)
-        if not cursor.set_range(self._event):
-            return True
-        for revision, stored in cursor.iternext():
-            if not left or bytes_left <= 0:
-                self._event = revision
-                return False
-            left -= 1
-            bytes_left -= len(stored)
-            event = head(stored)
-            begin, end = locate_key(event)
-            key = event[begin:end]
-            if key.startswith(prefix):
-                usage = self._usage(key)
-                usage.revisions += 1
-                usage.size_bytes += event_bytes(stored)
-        return True
-
-    def _usage(self, key: bytes) -> Usage:
+    def usage_of(self, key: bytes) -> Usage:
         parent = key[: key.rfind(b"/") + 1]
         return self._by_parent.get(parent) or self._find(key, parent)
 

@@ -188,9 +188,9 @@ class Node:
             loop, self.backend, booted.wal, self.durations.apply, booted.storage.first_needed_on_disk, fail
         )
         self.compactor = Compactor(
-            loop, self.backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s, fail
+            self.scheduler, self.backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
-        self._converter = Converter(loop, self.backend, self.store, fail)
+        self._converter = Converter(self.scheduler, self.backend, self.store)
         self._pausables: tuple[Pausable, ...] = (self.ready_loop, self.compactor, self._converter, self.checkpoints)
         self._exchange = asyncio.Lock()
         """Held while the open store is being replaced."""

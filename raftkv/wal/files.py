@@ -111,7 +111,7 @@ class SegmentPool:
 
     @property
     def has_work(self) -> bool:
-        """`step` would do something."""
+        """`prepare_next` would do something."""
         return not (self._spare or self._gave_up) and (self._descriptor is None or self._zeroed < self.next_bytes)
 
     def follow(self, size_bytes: int) -> None:
@@ -141,14 +141,14 @@ class SegmentPool:
         # is written to, so that no file has an old segment's name and a later segment's data.
         sync_directory(self._directory)
 
-    def step(self) -> bool:
-        """Do one short step of preparing the next segment. Returns True while there is more to do.
+    def prepare_next(self) -> None:
+        """Do a short part of preparing the next segment. Call it while `has_work`.
 
         Raises OSError, except when the disk is full: that only sets `failed`, since the current segment may still have
         much space.
         """
         if self._spare or self._gave_up:
-            return False
+            return
         try:
             if self._descriptor is None:
                 self._reserve()
@@ -167,11 +167,9 @@ class SegmentPool:
                     extra={"kv": {"dir": str(self._directory), "size_bytes": self.next_bytes}},
                 )
             self.failed = self._gave_up = True
-            return False
-        return self._zeroed < self.next_bytes
 
     def retry(self) -> None:
-        """Let the next `step` try again after the disk was full. `failed` stays set until that attempt succeeds."""
+        """Let `prepare_next` try again after the disk was full. `failed` stays set until that attempt succeeds."""
         self._gave_up = False
 
     def disk_has_room(self) -> bool:

@@ -401,11 +401,11 @@ class Wal:
         self._begin_write()
         try:
             self._release()
-            more = self._pool.step()
+            self._pool.prepare_next()
         except OSError as error:
             raise from_os_error(error, f"preparing a segment in {self._directory}") from error
         self._broken = False
-        return more
+        return self._pool.has_work
 
     def close(self) -> None:
         """Flush what is staged, write a SEAL, and close the files. No flush may be running.

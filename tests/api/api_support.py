@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from google.protobuf.message import Message
 
 from raftkv.api.admission import Admission
@@ -31,6 +32,7 @@ from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
+from raftkv.server.scheduler import Scheduler, Task
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.upkeep.compaction_hashes import CompactionHashes
 from raftkv.server.upkeep.list_budget import ListBudget
@@ -102,6 +104,29 @@ class FakeCall:
             left(size_bytes)
 
 
+class ManualScheduler(Scheduler):
+    """Queued steps run only when the test says so. What a job raises fails the test."""
+
+    def __init__(self) -> None:
+        loop: Any = SimpleNamespace(call_later=lambda *_: None)
+        super().__init__(loop, lambda failure: pytest.fail(str(failure)))
+
+    @property
+    def tasks(self) -> list[Task]:
+        return list(self._ready)
+
+    def step(self, task: Task) -> bool:
+        """True if it is queued again."""
+        del self._ready[task]
+        self._advance(task)
+        return task in self._ready
+
+    def run(self, max_steps: int = 1 << 30) -> None:
+        while self._ready and max_steps:
+            self.step(self.tasks[0])
+            max_steps -= 1
+
+
 class Late:
     """A part of the node that a test makes, or replaces, after the service that uses it."""
 
@@ -136,8 +161,7 @@ class FakeNode:
         self.space = SimpleNamespace(has_room_for=self._has_room_for, raise_alarm=self._raise_alarm)
         self.no_space_alarms = 0
         self.proposed: list[tuple[int, bytes]] = []
-        self.scheduler: Any = SimpleNamespace(add=self._add_slice)
-        self.tasks: list[Any] = []
+        self.scheduler = ManualScheduler()
         self.read_error: Exception | None = None
         hashes = CompactionHashes(self.backend, self.store)
         self.compactor = SimpleNamespace(when_finished=self._when_finished, hashes=hashes)
@@ -151,8 +175,9 @@ class FakeNode:
     def now(self) -> float:
         return self.clock_s
 
-    def _add_slice(self, task: Any) -> None:
-        self.tasks.append(task)
+    @property
+    def tasks(self) -> list[Task]:
+        return self.scheduler.tasks
 
     def _when_finished(self, callback: Callable[[], None]) -> None:
         self.compaction_waiters.append(callback)
@@ -238,10 +263,7 @@ class FakeNode:
             pass
 
     def run_slices(self) -> None:
-        while self.tasks:
-            task = self.tasks.pop(0)
-            if task.step():
-                self.tasks.append(task)
+        self.scheduler.run()
 
     def close(self) -> None:
         self.backend.close()

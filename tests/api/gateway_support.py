@@ -8,6 +8,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
+from api_support import ManualScheduler
+
 from raftkv.api.admission import check_client_version
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.pb import rpc_pb2
@@ -101,7 +103,7 @@ class Bench:
         self.calls: list[tuple[Call, bytes]] = []
         self.streams: list[Stream] = []
         self.loop = Loop()
-        self.tasks: list[Any] = []
+        self.scheduler = ManualScheduler()
         self.stats = Stats()
         routes = build_routes(
             [
@@ -114,8 +116,7 @@ class Bench:
         )
         checked = {path: method._replace(admit=check_client_version) for path, method in routes.items()}
         self.auth: Any = SimpleNamespace(enabled=False)
-        scheduler: Any = SimpleNamespace(add=self.tasks.append)
-        self.gateway = Gateway(checked, self.stats, self.auth, scheduler, self.loop, 1000, by_certificate=False)
+        self.gateway = Gateway(checked, self.stats, self.auth, self.scheduler, self.loop, 1000, by_certificate=False)
 
     def _raise(self, _call: Call, _message: bytes) -> None:
         raise ValueError("on purpose")

@@ -383,13 +383,13 @@ def test_a_long_range_is_refused_when_rights_change_while_it_is_read(guarded: Gu
     guarded.must(Kind.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
     request = rpc_pb2.RangeRequest(key=b"b", range_end=b"c")
     quiet, disturbed = guarded.call("KV/Range", request, "alice"), guarded.call("KV/Range", request, "alice")
-    tasks, guarded.node.tasks = guarded.node.tasks, []
+    tasks = guarded.node.tasks
     assert len(tasks) == 2, "both take more than one slice"
-    while tasks[0].step():
+    while guarded.node.scheduler.step(tasks[0]):
         pass
     assert len(rpc_pb2.RangeResponse.FromString(quiet.replies[0]).kvs) == 20_001
     guarded.change_something()
-    while tasks[1].step():
+    while guarded.node.scheduler.step(tasks[1]):
         pass
     assert disturbed.failure == OLD
     assert not disturbed.replies

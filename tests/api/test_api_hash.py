@@ -122,6 +122,6 @@ def test_nobody_waits_for_it_any_more(fake_node: FakeNode, monkeypatch: pytest.M
     history(fake_node)
     call = ask(fake_node)
     assert fake_node.backend.pin_count == 1
-    call.cancelled = True
+    call.cancel()
     fake_node.run_slices()
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)

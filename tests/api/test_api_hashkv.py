@@ -15,6 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.upkeep.compaction_hashes import KEPT, MAX_OVERTAKEN
+from raftkv.steps import run_to_end
 
 
 def ask(node: FakeNode, revision: int = 0) -> Any:
@@ -46,7 +47,7 @@ def test_what_is_written_meanwhile_is_not_hashed(fake_node: FakeNode) -> None:
 
 def test_nobody_waits_for_it_any_more(fake_node: FakeNode) -> None:
     call = ask(fake_node)
-    call.cancelled = True
+    call.cancel()
     fake_node.run_slices()
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)
 
@@ -80,10 +81,9 @@ def _compact(node: FakeNode, revision: int) -> None:
 
 def _finish(node: FakeNode) -> None:
     """As the compactor does it."""
-    while not node.compactor.hashes.step():
-        pass
-    while not node.store.compaction.step(node.backend.begin_write()):
-        pass
+    run_to_end(node.compactor.hashes.steps())
+    while node.store.compaction.pending:
+        node.store.compaction.remove_batch(node.backend.begin_write())
 
 
 def test_a_hash_outlives_the_compaction_of_its_revision(fake_node: FakeNode) -> None:
@@ -124,12 +124,13 @@ def test_compactions_that_come_too_fast_are_not_hashed(fake_node: FakeNode) -> N
     """What they remove has to go."""
     fake_node.put(*[b"1"] * 20)
     hashes = fake_node.compactor.hashes
+    steps = hashes.steps()
     for revision in range(12, 12 + MAX_OVERTAKEN + 1):
         _compact(fake_node, revision)
-        assert not hashes.step()
+        next(steps)
     _compact(fake_node, 20)
     assert hashes.awaits(20)
-    assert hashes.step()
+    assert list(steps) == []
     assert (hashes.awaits(20), hashes.find(20)) == (False, None)
     _compact(fake_node, 21)
     _finish(fake_node)

@@ -131,7 +131,7 @@ def test_a_compaction_overtakes_who_reads_slowly(fake_node: FakeNode) -> None:
 def test_nobody_waits_for_it_any_more(fake_node: FakeNode) -> None:
     """PY-04: while it sends, and while it counts."""
     sending, counting = ask(fake_node), ask(fake_node, limit=2)
-    fake_node.tasks[1].step()
+    fake_node.scheduler.step(fake_node.tasks[1])
     assert fake_node.backend.pin_count == 1
     sending.cancel()
     counting.cancel()

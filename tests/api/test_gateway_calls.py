@@ -179,11 +179,11 @@ def test_a_long_reply_is_written_in_slices(bench: Bench, monkeypatch: pytest.Mon
     asked, call = bench.put()
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(100)) for number in range(2000)]
     call.reply(rpc_pb2.RangeResponse(kvs=kvs, count=2000).SerializeToString())
-    [task] = bench.tasks
-    assert task.step()
+    [task] = bench.scheduler.tasks
+    assert bench.scheduler.step(task)
     assert asked.answers == []
     monkeypatch.setattr(gateway_call, "SLICE_S", 10.0)
-    assert not task.step()
+    assert not bench.scheduler.step(task)
     status, body = asked.answer()
     assert (status, body["count"], len(body["kvs"])) == (200, "2000", 2000)
 
@@ -192,7 +192,7 @@ def test_a_long_reply_that_nobody_waits_for(bench: Bench) -> None:
     asked, call = bench.put()
     call.reply(reply(prev_kv=kv_pb2.KeyValue(value=bytes(100_000))))
     asked.exchange.disconnect()
-    assert not bench.tasks[0].step()
+    assert bench.scheduler.tasks == []
 
 
 # --- metadata -----------------------------------------------------------------------------------------------------

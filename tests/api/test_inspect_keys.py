@@ -20,11 +20,13 @@ from raftkv.mvcc.usage import prefix_of
 from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.scheduler import Scheduler
 
 
 def keys_of(node: FakeNode, loop: Any = None) -> Keys:
     """`loop`: only Inspect.Value decodes in a thread."""
-    return Keys(node.context(), node.store, node.backend, node.scheduler, loop)
+    scheduler = node.scheduler if loop is None else Scheduler(loop, lambda failure: pytest.fail(str(failure)))
+    return Keys(node.context(), node.store, node.backend, scheduler, loop)
 
 
 def children_of(node: FakeNode, prefix: bytes = b"", **more: Any) -> pb.ChildrenResponse:
@@ -119,7 +121,7 @@ def test_large_values_are_looked_at_one_by_one(fake_node: FakeNode) -> None:
     keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
     [task] = fake_node.tasks
     steps = 1
-    while task.step():
+    while fake_node.scheduler.step(task):
         steps += 1
     assert steps == 5
     assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 5
@@ -187,10 +189,8 @@ def test_a_value_that_cannot_be_decoded_is_refused(fake_node: FakeNode, monkeypa
 
     async def ask() -> None:
         loop = asyncio.get_running_loop()
-        answered = loop.create_future()
-        call.when_closed(lambda: answered.set_result(None))
         keys_of(fake_node, loop).value(call, pb.ValueRequest(key=b"k"), b"")
-        await asyncio.wait_for(answered, 10)
+        await until(lambda: call.failure)
 
     asyncio.run(ask())
     assert "division by zero" in call.failure[1]

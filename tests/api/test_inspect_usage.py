@@ -60,7 +60,7 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     )
     [task] = fake_node.tasks
     steps = 1
-    while task.step():
+    while fake_node.scheduler.step(task):
         steps += 1
     assert steps == 3, "one for the keys, and one for every two values"
     assert found(call) == {b"": (1, 4)}

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from api_support import ManualScheduler
 
 from raftkv.api.gateway import call as gateway_call
 from raftkv.api.gateway.call import GatewayCall, WholeAnswer
@@ -56,14 +57,13 @@ class Scene:
         monkeypatch.setattr(gateway_call, "_PIECES_PER_LOOK", 4)
         ticks = iter(range(1 << 30))  # so that every slice is one look
         monkeypatch.setattr(gateway_call, "monotonic", lambda: next(ticks) * gateway_call.SLICE_S * 0.6)
-        self.tasks: list[Any] = []
         self.outlet: Any = Outlet()
-        scheduler: Any = SimpleNamespace(add=self.tasks.append)
+        self.scheduler = ManualScheduler()
         self.exchange = HttpExchange("POST", "/v3/kv/range", [], b"", "peer", None, self.respond, self.outlet)
         method: Any = SimpleNamespace(path="/etcdserverpb.KV/Range")
         answer = WholeAnswer(self.exchange, [])
         stats = Stats().of_method(b"/etcdserverpb.KV/Range", None)
-        self.call = GatewayCall(self.exchange, method, {}, binding, answer, stats, scheduler)
+        self.call = GatewayCall(self.exchange, method, {}, binding, answer, stats, self.scheduler)
         self.responded: list[int] = []
         self.gone = 0
 
@@ -77,11 +77,7 @@ class Scene:
         self.call.reply_in_parts(list(PARTS), self.left)
 
     def run(self, slices: int = 1000) -> None:
-        while self.tasks and slices:
-            slices -= 1
-            task = self.tasks.pop(0)
-            if task.step():
-                self.tasks.append(task)
+        self.scheduler.run(slices)
 
 
 @pytest.fixture
@@ -137,7 +133,7 @@ def test_nothing_is_forgotten_when_the_call_ends_early(scene: Scene, slices: int
 def test_a_call_that_has_ended_takes_nothing(scene: Scene) -> None:
     scene.exchange.disconnect()
     scene.reply()
-    assert (scene.gone, scene.tasks) == (SIZE, [])
+    assert (scene.gone, scene.scheduler.tasks) == (SIZE, [])
 
 
 def test_text_is_looked_through_before_the_answer_begins(monkeypatch: pytest.MonkeyPatch) -> None:

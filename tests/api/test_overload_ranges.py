@@ -169,7 +169,7 @@ def test_a_range_that_was_given_up_in_the_line_is_not_read(node: FakeNode, kv: A
 def test_a_range_that_is_given_up_while_it_is_read_gives_back_everything(node: FakeNode, kv: Any) -> None:
     """RNG-20: by its deadline, or because the client went."""
     call = ask(kv)
-    node.tasks[0].step()
+    node.scheduler.step(node.tasks[0])
     assert node.backend.pin_count == 1
     assert node.list_budget.in_flight_bytes > 0
     call.cancel()

@@ -22,6 +22,7 @@ from raftkv.membership import Member, Members
 from raftkv.mvcc import RangeQuery, Store
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
+from raftkv.steps import run_to_end
 from raftkv.wire import decode_conf_state, encode_conf_state
 
 MEMBER_ID = 7
@@ -105,10 +106,8 @@ class Machine:
 
     def hash(self) -> tuple[int, int, int]:
         """HashKV of the newest revision: (hash, compact revision, hash revision)."""
-        scan = self.store.hash_scan(self.backend.read(), 0)
-        while not scan.step():
-            pass
-        return scan.result()[:3]
+        hashed = run_to_end(self.store.hash_kv(self.backend.read, 0))
+        return hashed[:3]
 
     def install_copy_of(self, other: Machine) -> None:
         """A snapshot replaces the store while the process runs (RF-45)."""

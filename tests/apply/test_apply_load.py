@@ -107,16 +107,16 @@ def test_store_is_that_of_the_copy(both: tuple[Machine, Machine]) -> None:
 def test_unfinished_compaction_of_the_copy_continues() -> None:
     old, new = Machine(), Machine()
     fill_old(old)
-    while not old.store.compaction.step(old.backend.begin_write()):
-        pass
+    while old.store.compaction.pending:
+        old.store.compaction.remove_batch(old.backend.begin_write())
     fill_new(new)
-    new.store.compaction.step(new.backend.begin_write(), max_events=1)
+    new.store.compaction.remove_batch(new.backend.begin_write(), max_events=1)
     new.backend.commit()
     old.install_copy_of(new)
     assert (old.store.compacted_revision, old.store.compaction.finished) == (4, -1)
     for each in (old, new):
-        while not each.store.compaction.step(each.backend.begin_write(), max_events=1):
-            pass
+        while each.store.compaction.pending:
+            each.store.compaction.remove_batch(each.backend.begin_write(), max_events=1)
     assert old.hash() == new.hash()
     assert old.content()["events"] == new.content()["events"]
     old.close()

@@ -177,7 +177,7 @@ def test_values_of_an_interval_are_compared_in_steps(monkeypatch: pytest.MonkeyP
         machine.applier.apply([entry(1, [put(b"k%02d" % number, bytes(50_000)) for number in range(20)])])
         reading = ReadOnlyTxn(machine.store, machine.backend.read(), rpc_pb2.TxnRequest(compare=[compare]))
         steps = 1
-        while not reading.step():
+        for _ in reading.steps():
             steps += 1
         assert steps == 11
         assert rpc_pb2.TxnResponse.FromString(b"".join(reading.pieces())).succeeded

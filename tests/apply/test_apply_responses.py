@@ -165,7 +165,7 @@ def test_a_read_only_txn_begins_no_range_past_its_limit(member):
 
     def read(request):
         scan = ReadOnlyTxn(machine.store, machine.backend.read(), request, max_bytes=VALUE_BYTES)
-        while not scan.step():
+        for _ in scan.steps():
             pass
         return sum(map(len, scan.pieces()))
 

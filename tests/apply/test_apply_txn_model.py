@@ -167,7 +167,7 @@ def begin_reading(machine: Machine, request: rpc_pb2.TxnRequest) -> ReadOnlyTxn:
 
 def read_at_once(machine: Machine, request: rpc_pb2.TxnRequest) -> bytes:
     scan = begin_reading(machine, request)
-    while not scan.step():
+    for _ in scan.steps():
         pass
     return b"".join(scan.pieces())
 
@@ -196,11 +196,13 @@ def test_read_only_transaction_in_steps_reads_one_state(
         patch.setattr(module, "MAX_WALKS", max_walks)
         patch.setattr(in_slices, "SLICE_KEYS", slice_keys)
         scan = begin_reading(machine, request)
-        if not scan.step():
+        steps = scan.steps()
+        next(steps, None)
+        if not scan.is_done:
             scan.txn = machine.backend.pin().txn
             machine.apply(put(b"a", b"later"), put(b"aa", b"later"), delete(b"b"), put(b"new", b"later"))
             machine.apply(compact(machine.store.current_revision))
-            while not scan.step():
+            for _ in steps:
                 assert scan.expected_bytes >= scan.held_bytes
         assert b"".join(scan.pieces()) == wanted
         assert scan.held_bytes <= len(wanted)

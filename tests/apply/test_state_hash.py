@@ -219,7 +219,7 @@ def _agree(machine: Machine, expected: dict[int, int]) -> None:
 
 
 def _compact_a_little(machine: Machine) -> None:
-    machine.store.compaction.step(machine.backend.begin_write(), max_events=1)
+    machine.store.compaction.remove_batch(machine.backend.begin_write(), max_events=1)
 
 
 def _checkpoint(machine: Machine) -> None:

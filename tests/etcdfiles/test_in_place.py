@@ -28,6 +28,7 @@ from raftkv.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directo
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
 from raftkv.server import boot
 from raftkv.server.offline.in_place import convert_in_place
+from raftkv.steps import run_to_end
 
 
 def identity(data_dir: Path) -> tuple[int, int]:
@@ -38,10 +39,8 @@ def identity(data_dir: Path) -> tuple[int, int]:
 def state(config: Config) -> tuple[int, int, int, int]:
     """(member id, cluster id, revision, hash of the keys)."""
     with closing(boot(config)) as member:
-        scan = member.store.hash_scan(member.backend.read(), 0)
-        while not scan.step():
-            pass
-        return member.member_id, member.cluster_id, member.store.current_revision, scan.result().hash
+        hashed = run_to_end(member.store.hash_kv(member.backend.read, 0))
+        return member.member_id, member.cluster_id, member.store.current_revision, hashed.hash
 
 
 def rejected(config: Config, message: str) -> None:

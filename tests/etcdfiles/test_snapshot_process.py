@@ -41,8 +41,8 @@ class Member:
             writer.end()
         writer.finish()
         self.store.schedule_compaction(txn, self.store.current_revision)
-        while not self.store.compaction.step(txn):
-            pass
+        while self.store.compaction.pending:
+            self.store.compaction.remove_batch(txn)
         self.store.flush(txn)
         self.backend.make_durable()  # commits, and lets go of the pages of the last checkpoint
         txn = self.backend.read()

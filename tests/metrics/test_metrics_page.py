@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from raftkv.api.pages import metrics_page as module
-from raftkv.api.pages.metrics_page import SLICE_S, _Scrape
+from raftkv.api.pages.metrics_page import SLICE_S, _scrape
 from raftkv.metrics import Descriptors, process_text
+from raftkv.steps import Steps
 
 
 class Request:
@@ -22,9 +23,9 @@ class Request:
         self.answers.append((status, dict(headers)["content-type"], body))
 
 
-def make(pieces: Iterator[str]) -> tuple[_Scrape, Request, list[float]]:
+def make(pieces: Iterator[str]) -> tuple[Steps[None], Request, list[float]]:
     request, took = Request(), list[float]()
-    return _Scrape(request, pieces, took.append), request, took
+    return _scrape(request, pieces, took.append), request, took
 
 
 class Clock:
@@ -50,7 +51,7 @@ def test_a_long_page_is_written_in_slices(clock: Clock) -> None:
     """Other work can run after each slice."""
     scrape, request, took = make(clock.pieces(5, SLICE_S * 1.2))
     steps = 1
-    while scrape.step():
+    for _ in scrape:
         assert not request.answers
         steps += 1
     assert steps == 6, "one piece in each, and one to see that there are no more"
@@ -60,7 +61,7 @@ def test_a_long_page_is_written_in_slices(clock: Clock) -> None:
 
 def test_a_short_page_needs_one() -> None:
     scrape, request, took = make(iter(["a 1\n", "", "b 2\n"]))
-    assert not scrape.step()
+    assert list(scrape) == []
     assert request.answers[0][2] == b"a 1\nb 2\n"
     assert len(took) == 1
 
@@ -71,7 +72,7 @@ def test_a_figure_that_cannot_be_read_does_not_end_the_member(caplog: pytest.Log
         raise RuntimeError("our mistake")
 
     scrape, request, took = make(broken())
-    assert not scrape.step()
+    assert list(scrape) == []
     [(status, _, body)] = request.answers
     assert (status, len(took)) == (500, 1)
     assert b"a 1" not in body

@@ -19,6 +19,7 @@ from raftkv.mvcc.frames import KeyState, parse_event
 from raftkv.mvcc.query import ASCEND, CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
 from raftkv.mvcc.scan import RangeScan
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.steps import run_to_end
 
 SORT_FIELDS = {KEY: "key", VERSION: "version", CREATE: "create", MOD: "mod", VALUE: "value"}
 
@@ -99,15 +100,14 @@ class Disk:
 
     def compact_step(self, max_events: int = 1000) -> bool:
         with self.write() as txn:
-            return self.store.compaction.step(txn, max_events)
+            self.store.compaction.remove_batch(txn, max_events)
+            return not self.store.compaction.pending
 
     def hash(self, revision: int = 0) -> tuple[int, int, int]:
         """(hash, compact revision, hash revision)."""
         with self.read() as txn:
-            scan = self.store.hash_scan(txn, revision)
-            while not scan.step():
-                pass
-            return scan.result()[:3]
+            hashed = run_to_end(self.store.hash_kv(lambda: txn, revision))
+            return hashed[:3]
 
     def problems(self) -> list[str]:
         with self.read() as txn:
@@ -127,7 +127,7 @@ def response(result: RangeResult) -> rpc_pb2.RangeResponse:
 
 
 def run(scan: RangeScan) -> RangeResult:
-    while not scan.step():
+    for _ in scan.steps():
         pass
     return scan.result()
 

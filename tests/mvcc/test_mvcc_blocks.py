@@ -129,6 +129,6 @@ def test_a_pinned_scan_counts_with_the_counters_of_its_start(small_blocks: Disk)
     with disk.read() as txn:
         scan = RangeScan(disk.store, txn, RangeQuery(b"k", b"l", limit=2), disk.store.current_revision)
         disk.delete(b"k", b"l")
-        while not scan.step():
+        for _ in scan.steps():
             pass
         assert scan.result().total == 50

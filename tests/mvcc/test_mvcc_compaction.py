@@ -62,7 +62,7 @@ def test_cmp08_it_resumes_after_a_crash(disk: Disk) -> None:
     assert not disk.compact_step(5)
     left = len(kept(disk))
     torn = disk.write()
-    disk.store.compaction.step(torn, 5)
+    disk.store.compaction.remove_batch(torn, 5)
     torn.abort()
     disk.load()
     assert len(kept(disk)) == left

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 import pytest
 from mvcc_support import Disk
 
-from raftkv.apply.store_hash import StoreHash
+from raftkv.apply.store_hash import hash_store
 from raftkv.backend.schema import CURRENT_HEADER_BYTES, REVISION_BYTES, Meta
 from raftkv.mvcc import Store, conversion, packing
+from raftkv.steps import run_to_end
 
 LONG_KEY = b"/registry/" + b"long/" * 300
 TEXT = b'{"kind": "Pod", "status": "Running"}, '
@@ -49,7 +50,8 @@ def tables_of(disk: Disk) -> dict[str, list[tuple[bytes, bytes]]]:
 
 def convert_step(disk: Disk) -> bool:
     with disk.write() as txn:
-        return disk.store.conversion.step(txn)
+        disk.store.conversion.convert_batch(txn)
+        return not disk.store.conversion.pending
 
 
 @pytest.fixture
@@ -95,10 +97,7 @@ def test_the_checksum_of_the_whole_store_stays_that_of_the_first_release(disk: D
 
 def checksum(disk: Disk) -> int:
     with disk.read() as txn:
-        scan = StoreHash(txn, disk.tables)
-        while not scan.step():
-            pass
-        return scan.result()
+        return run_to_end(hash_store(txn, disk.tables))
 
 
 @pytest.mark.usefixtures("small_slices")
@@ -108,7 +107,7 @@ def test_an_aborted_step_is_done_again(disk: Disk) -> None:
     make_format_1(disk)
     while disk.store.conversion.pending:
         txn = disk.write()
-        disk.store.conversion.step(txn)
+        disk.store.conversion.convert_batch(txn)
         txn.abort()
         disk.load()
         convert_step(disk)

@@ -4,11 +4,12 @@ import random
 from time import process_time
 
 import pytest
-from mvcc_support import Disk, response, run
+from mvcc_support import Disk, response
 
 from raftkv.mvcc import RangeQuery, frame_cache, scan
 from raftkv.mvcc.frame_cache import FrameCache
 from raftkv.mvcc.frames import frame
+from raftkv.steps import run_to_end
 
 pytestmark = pytest.mark.sources
 
@@ -146,7 +147,7 @@ def test_a_list_that_a_write_has_overtaken_leaves_nothing(disk: Disk) -> None:
     with disk.read() as txn:
         scan = disk.store.scan(txn, RangeQuery(b"0", b"1"))
         disk.put(b"005", b"new")
-        while not scan.step():
+        for _ in scan.steps():
             pass
     assert len(disk.store.frame_cache) == 0
     assert disk.range(b"005").kvs[0].value == b"new"
@@ -160,8 +161,10 @@ def test_a_long_list_keeps_keys_that_a_compaction_has_removed(disk: Disk, monkey
         disk.put(key)
     with disk.read() as snapshot:
         long_list = disk.store.scan(snapshot, RangeQuery(b"a", b"d"))
-        long_list.step()
+        steps = long_list.steps()
+        next(steps)
         disk.delete(b"b")
         disk.compact(disk.put(b"other"))
         assert disk.keys(b"b", b"d") == [b"c"]
-        assert [kv.key for kv in response(run(long_list)).kvs] == [b"a", b"b", b"c"]
+        run_to_end(steps)
+        assert [kv.key for kv in response(long_list.result()).kvs] == [b"a", b"b", b"c"]

@@ -59,8 +59,7 @@ def test_a_step_is_bounded_in_bytes_that_are_hashed(disk: Disk) -> None:
     for number in range(20):
         disk.put(b"%d" % number, bytes(500_000))
     with disk.read() as txn:
-        scan = disk.store.hash_scan(txn, 0)
-        assert not scan.step()
+        assert list(disk.store.hash_kv(lambda: txn, 0)), "more than one step"
 
 
 @pytest.mark.differential

@@ -263,7 +263,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
     @rule(events=st.integers(1, 20), crash=st.sampled_from([False, False, True]))
     def compact_some(self, events: int, crash: bool) -> None:
         txn = self.disk.write()
-        self.disk.store.compaction.step(txn, events)
+        self.disk.store.compaction.remove_batch(txn, events)
         if crash:
             txn.abort()
             self.disk.load()

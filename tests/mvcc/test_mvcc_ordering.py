@@ -86,7 +86,7 @@ def test_pieces_of_a_sorted_range_are_bounded(
     with disk.read() as txn:
         whole = response(disk.store.range(txn, query))
         scan = disk.store.scan(txn, query)
-        while not scan.step():
+        for _ in scan.steps():
             assert scan.held_bytes == 0 or scan.expected_bytes >= scan.held_bytes
         pieces = list(scan.pieces())
     parsed = [type(whole).FromString(piece) for piece in pieces]
@@ -104,7 +104,7 @@ def test_a_small_limit_keeps_little(disk: Disk, monkeypatch: pytest.MonkeyPatch)
         query = RangeQuery(b"k", b"l", limit=1, **options)  # type: ignore[arg-type]
         with disk.read() as txn:
             scan = disk.store.scan(txn, query)
-            while not scan.step():
+            for _ in scan.steps():
                 assert scan.held_bytes < 20_000
                 assert scan.expected_bytes < 20_000
             assert scan.result().returned == 1

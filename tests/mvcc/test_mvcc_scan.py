@@ -25,7 +25,7 @@ def steps(disk: Disk, query: RangeQuery) -> int:
     with disk.read() as txn:
         scan = disk.store.scan(txn, query)
         taken = 1
-        while not scan.step():
+        for _ in scan.steps():
             taken += 1
         return taken
 
@@ -117,12 +117,13 @@ def test_a_scan_goes_on_in_another_transaction_of_the_same_snapshot(
     monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
     first = disk.read()
     scan = disk.store.scan(first, RangeQuery(b"k", b"l"))
-    assert not scan.step()
+    scanning = scan.steps()
+    next(scanning)
     pinned = disk.env.begin()
     scan.txn = pinned
     first.abort()
     revision = disk.delete(b"k", b"l")
-    while not scan.step():
+    for _ in scanning:
         pass
     result = scan.result()
     assert len(response(result).kvs) == 30

@@ -48,7 +48,8 @@ class Member:
         done = False
         while not done:
             txn = self.backend.begin_write()
-            done = self.store.compaction.step(txn, 3)
+            self.store.compaction.remove_batch(txn, 3)
+            done = not self.store.compaction.pending
             self.backend.commit()
 
     def catch_up(self) -> None:

@@ -8,6 +8,7 @@ import pytest
 from server_support import FakeLoop
 
 from raftkv.backend import NoSpaceError
+from raftkv.server.scheduler import Scheduler
 from raftkv.server.upkeep.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
 
 SLICE_EVENTS = 5
@@ -33,19 +34,18 @@ class Scene:
         self.commits = 0
         self.poisoned: list[Exception] = []
         this: Any = self
-        self.compactor = Compactor(this.loop, this, this, SLICE_EVENTS, PAUSE_S, self.fatal.append)
+        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, SLICE_EVENTS, PAUSE_S)
 
     @property
     def pending(self) -> bool:
         return self.slices > 0
 
-    def step(self, _txn: object, max_events: int) -> bool:
+    def remove_batch(self, _txn: object, max_events: int) -> None:
         assert max_events == SLICE_EVENTS
         if self.failure is not None:
             raise self.failure
         self.slices -= 1
         self.done += 1
-        return not self.pending
 
     def begin_write(self) -> object:
         return object()

@@ -157,8 +157,8 @@ def test_bump_and_mark(directory: Path, snapshot: Path) -> None:
         found = store.get(txn, b"k019")
         assert found is not None
         assert (found.value, found.mod) == (b"v99", 101)
-        while not store.compaction.step(member.backend.begin_write()):
-            pass
+        while store.compaction.pending:
+            store.compaction.remove_batch(member.backend.begin_write())
         assert check(member.backend.read(), store) == []
         assert store.live_keys == 41
     with booted(settings) as member:

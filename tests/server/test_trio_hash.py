@@ -7,17 +7,15 @@ from pathlib import Path
 from trio_support import Seat, Trio, play, until
 
 from raftkv.apply import NOSPACE, Kind
-from raftkv.apply.store_hash import StoreHash
+from raftkv.apply.store_hash import hash_store
 from raftkv.pb import rpc_pb2
+from raftkv.steps import run_to_end
 
 
 def hash_of(seat: Seat) -> int:
     pin = seat.node.backend.pin()
     try:
-        scan = StoreHash(pin.txn, seat.node.backend.tables)
-        while not scan.step():
-            pass
-        return scan.result()
+        return run_to_end(hash_store(pin.txn, seat.node.backend.tables))
     finally:
         pin.close()
 

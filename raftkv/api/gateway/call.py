@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from google.protobuf.message import Message
 
 from raftkv.api.gateway.byte_strings import NotTextError
-from raftkv.api.gateway.forms import TEXT, Form
+from raftkv.api.gateway.forms import TEXT
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE, Release, StreamReceiver, UnaryWaiter
+from raftkv.server.scheduler import Signal
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,7 +28,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Method
     from raftkv.rpc.stats import MethodStats
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.server.scheduler import Job, Scheduler, Task
+    from raftkv.steps import Steps
 
 _log = logging.getLogger(__name__)
 
@@ -193,7 +195,9 @@ class GatewayCall:
         "_response",
         "_scheduler",
         "_stats",
+        "_task",
         "_timer",
+        "_writable",
         "cancelled",
         "deadline",
         "done",
@@ -233,6 +237,9 @@ class GatewayCall:
         self._stats = stats
         self._scheduler = scheduler
         self._receiver: StreamReceiver | None = None
+        self._task: Task | None = None
+        """Converts a long response. The end of the call cancels it."""
+        self._writable = Signal()
         self._timer: asyncio.TimerHandle | None = None
         stats.started += 1
         exchange.on_closed = self._on_disconnect
@@ -257,8 +264,7 @@ class GatewayCall:
             return
         self._stats.sent += 1
         if len(message) > LONG_REPLY_BYTES:
-            self._receiver = None  # for the handler the call is answered
-            self._scheduler.add(_LongReply(self, self._form.pieces(self._response.FromString(message))))
+            self._start(self._write_whole(self._form.pieces(self._response.FromString(message))))
             return
         try:
             text = self._form.to_json(self._response.FromString(message))
@@ -273,12 +279,9 @@ class GatewayCall:
             release(sum(map(len, parts)))
         elif isinstance(self._answer, WholeAnswer):
             self._stats.sent += 1
-            receiver: Any = _PartedReply(
-                self, self._answer, self._form, self._response, parts, release, self._scheduler
-            )
-            self._receiver = receiver
             self._exchange.on_writable = self.on_writable
-            self._scheduler.add(receiver)
+            self._start(self._write_parts(self._answer, deque(parts), release))
+            parts.clear()
         else:  # a WebSocket message begins with its length, so it must be whole
             release(sum(map(len, parts)))
             self.reply(b"".join(parts))
@@ -308,7 +311,7 @@ class GatewayCall:
         except NotTextError as refusal:
             self._is_refused = True
             # Not now: the handler is still sending, and does not expect the call to end in the middle.
-            self._scheduler.add(_Refusal(self, refusal))
+            self._scheduler.start(self._refuse_later(refusal))
             return True
         if self._answer.send(text):
             return True
@@ -356,10 +359,63 @@ class GatewayCall:
             _log.exception("handler raised", extra={"kv": {"method": self.method.path, "peer": self.peer}})
             self.fail(Code.INTERNAL, "internal error")
 
+    # --- long responses
+
+    def _start(self, job: Job) -> None:
+        self._receiver = None  # for the handler the call has ended
+        self._task = self._scheduler.start(self._guarded(job))
+
+    def _guarded(self, job: Job) -> Job:
+        try:
+            yield from job
+        except NotTextError as refusal:
+            self.refuse(refusal)
+        except Exception:
+            _log.exception("cannot write a reply as JSON", extra={"kv": {"method": self.method.path}})
+            self.fail(Code.INTERNAL, "internal error")
+
+    def _write_whole(self, pieces: Iterator[str]) -> Steps[None]:
+        """At the end the text is in memory twice, because the response begins with its length."""
+        texts, more = [], True
+        while more:
+            yield
+            text, more = _some_of(pieces)
+            texts.append(text)
+        self.finish_reply("".join(texts))
+
+    def _write_parts(self, answer: WholeAnswer, parts: deque[bytes], release: Release) -> Job:
+        """Each part becomes JSON only when the client has taken the one before."""
+
+        def messages() -> Iterator[Message]:
+            while parts:
+                yield self._response.FromString(parts[0])
+                release(len(parts.popleft()))
+
+        pieces = self._form.pieces_of_parts(messages())
+        if self._form is TEXT:
+            # Raise NotTextError before the response begins: later it could only be cut short.
+            checking = ("" for part in parts for _ in self._form.pieces(self._response.FromString(part)))
+            pieces = chain(checking, pieces)
+        try:
+            more = is_writable = True
+            while more:
+                yield None if is_writable else self._writable
+                text, more = _some_of(pieces)
+                is_writable = not text or answer.send_some(text)
+            self.finish()
+        finally:
+            if parts:
+                release(sum(map(len, parts)))
+
+    def _refuse_later(self, refusal: NotTextError) -> Steps[None]:
+        yield
+        self.refuse(refusal)
+
     # --- events
 
     def on_writable(self) -> None:
         self.full = False
+        self._writable.notify()
         if self._receiver is not None and not self.done:
             self.guard(self._receiver.on_writable)
 
@@ -382,6 +438,9 @@ class GatewayCall:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
 
     def _notify_closed(self) -> None:
         receiver, self._receiver = self._receiver, None
@@ -390,139 +449,6 @@ class GatewayCall:
 
 
 def _do_nothing() -> None: ...
-
-
-class _PartedReply:
-    """A large reply in parts. Each part becomes JSON only when the client has taken the one before."""
-
-    __slots__ = (
-        "_answer",
-        "_call",
-        "_form",
-        "_in_hand_bytes",
-        "_parts",
-        "_pieces",
-        "_release",
-        "_response",
-        "_scheduler",
-        "_waits_for_client",
-    )
-
-    def __init__(
-        self,
-        call: GatewayCall,
-        answer: WholeAnswer,
-        form: Form,
-        response: Any,
-        parts: list[bytes],
-        release: Release,
-        scheduler: Scheduler,
-    ) -> None:
-        self._call = call
-        self._answer = answer
-        self._form = form
-        self._response = response
-        self._parts = deque(parts)
-        parts.clear()
-        self._in_hand_bytes = 0
-        """Size of the part that is being written."""
-        self._release = release
-        self._scheduler = scheduler
-        self._pieces = form.pieces_of_parts(self._messages())
-        if form is TEXT:
-            self._pieces = chain(self._look_through(), self._pieces)
-        self._waits_for_client = False
-
-    def _look_through(self) -> Iterator[str]:
-        """Check all parts first. Raises NotTextError before the answer begins: later it could only be cut short."""
-        for part in self._parts:
-            for _ in self._form.pieces(self._response.FromString(part)):
-                yield ""
-
-    def _messages(self) -> Iterator[Message]:
-        while self._parts:
-            part = self._parts.popleft()
-            self._in_hand_bytes = len(part)
-            yield self._response.FromString(part)
-            self._report(self._in_hand_bytes)
-
-    def _report(self, size_bytes: int) -> None:
-        self._in_hand_bytes = 0
-        self._release(size_bytes)
-
-    def step(self) -> bool:
-        call = self._call
-        written = _write_some(call, self._pieces)
-        if written is None:
-            return False
-        text, more = written
-        has_room = not text or self._answer.send_some(text)
-        if not more:
-            call.finish()
-        self._waits_for_client = more and not has_room
-        return more and has_room
-
-    def on_writable(self) -> None:
-        if self._waits_for_client:
-            self._waits_for_client = False
-            self._scheduler.add(self)
-
-    def on_closed(self) -> None:
-        rest_bytes = self._in_hand_bytes + sum(map(len, self._parts))
-        self._parts.clear()
-        if rest_bytes:
-            self._report(rest_bytes)
-
-
-class _Refusal:
-    """Fails a stream, as a task among the slices."""
-
-    __slots__ = ("_call", "_refusal")
-
-    def __init__(self, call: GatewayCall, refusal: NotTextError) -> None:
-        self._call = call
-        self._refusal = refusal
-
-    def step(self) -> bool:
-        self._call.refuse(self._refusal)
-        return False
-
-
-class _LongReply:
-    """A long reply being converted to JSON, as a task among the slices. At the end its text is in memory twice, because
-    the answer begins with its length."""
-
-    __slots__ = ("_call", "_parts", "_pieces")
-
-    def __init__(self, call: GatewayCall, pieces: Iterator[str]) -> None:
-        self._call = call
-        self._pieces = pieces
-        self._parts: list[str] = []
-
-    def step(self) -> bool:
-        written = _write_some(self._call, self._pieces)
-        if written is None:
-            return False
-        text, more = written
-        self._parts.append(text)
-        if not more:
-            self._call.finish_reply("".join(self._parts))
-        return more
-
-
-def _write_some(call: GatewayCall, pieces: Iterator[str]) -> tuple[str, bool] | None:
-    """The next text of a reply, and whether there is more. None: the call has ended."""
-    if call.done:
-        return None
-    try:
-        return _some_of(pieces)
-    except NotTextError as refusal:
-        call.refuse(refusal)
-        return None
-    except Exception:
-        _log.exception("cannot write a reply as JSON", extra={"kv": {"method": call.method.path}})
-        call.fail(Code.INTERNAL, "internal error")
-        return None
 
 
 def _some_of(pieces: Iterator[str]) -> tuple[str, bool]:

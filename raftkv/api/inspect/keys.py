@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from functools import partial
 from secrets import token_bytes
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import EMPTY_KEY, refuse, status_of
-from raftkv.api.inspect.task import Task
-from raftkv.backend import BackendError
+from raftkv.api.errors import EMPTY_KEY, refuse
+from raftkv.api.inspect.task import start_inspection
 from raftkv.backend.schema import unpack_revision
 from raftkv.decoding.objects import last_manager
 from raftkv.decoding.secrets import Mask
 from raftkv.decoding.text import readable
-from raftkv.mvcc import MvccError, times
-from raftkv.mvcc.children import ChildrenScan
+from raftkv.mvcc import times
+from raftkv.mvcc.children import list_children
 from raftkv.mvcc.frames import parse_event
 from raftkv.mvcc.records import event_at, revisions_of
 from raftkv.mvcc.watch.range_index import prefix_end
 from raftkv.pb import inspect_pb2, kv_pb2
+from raftkv.server.scheduler import Signal
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.mvcc import Store
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.steps import Steps
 
 CHILDREN: Final = 500
 MOST_CHILDREN: Final = 5000
@@ -54,23 +55,20 @@ class Keys:
         self._scheduler = scheduler
         self._loop = loop
 
-    def _when_allowed(self, call: Call, key: bytes, range_end: bytes, then: Callable[[Any], None]) -> None:
+    def _when_allowed(self, call: Call, key: bytes, range_end: bytes, job: Job) -> None:
         """The same permission as for a Range."""
-        auth = self._context.auth
-        self._context.authorise(call, lambda identity: auth.check_read(identity, key, range_end), then, None)
+        auth, start = self._context.auth, partial(start_inspection, self._scheduler, call)
+        self._context.authorise(call, lambda identity: auth.check_read(identity, key, range_end), start, job)
 
     # --- Children -----------------------------------------------------------------------------------------------------
 
     def children(self, call: Call, request: inspect_pb2.ChildrenRequest, _message: bytes) -> None:
-        limit = min(request.limit, MOST_CHILDREN) if request.limit > 0 else CHILDREN
-        scan = ChildrenScan(self._store, request.prefix, request.start, limit)
-        task = Task(call, lambda: self._list(call, scan))
         end = prefix_end(request.prefix) or _TO_THE_END
-        self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, lambda _: self._scheduler.add(task))
+        self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, self._children(call, request))
 
-    def _list(self, call: Call, scan: ChildrenScan) -> bool:
-        if not scan.step(self._backend.read()):
-            return True
+    def _children(self, call: Call, request: inspect_pb2.ChildrenRequest) -> Steps[None]:
+        limit = min(request.limit, MOST_CHILDREN) if request.limit > 0 else CHILDREN
+        found, rest = yield from list_children(self._store, self._backend.read, request.prefix, request.start, limit)
         children = (
             inspect_pb2.Child(
                 name=each.name,
@@ -79,11 +77,10 @@ class Keys:
                 bytes=each.size_bytes,
                 mod_revision=each.revision,
             )
-            for each in scan.found
+            for each in found
         )
-        response = inspect_pb2.ChildrenResponse(children=children, next=scan.next or b"")
+        response = inspect_pb2.ChildrenResponse(children=children, next=rest or b"")
         call.reply(self._context.header_now() + response.SerializeToString())
-        return False
 
     # --- Changes ------------------------------------------------------------------------------------------------------
 
@@ -92,13 +89,10 @@ class Keys:
             refuse(call, EMPTY_KEY)
             return
         limit = min(request.limit, MOST_CHANGES) if request.limit > 0 else CHANGES
-        found = inspect_pb2.ChangesResponse()
-        pieces = self._changes(request.key, limit, found)
-        task = Task(call, lambda: self._add_changes(call, pieces, found))
-        self._when_allowed(call, request.key, b"", lambda _: self._scheduler.add(task))
+        self._when_allowed(call, request.key, b"", self._changes(call, request.key, limit))
 
-    def _changes(self, key: bytes, limit: int, found: inspect_pb2.ChangesResponse) -> Iterator[None]:
-        """Adds some in each step."""
+    def _changes(self, call: Call, key: bytes, limit: int) -> Steps[None]:
+        found = inspect_pb2.ChangesResponse()
         tables, compacted = self._backend.tables, max(0, self._store.compacted_revision)
         revisions = revisions_of(self._backend.read(), tables, key, compacted)
         wanted = [revision for revision, _ in zip(revisions, range(limit + 1), strict=False)]
@@ -110,12 +104,12 @@ class Keys:
                 yield
             txn = self._backend.read()
             if txn.get(revision, None, tables.events) is None:
-                return  # compacted meanwhile
+                break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
             looked_at_bytes += max(len(state.value), SLICE_BYTES // SLICE_CHANGES)
             main, _ = unpack_revision(revision)
             if not state.version and main <= compacted:
-                return  # a deletion that compaction has made unreadable
+                break  # a deletion that compaction has made unreadable
             found.changes.add(
                 revision=main,
                 is_delete=not state.version,
@@ -125,46 +119,36 @@ class Keys:
                 lease=state.lease,
                 manager=last_manager(state.value) if len(state.value) <= MOST_DECODED_BYTES else "",
             )
-
-    def _add_changes(self, call: Call, pieces: Iterator[None], found: inspect_pb2.ChangesResponse) -> bool:
-        for _ in pieces:
-            return True
         call.reply(self._context.header_now() + found.SerializeToString())
-        return False
 
     # --- Value --------------------------------------------------------------------------------------------------------
 
     def value(self, call: Call, request: inspect_pb2.ValueRequest, _message: bytes) -> None:
         if request.key:
-            self._when_allowed(call, request.key, b"", lambda _: self._read_value(call, request))
+            self._when_allowed(call, request.key, b"", self._value(call, request))
         else:
             refuse(call, EMPTY_KEY)
 
-    def _read_value(self, call: Call, request: inspect_pb2.ValueRequest) -> None:
+    def _value(self, call: Call, request: inspect_pb2.ValueRequest) -> Job:
         store = self._store
         revision = request.revision if request.revision > 0 else store.current_revision
         # A compaction keeps the newest change before it, and `changes` shows that. It is read as of the compaction.
         as_of = max(revision, store.compacted_revision)
-        try:
-            store.check_readable(as_of)
-            frame = store.frame_at(self._backend.read(), request.key, as_of)
-            kv = None if frame is None else kv_pb2.Event.FromString(frame).kv
-            if kv is None or kv.mod_revision > revision:
-                store.check_readable(revision)
-        except (MvccError, BackendError) as refusal:
-            refuse(call, status_of(refusal))
-            return
+        store.check_readable(as_of)
+        frame = store.frame_at(self._backend.read(), request.key, as_of)
+        kv = None if frame is None else kv_pb2.Event.FromString(frame).kv
+        if kv is None or kv.mod_revision > revision:
+            store.check_readable(revision)
         if kv is None:
             call.reply(self._context.header_now() + inspect_pb2.ValueResponse().SerializeToString())
             return
-
-        def reply() -> bool:
-            call.reply(self._context.header_now() + decoding.result())
-            return False
-
         # Large objects take many milliseconds, so a thread decodes them.
         decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)
-        decoding.add_done_callback(lambda _: Task(call, reply).step())
+        decoded = Signal()
+        decoding.add_done_callback(lambda _: decoded.notify())
+        if not decoding.done():
+            yield decoded
+        call.reply(self._context.header_now() + decoding.result())
 
 
 def _decoded(kv: kv_pb2.KeyValue, shows_secrets: bool) -> bytes:

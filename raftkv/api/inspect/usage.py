@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import Status, refuse, status_of
-from raftkv.api.inspect.task import Task
-from raftkv.backend import BackendError
-from raftkv.mvcc.usage import MOST_PREFIXES, TooManyPrefixesError, UsageScan
+from raftkv.api.errors import Status, refuse
+from raftkv.api.inspect.task import start_inspection
+from raftkv.mvcc.usage import MOST_PREFIXES, TooManyPrefixesError, count_usage
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.rpc.service import Call
     from raftkv.server.scheduler import Scheduler
+    from raftkv.steps import Steps
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
 _TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MOST_PREFIXES} prefixes: ask for less depth")
@@ -30,27 +31,19 @@ class Usage:
     def usage(self, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
         if request.depth < 1:
             refuse(call, NO_DEPTH)
-            return
-        try:
-            pin = self._backend.pin()
-        except BackendError as failure:
-            refuse(call, status_of(failure))
-            return
-        scan = UsageScan(pin.txn, self._backend.tables, request.prefix, request.depth)
+        else:
+            start_inspection(self._scheduler, call, self._count(call, request))
+
+    def _count(self, call: Call, request: inspect_pb2.UsageRequest) -> Steps[None]:
         header = self._context.header_now()
-        self._scheduler.add(Task(call, lambda: _go_on(call, header, scan), pin.close))
-
-
-def _go_on(call: Call, header: bytes, scan: UsageScan) -> bool:
-    try:
-        if not scan.step():
-            return True
-    except TooManyPrefixesError:
-        refuse(call, _TOO_DEEP)
-        return False
-    found = (
-        inspect_pb2.PrefixUsage(prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes)
-        for prefix, each in sorted(scan.found.items())
-    )
-    call.reply(header + inspect_pb2.UsageResponse(prefixes=found).SerializeToString())
-    return False
+        try:
+            with closing(self._backend.pin()) as pin:
+                found = yield from count_usage(pin.txn, self._backend.tables, request.prefix, request.depth)
+        except TooManyPrefixesError:
+            refuse(call, _TOO_DEEP)
+            return
+        prefixes = (
+            inspect_pb2.PrefixUsage(prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes)
+            for prefix, each in sorted(found.items())
+        )
+        call.reply(header + inspect_pb2.UsageResponse(prefixes=prefixes).SerializeToString())

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.inspect.task import Task
+from raftkv.api.inspect.task import start_inspection
 from raftkv.api.watch import WatchStream
 from raftkv.pb import inspect_pb2
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from raftkv.mvcc.watch import Watcher, WatchHub
     from raftkv.rpc.service import Call
     from raftkv.server.scheduler import Scheduler
+    from raftkv.steps import Steps
 
 SLICE_WATCHERS: Final = 1000
 _END: Final = b"\x00"
@@ -28,18 +29,17 @@ class Watchers:
         self._scheduler = scheduler
 
     def watchers(self, call: Call, request: inspect_pb2.WatchersRequest, _message: bytes) -> None:
-        search = _Search(call, self._context.header_now, self._hub, request.limit)
-        self._scheduler.add(Task(call, search.step))
+        start_inspection(self._scheduler, call, self._search(call, request.limit))
 
-
-class _Search:
-    def __init__(self, call: Call, header: Callable[[], bytes], hub: WatchHub, limit: int) -> None:
-        self._call = call
-        self._header = header
-        self._hub = hub
-        self._limit = limit
-        self._watchers = self._all()
-        self._found: list[inspect_pb2.Watcher] = []
+    def _search(self, call: Call, limit: int) -> Steps[None]:
+        found: list[inspect_pb2.Watcher] = []
+        for client, watcher in self._all():
+            found.append(self._describe(client, watcher))
+            if len(found) % SLICE_WATCHERS == 0:
+                yield
+        chosen = nlargest(limit, found, key=_lag) if 0 < limit < len(found) else sorted(found, key=_lag, reverse=True)
+        response = inspect_pb2.WatchersResponse(count=len(found), watchers=chosen)
+        call.reply(self._context.header_now() + response.SerializeToString())
 
     def _all(self) -> Iterator[tuple[Call, Watcher]]:
         """Of clients. Locks and elections that wait have watchers too, which are the member's own."""
@@ -48,15 +48,6 @@ class _Search:
                 for watcher in list(stream.watchers):
                     if watcher in stream.watchers:
                         yield stream.sink.call, watcher
-
-    def step(self) -> bool:
-        for _ in range(SLICE_WATCHERS):
-            pair = next(self._watchers, None)
-            if pair is None:
-                self._reply()
-                return False
-            self._found.append(self._describe(*pair))
-        return True
 
     def _describe(self, client: Call, watcher: Watcher) -> inspect_pb2.Watcher:
         first, end = watcher.interval
@@ -70,12 +61,6 @@ class _Search:
             revisions_behind=self._hub.revisions_behind(watcher),
             queued_bytes=client.queued_bytes,
         )
-
-    def _reply(self) -> None:
-        found, limit = self._found, self._limit
-        chosen = nlargest(limit, found, key=_lag) if 0 < limit < len(found) else sorted(found, key=_lag, reverse=True)
-        response = inspect_pb2.WatchersResponse(count=len(found), watchers=chosen)
-        self._call.reply(self._header() + response.SerializeToString())
 
 
 def _lag(watcher: inspect_pb2.Watcher) -> tuple[int, int]:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from raftkv.api.serving import Serving
     from raftkv.rpc.service import Routes
     from raftkv.server import Node
+    from raftkv.steps import Steps
 
 _log = logging.getLogger(__name__)
 
@@ -69,7 +70,7 @@ class MetricsPage:
         reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
 
     def _on_process_read(self, request: Request, reading: asyncio.Future[str]) -> None:
-        self._node.scheduler.add(_Scrape(request, self._pieces(reading), self._end))
+        self._node.scheduler.add(_scrape(request, self._pieces(reading), self._end))
 
     def _pieces(self, reading: asyncio.Future[str]) -> Iterator[str]:
         yield from self._exposition.pieces()
@@ -80,40 +81,21 @@ class MetricsPage:
         self._durations.observe(took_s)
 
 
-class _Scrape:
-    """One scrape, as a task among the slices."""
-
-    __slots__ = ("_end", "_parts", "_pieces", "_request", "_took_s")
-
-    def __init__(self, request: Request, pieces: Iterator[str], end: Callable[[float], None]) -> None:
-        self._request = request
-        self._pieces = pieces
-        self._end = end
-        self._parts: list[str] = []
-        self._took_s = 0.0
-
-    def step(self) -> bool:
-        began_s = perf_counter()
-        try:
-            more = self._go_on(began_s + SLICE_S)
-        except Exception:  # a bug here must not stop the member, as a slice that raises does
-            _log.exception("the metrics cannot be shown")
-            self._finish(500, b"the metrics cannot be shown; the log says why\n", began_s)
-            return False
-        if more:
-            self._took_s += perf_counter() - began_s
-        else:
-            self._finish(200, "".join(self._parts).encode(), began_s)
-        return more
-
-    def _go_on(self, until_s: float) -> bool:
-        for piece in self._pieces:
-            self._parts.append(piece)
-            if perf_counter() >= until_s:
-                return True
-        return False
-
-    def _finish(self, status: int, body: bytes, began_s: float) -> None:
-        content_type = CONTENT_TYPE if status == 200 else "text/plain; charset=utf-8"
-        self._request.respond(status, [("content-type", content_type)], body)
-        self._end(self._took_s + perf_counter() - began_s)
+def _scrape(request: Request, pieces: Iterator[str], end: Callable[[float], None]) -> Steps[None]:
+    """`end` gets the time that the steps took."""
+    parts: list[str] = []
+    took_s, began_s = 0.0, perf_counter()
+    try:
+        for piece in pieces:
+            parts.append(piece)
+            if (step_s := perf_counter() - began_s) >= SLICE_S:
+                took_s += step_s
+                yield
+                began_s = perf_counter()
+    except Exception:  # a bug here must not stop the member, as a job that raises does
+        _log.exception("the metrics cannot be shown")
+        body = b"the metrics cannot be shown; the log says why\n"
+        request.respond(500, [("content-type", "text/plain; charset=utf-8")], body)
+    else:
+        request.respond(200, [("content-type", CONTENT_TYPE)], "".join(parts).encode())
+    end(took_s + perf_counter() - began_s)

@@ -30,6 +30,7 @@ from raftkv.server.offline.from_etcd import is_of_etcd, open_database, verify_da
 from raftkv.server.offline.ownership import keeping_owner
 from raftkv.server.startup.bootstrap import boot
 from raftkv.server.startup.etcd_data import refuse_etcd_data
+from raftkv.steps import run_to_end
 
 if TYPE_CHECKING:
     from raftkv.backend import Backend, HotCopy
@@ -251,10 +252,7 @@ def _hash(path: Path, revision: int) -> HashResult:
     with SavedStore(path) as opened:
         store = Store(opened.tables)
         store.load(opened.txn)
-        scan = store.hash_scan(opened.txn, revision)
-        while not scan.step():
-            pass
-        return scan.result()
+        return run_to_end(store.hash_kv(lambda: opened.txn, revision))
 
 
 def _verified(path: Path, progress: Progress | None) -> SnapshotFile:

@@ -29,6 +29,7 @@ from raftkv.lease import Lessor
 from raftkv.mvcc import Store
 from raftkv.paths import is_directory
 from raftkv.server.offline.etcd_entries import apply_entries
+from raftkv.steps import run_to_end
 
 if TYPE_CHECKING:
     from raftkv.backend.copies.snapshot_file import Progress
@@ -150,11 +151,9 @@ def _forget_position(backend: Backend) -> None:
     store = Store(backend.tables)
     for part in (store, Lessor(backend.tables), AuthStore(backend.tables)):
         part.load(backend.read())  # what would prevent a start must be found now
-    scan = store.hash_scan(backend.read(), 0)
-    while not scan.step():
-        pass
+    hashed = run_to_end(store.hash_kv(backend.read, 0))
     backend.reserve(_ROOM_BYTES)
     txn, meta = backend.begin_write(), backend.tables.meta
-    txn.put(Meta.STATE_HASH, pack_u64(scan.result().hash), db=meta)
+    txn.put(Meta.STATE_HASH, pack_u64(hashed.hash), db=meta)
     txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION), db=meta)
     backend.commit()

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.backend import NoSpaceError
+from raftkv.server.upkeep.background_writer import BackgroundWriter
 
 if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.mvcc import Store
+    from raftkv.server.scheduler import Job, Scheduler
 
 _log = logging.getLogger(__name__)
 
@@ -23,66 +23,41 @@ PAGES_PER_SLICE: Final = 1500
 """Each record may copy a leaf page; large values need pages for their bytes too."""
 
 
-class Converter:
+class Converter(BackgroundWriter):
     """`wake` starts it, after the start of the member and after its store was replaced."""
 
-    __slots__ = ("_backend", "_loop", "_on_failed", "_paused", "_store", "_working")
+    __slots__ = ("_scheduler", "_store", "_working")
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, backend: Backend, store: Store, on_failed: Callable[[Exception], None]
-    ) -> None:
-        self._loop = loop
-        self._backend = backend
+    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store) -> None:
+        super().__init__(backend)
+        self._scheduler = scheduler
         self._store = store
-        self._on_failed = on_failed
         self._working = False
-        self._paused = False
 
     def wake(self) -> None:
-        if self._store.conversion.pending and not (self._working or self._paused):
+        if self._store.conversion.pending and not self._working:
             self._working = True
             _log.info("converting the store to the current format in the background")
-            self._loop.call_soon(self._step)
-
-    def pause(self) -> None:
-        self._paused = True
-
-    async def settled(self) -> None:
-        """A slice is never interrupted, so there is nothing to wait for."""
+            self._scheduler.add(self._convert())
 
     def resume(self) -> None:
-        self._paused = False
+        super().resume()
         self.wake()
 
-    def _step(self) -> None:
-        if self._paused:
-            self._working = False
-            return
-        if self._backend.is_held:  # a long entry is being applied
-            self._loop.call_later(PAUSE_S, self._step)
-            return
-        try:
-            self._backend.reserve_batch(0, PAGES_PER_SLICE)
-            done = self._convert()
-        except NoSpaceError as failure:
-            _log.warning("conversion waits for disk space", extra={"kv": {"error": str(failure)}})
-            self._loop.call_later(RETRY_S, self._step)
-            return
-        except Exception as failure:
-            self._on_failed(failure)
-            return
-        if done:
-            self._working = False
-            _log.info("the store is converted", extra={"kv": {"size_bytes": self._backend.size_bytes}})
-        else:
-            self._loop.call_later(PAUSE_S, self._step)
-
-    def _convert(self) -> bool:
-        try:
-            done = self._store.conversion.step(self._backend.begin_write())
-        except Exception as failure:
-            self._backend.poison(failure)
-            raise
-        if done or self._backend.commit_due:
-            self._backend.commit()
-        return done
+    def _convert(self) -> Job:
+        while True:
+            yield from self._wait_for_store()
+            conversion = self._store.conversion
+            try:
+                self._write(PAGES_PER_SLICE, conversion.convert_batch)
+                if self._backend.commit_due or not conversion.pending:
+                    self._backend.commit()
+            except NoSpaceError as failure:
+                _log.warning("conversion waits for disk space", extra={"kv": {"error": str(failure)}})
+                yield RETRY_S
+                continue
+            if not conversion.pending:
+                break
+            yield PAUSE_S
+        self._working = False
+        _log.info("the store is converted", extra={"kv": {"size_bytes": self._backend.size_bytes}})

@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.mvcc.watch import WatchHub
     from raftkv.server.scheduler import Scheduler
+    from raftkv.steps import Steps
 
 EVENTS_PER_SLICE: Final = 500
 """A few milliseconds' work."""
@@ -26,8 +27,9 @@ class WatchCatchUp:
         """A watcher has history to read."""
         if not self._running:
             self._running = True
-            self._scheduler.add(self)
+            self._scheduler.add(self._catch_up())
 
-    def step(self) -> bool:
-        self._running = self._hub.catch_up(self._backend.read(), EVENTS_PER_SLICE)
-        return self._running
+    def _catch_up(self) -> Steps[None]:
+        while self._hub.catch_up(self._backend.read(), EVENTS_PER_SLICE):
+            yield
+        self._running = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.api.long_read import LongRead
+from raftkv.api import long_read
 from raftkv.auth import AuthStore, Identity, PermissionDenied
 from raftkv.raft import Message, MessageType, RawNode
 from raftkv.raft.raft import Raft
@@ -94,7 +94,15 @@ def lasting_permission() -> Iterator[Replacement]:
 
 @bug("a long read whose client gives up keeps its snapshot for ever", upkeep="change_crowd", faults="freeze partition")
 def snapshot_pinned_for_ever() -> Iterator[Replacement]:
-    yield LongRead, "_close", lambda _read: None
+    def on_snapshot(backend: Any, scan: Any, steps: Iterator[None]) -> Iterator[None]:
+        if not scan.is_done:
+            pin = backend.pin()
+            scan.txn = pin.txn
+            yield
+            yield from steps
+            pin.close()
+
+    yield long_read, "on_snapshot", on_snapshot
 
 
 @bug("the next leader does not hear that the leadership was handed over to it", upkeep="move_leader", faults="none")

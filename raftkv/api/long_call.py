@@ -1,0 +1,32 @@
+"""Ties a job of the scheduler to the call that it serves: an error rejects the call, and its end closes the job."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftkv.api.errors import refuse, status_of
+from raftkv.apply.read_only_txn import TooManyRanges
+from raftkv.backend import BackendError, SchemaError
+from raftkv.mvcc import MvccError
+from raftkv.server.errors import TooManyRequests
+
+if TYPE_CHECKING:
+    from raftkv.rpc.service import Call
+    from raftkv.server.scheduler import Job, Scheduler
+
+
+def start_unary(scheduler: Scheduler, call: Call, job: Job) -> None:
+    """Run the first step now, and the others for as long as the client waits. `job` sends the response."""
+    task = scheduler.start(rejecting(call, job))
+    if not task.is_done:
+        call.when_closed(task.cancel)
+
+
+def rejecting(call: Call, job: Job) -> Job:
+    """`job`, with the errors that a read may meet sent to the client."""
+    try:
+        yield from job
+    except SchemaError:
+        raise  # the store is corrupt, so the member must stop
+    except (MvccError, BackendError, TooManyRanges, TooManyRequests) as error:
+        refuse(call, status_of(error))
