@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
 from raftkv.api.leader_watch import HasLeader
@@ -20,14 +20,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.api.methods import Check
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
-
-Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
-"""handler(call, request, message): the request, and the bytes that it came as; a write goes into the log as those."""
-Handlers: TypeAlias = "Mapping[str, Handler | StreamHandler]"
-"""By the name of the method, as in `etcdserverpb.KV/Range`."""
 
 _RIGHTS: Final[Mapping[Right, Callable[[AuthStore, Identity], None]]] = {
     Right.USER: AuthStore.check_authenticated,

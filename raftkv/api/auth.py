@@ -18,8 +18,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.errors import NodeError
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handler, Handlers
-    from raftkv.api.context import ApiContext, Spawn
+    from raftkv.api.context import ApiContext, Handler, Handlers, Spawn
     from raftkv.rpc.service import Call
     from raftkv.server.security.authenticator import Authenticator
 

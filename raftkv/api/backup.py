@@ -18,8 +18,7 @@ from raftkv.wire import encode_entries
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.apply import Applier
     from raftkv.backend import Backend
     from raftkv.mvcc import Store

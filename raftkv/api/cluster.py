@@ -16,8 +16,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.splice import framed
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.membership import Members
     from raftkv.rpc.service import Call
     from raftkv.server.callbacks import Linearizable

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import refuse, status_of
-from raftkv.api.inspect.traffic import Traffic
 from raftkv.api.registry_counts import RegistryCounts, new_registry_counts
+from raftkv.api.traffic import Traffic
 from raftkv.apply import Kind, check_access, encode_as_user
 from raftkv.apply.access import Caller
 from raftkv.auth import NO_IDENTITY, AuthError, Identity
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from raftkv.backend import Backend
     from raftkv.lease import Lessor
     from raftkv.mvcc import Store
-    from raftkv.rpc.service import Call
+    from raftkv.rpc.service import Call, StreamHandler
     from raftkv.server.callbacks import Linearizable, Propose
     from raftkv.server.upkeep.list_budget import ListBudget
     from raftkv.server.upkeep.space_watch import SpaceWatch
@@ -32,6 +32,11 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 """A protobuf message."""
 Argument = TypeVar("Argument")
+
+Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
+"""handler(call, request, message): the request, and the bytes that it came as; a write goes into the log as those."""
+Handlers: TypeAlias = "Mapping[str, Handler | StreamHandler]"
+"""By the name of the method, as in `etcdserverpb.KV/Range`."""
 
 IdentityCheck: TypeAlias = Callable[[Identity], None]
 """Raises AuthError if this caller may not do what was asked."""

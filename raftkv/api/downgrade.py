@@ -14,8 +14,7 @@ from raftkv.api.errors import refuse, status_of
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.apply import Applier
     from raftkv.rpc.service import Call
     from raftkv.server.callbacks import Linearizable

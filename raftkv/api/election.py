@@ -15,8 +15,7 @@ from raftkv.api.lock_queue import DEFAULT_TTL_S, if_unchanged, oldest_claim, pre
 from raftkv.pb import election_pb2, kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.api.lock_queue import Claims, Ownership
     from raftkv.mvcc.watch import EventBatch, Watcher

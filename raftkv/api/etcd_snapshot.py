@@ -10,12 +10,12 @@ import os
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api.snapshot_sender import NOT_COPIED, SnapshotSender
 from raftkv.backend import BackendError
 from raftkv.etcdfiles.snapshot import ArrivingSnapshot, SnapshotProcess
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.snapshot import Snapshots
     from raftkv.backend import HotCopy
     from raftkv.rpc.service import Call
 
@@ -26,7 +26,6 @@ READ_BYTES: Final = 256 << 10
 LARGE_BYTES: Final = 64 << 20
 PATIENCE_S: Final = 0.5
 """If the child needs longer to add up the sizes in a large store, the client gets the first bytes before that."""
-NOT_COPIED: Final = "the store cannot be copied"
 
 
 class EtcdSnapshotStream:
@@ -40,14 +39,14 @@ class EtcdSnapshotStream:
         "_is_closed",
         "_is_watching",
         "_process",
+        "_sender",
         "_sent_bytes",
         "_sent_early",
-        "_service",
         "_timer",
     )
 
-    def __init__(self, service: Snapshots, call: Call) -> None:
-        self._service = service
+    def __init__(self, sender: SnapshotSender, call: Call) -> None:
+        self._sender = sender
         self._call = call
         self._copy: HotCopy | None = None
         """Pins the snapshot for the child."""
@@ -65,15 +64,15 @@ class EtcdSnapshotStream:
         self._began_s = perf_counter()
 
     def on_message(self, _message: bytes) -> None:
-        service = self._service
-        if service.processes >= MOST_AT_ONCE:
+        sender = self._sender
+        if sender.processes >= MOST_AT_ONCE:
             text = f"{MOST_AT_ONCE} snapshots are being made already; try again in a moment"
             self._call.fail(Code.RESOURCE_EXHAUSTED, text)
             return
-        self._copy = service.begin_copy(self._call)
+        self._copy = sender.begin_copy(self._call)
         if self._copy is not None:
-            service.processes += 1
-            starting = service.loop.run_in_executor(None, SnapshotProcess, self._copy)
+            sender.processes += 1
+            starting = sender.loop.run_in_executor(None, SnapshotProcess, self._copy)
             starting.add_done_callback(self._on_started)
 
     def _on_started(self, starting: asyncio.Future[SnapshotProcess]) -> None:
@@ -91,9 +90,9 @@ class EtcdSnapshotStream:
         if self._process is not None and wanted != self._is_watching:
             self._is_watching = wanted
             if wanted:
-                self._service.loop.add_reader(self._process.fd, self._on_readable)
+                self._sender.loop.add_reader(self._process.fd, self._on_readable)
             else:
-                self._service.loop.remove_reader(self._process.fd)
+                self._sender.loop.remove_reader(self._process.fd)
 
     def _send_start(self) -> None:
         assert self._copy is not None
@@ -109,12 +108,12 @@ class EtcdSnapshotStream:
         piece = os.read(self._process.fd, READ_BYTES)
         arriving = self._arriving
         ready = arriving.add(piece)
-        if not self._service.backend.is_whole(arriving.txn_id):
+        if not self._sender.backend.is_whole(arriving.txn_id):
             self._call.fail(Code.INTERNAL, f"{NOT_COPIED}: a large change is being written; try again in a moment")
         elif not piece:
             self._stop()
         elif arriving.size_bytes < 0 and self._copy is not None and self._copy.size_bytes >= LARGE_BYTES:
-            self._timer = self._service.loop.call_later(PATIENCE_S, self._send_start)
+            self._timer = self._sender.loop.call_later(PATIENCE_S, self._send_start)
         elif ready:
             if self._sent_early:
                 known = min(self._sent_early, len(ready))
@@ -125,7 +124,7 @@ class EtcdSnapshotStream:
     def _send(self, data: bytes, size_bytes: int) -> bool:
         """Whether there is room for more."""
         sent_bytes, self._sent_bytes = self._sent_bytes, self._sent_bytes + len(data)
-        return self._service.send(self._call, data, sent_bytes, size_bytes)
+        return self._sender.send(self._call, data, sent_bytes, size_bytes)
 
     def on_half_close(self) -> None: ...
 
@@ -143,7 +142,7 @@ class EtcdSnapshotStream:
             process, self._process = self._process, None
             if self._is_closed:
                 process.kill()
-            ending = self._service.loop.run_in_executor(None, process.finish)
+            ending = self._sender.loop.run_in_executor(None, process.finish)
             ending.add_done_callback(lambda ended: self._end(ended.exception()))
 
     def _end(self, failure: BaseException | None) -> None:
@@ -152,7 +151,7 @@ class EtcdSnapshotStream:
         if self._timer is not None:
             self._timer.cancel()
         self._copy.close()
-        self._service.processes -= 1
+        self._sender.processes -= 1
         if self._is_closed:
             return
         try:
@@ -162,6 +161,6 @@ class EtcdSnapshotStream:
         except (BackendError, OSError) as reason:
             self._call.fail(Code.INTERNAL, f"{NOT_COPIED}: {reason}")
             return
-        self._service.send_blob(self._call, digest, 0)
-        self._service.note_sent(self._began_s, self._sent_bytes)
+        self._sender.send_blob(self._call, digest, 0)
+        self._sender.note_sent(self._began_s, self._sent_bytes)
         self._call.finish()

@@ -15,8 +15,7 @@ from raftkv.apply.store_hash import hash_store
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.backend import Backend
     from raftkv.mvcc import HashResult, Store
     from raftkv.rpc.service import Call

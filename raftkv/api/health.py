@@ -10,7 +10,7 @@ from raftkv.pb import health_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
+    from raftkv.api.context import Handlers
     from raftkv.rpc.service import Call
 
 _Status = health_pb2.HealthCheckResponse

@@ -11,8 +11,7 @@ from raftkv.pb import history_pb2
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.backend import Backend
     from raftkv.mvcc import Store
     from raftkv.rpc.service import Call

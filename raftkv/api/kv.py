@@ -33,8 +33,7 @@ from raftkv.server.upkeep.list_budget import LARGE_BYTES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext, IdentityCheck
+    from raftkv.api.context import ApiContext, Handlers, IdentityCheck
     from raftkv.api.long_read import ReadParts, Scan
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.apply.access import Caller

@@ -19,8 +19,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NodeError
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.auth import Identity
     from raftkv.lease import Lessor

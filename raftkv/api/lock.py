@@ -9,7 +9,7 @@ from raftkv.api.local_client import or_refuse
 from raftkv.pb import lock_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
+    from raftkv.api.context import Handlers
     from raftkv.api.errors import Status
     from raftkv.api.lock_queue import Claims, Ownership
     from raftkv.rpc.service import Call

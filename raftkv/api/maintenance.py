@@ -17,8 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from typing import Any
 
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext, Spawn
+    from raftkv.api.context import ApiContext, Handlers, Spawn
     from raftkv.pb import rpc_pb2
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.leadership import Leadership

@@ -19,8 +19,7 @@ from raftkv.pb.pool import POOL
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
 
 _V1: Final = "grpc.reflection.v1"

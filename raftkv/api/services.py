@@ -30,12 +30,13 @@ from raftkv.api.lock_queue import Claims
 from raftkv.api.long_read import ReadParts
 from raftkv.api.maintenance import Maintenance
 from raftkv.api.snapshot import Snapshots
+from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.api.status import Status
 from raftkv.api.watch import WatchService
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
     from raftkv.api.audit.calls import Recorder
+    from raftkv.api.context import Handlers
     from raftkv.rpc.service import Routes
     from raftkv.server import Node
 
@@ -166,6 +167,8 @@ def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
     return [
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
         Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),
-        Snapshots(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop).handlers(),
+        Snapshots(
+            SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop)
+        ).handlers(),
         Downgrade(context, node.applier, node.linearizable).handlers(),
     ]

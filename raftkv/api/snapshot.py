@@ -10,93 +10,35 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from time import perf_counter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
-from raftkv.api.etcd_snapshot import NOT_COPIED, EtcdSnapshotStream
-from raftkv.backend import BackendError
+from raftkv.api.etcd_snapshot import EtcdSnapshotStream
+from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
-from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.apply import Applier
-    from raftkv.backend import Backend, HotCopy
-    from raftkv.histogram import Histogram
+    from raftkv.api.context import Handlers
+    from raftkv.backend import HotCopy
     from raftkv.rpc.service import Call, StreamReceiver
-
-_log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 1 << 20
 """The thread reads and hashes this much in one go."""
-BLOB_BYTES: Final = 32 << 10
-"""The most that one message carries, as in etcd."""
-SLOW_S: Final = 30.0
 _FIRST_USER_AGENT: Final = "raftkv-snapshot"
-
-
-class Counters(Protocol):
-    backups: int
-    """Snapshots that clients have received whole."""
 
 
 class Snapshots:
     """The handler of that method."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        applier: Applier,
-        durations: Histogram,
-        counters: Counters,
-        loop: asyncio.AbstractEventLoop,
-    ) -> None:
-        self.backend = backend
-        self.applier = applier
-        self.durations = durations
-        self.counters = counters
-        self.loop = loop
-        self.processes = 0
-        """Child processes that are writing snapshots."""
+    def __init__(self, sender: SnapshotSender) -> None:
+        self._sender = sender
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Maintenance/Snapshot": self.open}
 
     def open(self, call: Call) -> StreamReceiver:
-        return SnapshotStream(self, call) if _wants_own_format(call) else EtcdSnapshotStream(self, call)
-
-    def begin_copy(self, call: Call) -> HotCopy | None:
-        """Fails the call if there can be none."""
-        try:
-            return self.backend.begin_copy()
-        except (BackendError, OSError) as failure:
-            call.fail(Code.INTERNAL, f"{NOT_COPIED}: {failure}")
-            return None
-
-    def send(self, call: Call, data: bytes, sent_bytes: int, size_bytes: int) -> bool:
-        """The next bytes of a file, behind those that were sent before. Returns whether there is room for more."""
-        room = True
-        for start in range(0, len(data), BLOB_BYTES):
-            blob = data[start : start + BLOB_BYTES]
-            room = self.send_blob(call, blob, size_bytes - sent_bytes - start - len(blob))
-        return room
-
-    def send_blob(self, call: Call, blob: bytes, remaining_bytes: int) -> bool:
-        """Whether there is room for more."""
-        version = self.applier.cluster_version
-        response = rpc_pb2.SnapshotResponse(remaining_bytes=max(remaining_bytes, 0), blob=blob, version=version)
-        return call.send(response.SerializeToString())
-
-    def note_sent(self, began_s: float, size_bytes: int) -> None:
-        """A client has a whole snapshot."""
-        took_s = perf_counter() - began_s
-        self.counters.backups += 1
-        self.durations.observe(took_s)
-        if took_s > SLOW_S:
-            fields = {"took_s": round(took_s), "size_bytes": size_bytes}
-            _log.warning("a snapshot took long, and kept the store from reusing freed pages", extra={"kv": fields})
+        return SnapshotStream(self._sender, call) if _wants_own_format(call) else EtcdSnapshotStream(self._sender, call)
 
 
 def _wants_own_format(call: Call) -> bool:
@@ -110,10 +52,10 @@ def _wants_own_format(call: Call) -> bool:
 class SnapshotStream:
     """The receiver of one Snapshot call."""
 
-    __slots__ = ("_began_s", "_call", "_copy", "_hash", "_offset", "_reading", "_service", "_waits_for_client")
+    __slots__ = ("_began_s", "_call", "_copy", "_hash", "_offset", "_reading", "_sender", "_waits_for_client")
 
-    def __init__(self, service: Snapshots, call: Call) -> None:
-        self._service = service
+    def __init__(self, sender: SnapshotSender, call: Call) -> None:
+        self._sender = sender
         self._call = call
         self._copy: HotCopy | None = None
         self._offset = 0
@@ -123,12 +65,12 @@ class SnapshotStream:
         self._began_s = perf_counter()
 
     def on_message(self, _message: bytes) -> None:
-        self._copy = self._service.begin_copy(self._call)
+        self._copy = self._sender.begin_copy(self._call)
         if self._copy is not None:
             self._read()
 
     def _read(self) -> None:
-        self._reading = self._service.loop.run_in_executor(None, self._read_piece)
+        self._reading = self._sender.loop.run_in_executor(None, self._read_piece)
         self._reading.add_done_callback(self._on_piece)
 
     def _read_piece(self) -> bytes:
@@ -149,8 +91,8 @@ class SnapshotStream:
             return
         piece = reading.result()
         if not piece:
-            self._service.send_blob(self._call, self._hash.digest(), 0)
-            self._service.note_sent(self._began_s, self._offset)
+            self._sender.send_blob(self._call, self._hash.digest(), 0)
+            self._sender.note_sent(self._began_s, self._offset)
             self._call.finish()
         elif self._send_piece(piece):
             self._read()
@@ -160,7 +102,7 @@ class SnapshotStream:
     def _send_piece(self, piece: bytes) -> bool:
         assert self._copy is not None
         sent_bytes, self._offset = self._offset, self._offset + len(piece)
-        return self._service.send(self._call, piece, sent_bytes, self._copy.size_bytes)
+        return self._sender.send(self._call, piece, sent_bytes, self._copy.size_bytes)
 
     def on_half_close(self) -> None: ...
 

@@ -11,8 +11,8 @@ from raftkv.version import ETCD_VERSION
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.admission import Handlers, Member
-    from raftkv.api.context import ApiContext
+    from raftkv.api.admission import Member
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.apply import Alarms, Applier
     from raftkv.backend import Backend
     from raftkv.raft import Status as RaftStatus

@@ -19,8 +19,7 @@ from raftkv.pb.splice import varint
 from raftkv.rpc.codes import GO_NAMES
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.auth import Identity
     from raftkv.rpc.service import Call

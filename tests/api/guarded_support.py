@@ -16,6 +16,7 @@ from raftkv.api.downgrade import Downgrade
 from raftkv.api.hash import Hashes
 from raftkv.api.maintenance import Maintenance
 from raftkv.api.snapshot import Snapshots
+from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.api.status import Status
 from raftkv.api.watch import WatchService
 from raftkv.apply import Kind, encode_as_user
@@ -84,7 +85,7 @@ class Guarded:
             Status(context, node, late("raft_status"), node.applier, node.backend, late("alarms"), node.space, None),
             Maintenance(context, late("defragment"), late("leadership"), late("spawn"), node.now),
             Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
-            Snapshots(node.backend, node.applier, node.durations.snapshot, node.counters, late("loop")),
+            Snapshots(SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, late("loop"))),
             Downgrade(context, node.applier, late("linearizable")),
             Auth(context, late("authenticator"), late("spawn")),
         )

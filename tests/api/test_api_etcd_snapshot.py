@@ -17,6 +17,7 @@ from helpers.async_waiting import until
 
 from raftkv.api import etcd_snapshot
 from raftkv.api.snapshot import Snapshots
+from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.backend import BackendError
 from raftkv.bbolt.writer import file_start
 from raftkv.pb import rpc_pb2
@@ -78,9 +79,9 @@ def run(node: FakeNode, story: Callable[[Snapshots], Awaitable[None]]) -> None:
 
     async def whole() -> None:
         loop = asyncio.get_running_loop()
-        service = Snapshots(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
-        await story(service)
-        await until(lambda: service.processes == 0)
+        sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
+        await story(Snapshots(sender))
+        await until(lambda: sender.processes == 0)
         assert node.backend.pin_count == 0
 
     asyncio.run(whole())

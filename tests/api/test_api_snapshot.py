@@ -8,8 +8,9 @@ import logging
 import pytest
 from api_support import FakeCall, FakeNode
 
-from raftkv.api import etcd_snapshot, snapshot
+from raftkv.api import etcd_snapshot, snapshot, snapshot_sender
 from raftkv.api.snapshot import Snapshots
+from raftkv.api.snapshot_sender import SnapshotSender
 
 
 @pytest.mark.parametrize(("took_s", "lines"), [(29.0, 0), (31.0, 1)])
@@ -18,14 +19,16 @@ def test_a_snapshot_that_takes_long_is_logged(
 ) -> None:
     """MT-15."""
     clock = iter((100.0, 100.0 + took_s))
-    for module in (snapshot, etcd_snapshot):
+    for module in (snapshot, etcd_snapshot, snapshot_sender):
         monkeypatch.setattr(module, "perf_counter", lambda: next(clock))
     caplog.set_level(logging.WARNING)
     call = FakeCall()
 
     async def story() -> None:
         durations, loop = fake_node.durations.snapshot, asyncio.get_running_loop()
-        stream = Snapshots(fake_node.backend, fake_node.applier, durations, fake_node.counters, loop).open(call)
+        stream = Snapshots(
+            SnapshotSender(fake_node.backend, fake_node.applier, durations, fake_node.counters, loop)
+        ).open(call)
         stream.on_message(b"")
         while not (call.finished or call.failure):
             await asyncio.sleep(0.01)

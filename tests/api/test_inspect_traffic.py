@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode, raw
 
+from raftkv.api import traffic as module
 from raftkv.api.admission import RefusedStream
-from raftkv.api.inspect import traffic as module
-from raftkv.api.inspect.traffic import Requests, Tally, Traffic
+from raftkv.api.inspect.requests import Requests
+from raftkv.api.traffic import Tally, Traffic
 from raftkv.auth import Identity
 from raftkv.pb import inspect_pb2
 from raftkv.pb import rpc_pb2 as pb

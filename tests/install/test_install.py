@@ -90,7 +90,7 @@ from importlib.resources import files
 import raftkv.client
 loaded = [name for name in sys.modules if name.startswith(("raftkv.server", "raftkv.api", "raftkv.backend"))]
 about = importlib.metadata.metadata("raftkv").json
-data = ["api/console/static/index.html", "api/console/static/main.js", "decoding/kubernetes.binpb.zst"]
+data = ["api/pages/console/static/index.html", "api/pages/console/static/main.js", "decoding/kubernetes.binpb.zst"]
 missing = [name for name in data if not (files("raftkv") / name).is_file()]
 print(json.dumps({"version": raftkv.__version__, "loaded": loaded, "about": about, "missing": missing}))
 """

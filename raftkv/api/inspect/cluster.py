@@ -28,8 +28,7 @@ from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handler
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handler
     from raftkv.api.inspect.relay import Relay
     from raftkv.membership import Members
     from raftkv.rpc.service import Call

@@ -16,7 +16,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.peers.protocol import INSPECT
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handler
+    from raftkv.api.context import Handler
     from raftkv.rpc.service import Call
     from raftkv.server.peers import Links
 

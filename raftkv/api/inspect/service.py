@@ -9,16 +9,15 @@ from raftkv.api.inspect.authors import AUTHORS, Authors
 from raftkv.api.inspect.cluster import REPORT, ClusterCheck
 from raftkv.api.inspect.keys import Keys
 from raftkv.api.inspect.relay import Relay
+from raftkv.api.inspect.requests import Requests
 from raftkv.api.inspect.settings import Settings
-from raftkv.api.inspect.traffic import Requests
 from raftkv.api.inspect.usage import Usage
 from raftkv.api.inspect.watchers import Watchers
 from raftkv.api.pages.member_page import describe
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.api.admission import Handler, Handlers
-    from raftkv.api.context import ApiContext
+    from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.server import Node
 
 _WATCHERS: Final = "Watchers"

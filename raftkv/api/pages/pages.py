@@ -93,7 +93,7 @@ class Pages:
         }
         if node.config.console != "off":
             # Imported here, because it reads the files of the console.
-            from raftkv.api.console.pages import console_pages
+            from raftkv.api.pages.console.pages import console_pages
 
             may_write, has_gateway = node.config.console == "read-write", node.config.enable_grpc_gateway
             self._pages |= console_pages(may_write=may_write, has_gateway=has_gateway)

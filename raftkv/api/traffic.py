@@ -5,36 +5,24 @@
 
 from __future__ import annotations
 
-from heapq import nlargest
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftkv.api.errors import Status, refuse
 from raftkv.api.forwarded_call import ForwardedCall, WatchedCall, WatchedReceiver
 from raftkv.api.header import has_succeeded
-from raftkv.api.inspect.usage import NO_DEPTH
 from raftkv.mvcc.usage import prefix_of
-from raftkv.pb import inspect_pb2, rpc_pb2
-from raftkv.rpc.codes import Code
+from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable, Iterable
 
     from google.protobuf.message import Message
 
-    from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call, Release, StreamHandler, StreamReceiver
 
-MOST_TALLIES: Final = 16
 MOST_NAMES: Final = 20_000
 """Prefixes and clients that one tally tells apart. The rest counts as one without a name."""
-MOST_SHOWN: Final = 1000
 BEGINNING_BYTES: Final = 64
 """The first so many bytes of an answer hold its header, and whether a transaction has succeeded."""
-LONGEST_S: Final = 60.0
-SHORTEST_S: Final = 0.1
-_BAD_TIME: Final = Status(Code.INVALID_ARGUMENT, f"the time must be between {SHORTEST_S:g} and {LONGEST_S:g} seconds")
-_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MOST_TALLIES} others count requests at this member already")
 
 K = TypeVar("K")
 
@@ -176,68 +164,3 @@ class _CountedStream(WatchedCall):
         for tally in self._tallies:
             tally.add(self, self._parse(self.message), b"", self._sent_bytes)
         super().finish()
-
-
-class Requests:
-    """The handler of Inspect.Requests."""
-
-    def __init__(self, context: ApiContext, traffic: Traffic, loop: asyncio.AbstractEventLoop) -> None:
-        self._context = context
-        self._tallies = traffic.tallies
-        self._loop = loop
-
-    def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
-        seconds, depth = request.seconds or 1.0, request.depth or 2
-        if not SHORTEST_S <= seconds <= LONGEST_S:
-            refuse(call, _BAD_TIME)
-        elif depth < 1:
-            refuse(call, NO_DEPTH)
-        elif len(self._tallies) >= MOST_TALLIES:
-            refuse(call, _TOO_MANY)
-        else:
-            tally = Tally(depth)
-            self._tallies.append(tally)
-            answering = self._loop.call_later(seconds, self._answer, call, tally, self._loop.time())
-
-            def give_up() -> None:
-                answering.cancel()
-                self._tallies.remove(tally)
-
-            call.when_closed(give_up)
-
-    def _answer(self, call: Call, tally: Tally, since_s: float) -> None:
-        self._tallies.remove(tally)
-        response = inspect_pb2.RequestsResponse(
-            seconds=self._loop.time() - since_s,
-            prefixes=(
-                inspect_pb2.PrefixRequests(
-                    prefix=prefix,
-                    reads=each.reads,
-                    writes=each.writes,
-                    read_bytes=each.read_bytes,
-                    written_bytes=each.written_bytes,
-                )
-                for prefix, each in _largest(tally.prefixes)
-            ),
-            clients=(_client(who, each) for who, each in _largest(tally.clients)),
-        )
-        call.reply(self._context.header_now() + response.SerializeToString())
-
-
-def _largest(counts: dict[K, Count]) -> list[tuple[K, Count]]:
-    return nlargest(MOST_SHOWN, counts.items(), key=lambda item: item[1].total)
-
-
-def _client(who: Who, count: Count) -> inspect_pb2.ClientRequests:
-    host, user, certificate = who
-    return inspect_pb2.ClientRequests(
-        address=f"{host}:{next(iter(count.ports))}" if host and len(count.ports) == 1 else host,
-        connections=len(count.ports),
-        user=user,
-        certificate=certificate,
-        reads=count.reads,
-        writes=count.writes,
-        read_bytes=count.read_bytes,
-        written_bytes=count.written_bytes,
-        others=count.others,
-    )
