@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.snapshot_sender import NOT_COPIED, SnapshotSender
 from raftkv.backend import BackendError
-from raftkv.etcdfiles.snapshot import ArrivingSnapshot, SnapshotProcess
+from raftkv.etcdfiles.snapshot import SnapshotProcess
+from raftkv.etcdfiles.snapshot_pipe import ArrivingSnapshot
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:

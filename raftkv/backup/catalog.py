@@ -24,21 +24,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftkv.backup import logfile
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
 from raftkv.backup.position import Position
+from raftkv.backup.targets.names import GENERATION
 
 if TYPE_CHECKING:
     from raftkv.backup.targets import Target
 
 FORMAT: Final = 2
 """Format 1 stores no state hashes outside the contents, and one of its generations may mix two histories."""
-_GENERATION: Final = r"(?P<generation>\d{8}T\d{6}Z-[0-9a-f]{8})"
-_LOG: Final = re.compile(_GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
-_BASE: Final = re.compile(_GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
-_STATUS: Final = re.compile(_GENERATION + r"/status\.json")
-
-
-def is_generation(name: str) -> bool:
-    """Whether a directory with this name belongs to a backup."""
-    return re.fullmatch(_GENERATION, name) is not None
+_LOG: Final = re.compile(GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
+_BASE: Final = re.compile(GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
+_STATUS: Final = re.compile(GENERATION + r"/status\.json")
 
 
 class Base(NamedTuple):

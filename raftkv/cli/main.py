@@ -199,7 +199,7 @@ def find(name: str) -> Command:
     if name == "__complete":  # what the script of `raftkv completion` calls
         from raftkv.cli.completion.command import answer
 
-        return Command(name, "", answer, overview)
+        return Command(name, "", lambda argv: answer(COMMANDS, argv), overview)
     if name.startswith("-"):
         raise UsageError(f"{name} is given before a command", f"To start a member, write: raftkv serve {name} …")
     from raftkv.cli.verbs.tables import KV, VERBS

@@ -1,22 +1,17 @@
 """A snapshot of a store in etcd's format, written by a process of its own.
 
 Every revision passes through Python, which would hold the interpreter lock of the member for seconds. So a child
-process reads the data file beside the member, and sends the snapshot through a pipe:
-
-    number of LMDB's snapshot u64 | size of the file u64 | the file | its SHA-256
+process reads the data file beside the member, and sends the snapshot through a pipe (`snapshot_pipe.py`).
 """
 
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import os
 import subprocess
-from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from raftkv.backend.copies.child_process import end_of_child, start_child
-from raftkv.backend.errors import BackendError
 
 if TYPE_CHECKING:
     from raftkv.backend import HotCopy
@@ -27,8 +22,6 @@ ETCD_FORMAT: Final = "etcd"
 RAFTKV_FORMAT: Final = "raftkv"
 """The data file as it is. It takes less time to make and to restore."""
 
-NUMBER: Final = Struct("<Q")
-_DIGEST_BYTES: Final = hashlib.sha256().digest_size
 PIPE_BYTES: Final = 1 << 20
 """The child can be so far ahead of the reader."""
 
@@ -64,39 +57,3 @@ class SnapshotProcess:
         """In a thread. Waits for the end, and raises what went wrong: BackendError or OSError."""
         os.close(self.fd)
         end_of_child("the snapshot", self._child)
-
-
-class ArrivingSnapshot:
-    """Takes apart what comes through the pipe."""
-
-    __slots__ = ("_buffer", "_returned_bytes", "size_bytes", "txn_id")
-
-    def __init__(self) -> None:
-        self._buffer = bytearray()
-        self._returned_bytes = 0
-        self.txn_id = -1
-        """Number of LMDB's snapshot; -1: not known yet."""
-        self.size_bytes = -1
-        """Of the file; -1: not known yet."""
-
-    def add(self, piece: bytes) -> bytes:
-        """Returns what `piece` adds to the file, without the checksum."""
-        buffer = self._buffer
-        buffer += piece
-        if self.size_bytes < 0:
-            if len(buffer) >= NUMBER.size:
-                (self.txn_id,) = NUMBER.unpack_from(buffer)
-            if len(buffer) < 2 * NUMBER.size:
-                return b""
-            (self.size_bytes,) = NUMBER.unpack_from(buffer, NUMBER.size)
-            del buffer[: 2 * NUMBER.size]
-        ready = bytes(buffer[: self.size_bytes - self._returned_bytes])
-        del buffer[: len(ready)]
-        self._returned_bytes += len(ready)
-        return ready
-
-    def digest(self) -> bytes:
-        """The SHA-256, after the end of the pipe. Raises BackendError if that came too early."""
-        if self._returned_bytes != self.size_bytes or len(self._buffer) != _DIGEST_BYTES:
-            raise BackendError(f"the snapshot ended after {self._returned_bytes:,} of {self.size_bytes:,} bytes")
-        return bytes(self._buffer)

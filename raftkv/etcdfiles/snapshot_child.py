@@ -10,7 +10,7 @@ from raftkv.backend.errors import BackendError
 from raftkv.bbolt.layout import BboltError
 from raftkv.bbolt.writer import FileWriter
 from raftkv.etcdfiles.export import etcd_buckets
-from raftkv.etcdfiles.snapshot import NUMBER
+from raftkv.etcdfiles.snapshot_pipe import NUMBER
 
 _WRITE_BYTES: Final = 1 << 18
 

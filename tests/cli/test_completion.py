@@ -112,8 +112,10 @@ def test_a_line_that_is_being_typed(line: str, words: list[str], quote: str, bef
 def test_bash_runs_nothing_that_a_key_holds(quote: str, left_out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It inserts what it gets as it is, and Enter would run what is in $(...)."""
     names = ["a$(echo x)", "a`echo x`", "a$HOME", 'a"b', r"a\b", "a'b", "a!b"]
-    monkeypatch.setattr("raftkv.cli.completion.candidates.candidates", lambda _words: [(name, "") for name in names])
-    words = [f"{quote}{name}{quote}" for name in _lines("bash", f"raftkv get {quote}a", ":=")]
+    monkeypatch.setattr(
+        "raftkv.cli.completion.candidates.candidates", lambda _commands, _words: [(name, "") for name in names]
+    )
+    words = [f"{quote}{name}{quote}" for name in _lines({}, "bash", f"raftkv get {quote}a", ":=")]
     script = f"printf '%s\\n' {' '.join(words)}"
     done = subprocess.run(("bash", "-c", script), capture_output=True, text=True, check=True)
     assert done.stdout.splitlines() == [name for name in names if name != left_out]

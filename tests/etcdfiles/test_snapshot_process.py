@@ -7,7 +7,8 @@ from pathlib import Path
 
 from raftkv.backend import Backend
 from raftkv.bbolt.reader import BboltReader
-from raftkv.etcdfiles.snapshot import ArrivingSnapshot, SnapshotProcess
+from raftkv.etcdfiles.snapshot import SnapshotProcess
+from raftkv.etcdfiles.snapshot_pipe import ArrivingSnapshot
 from raftkv.mvcc import Store
 from raftkv.mvcc.frames import parse_event
 from raftkv.mvcc.packing import unpack

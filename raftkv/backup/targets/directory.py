@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv.backup.catalog import is_generation
 from raftkv.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.backup.targets.names import is_generation
 from raftkv.paths import is_directory, sync_directory
 
 _PART: Final = ".part"

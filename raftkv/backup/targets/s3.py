@@ -16,8 +16,8 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftkv.backup.catalog import is_generation
 from raftkv.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.backup.targets.names import is_generation
 from raftkv.backup.targets.s3_failures import Failure, failure_of
 from raftkv.backup.targets.s3_settings import read_settings
 

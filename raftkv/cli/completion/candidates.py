@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.main import COMMANDS
+from raftkv.cli.command import Command
 from raftkv.cli.verbs.connection import SHARED
 from raftkv.cli.verbs.failures import VerbError
 from raftkv.cli.verbs.flags import Flag, Given, read
@@ -24,24 +24,24 @@ Candidates = list[tuple[str, str]]
 _PERMISSIONS: Final = ("read", "write", "readwrite")
 
 
-def candidates(words: Sequence[str]) -> Candidates:
-    """`words`: those after `raftkv`. The last one is being typed, and may be empty."""
+def candidates(commands: Mapping[str, Command], words: Sequence[str]) -> Candidates:
+    """`commands`: those beside the verbs. `words`: those after `raftkv`. The last one is being typed, and may be empty."""
     *before, typed = words
     at = first_argument(before, SHARED)
     if at is None:
         if typed.startswith("-") or _awaits_value(before, SHARED):
             return _flags(before, typed, SHARED)
-        return _commands(typed)
+        return _commands(commands, typed)
     name = before[at]
     rest = [*before[:at], *before[at + 1 :]]
     verb = KV if name == KV.name else VERBS.get(name)
     if verb is not None:
         return _of_verb(verb, rest, typed)
-    return _of_command(name, rest, typed)
+    return _of_command(commands, name, rest, typed)
 
 
-def _commands(typed: str) -> Candidates:
-    names = {each.name: each.summary for each in (*COMMANDS.values(), *VERBS.values())}
+def _commands(commands: Mapping[str, Command], typed: str) -> Candidates:
+    names = {each.name: each.summary for each in (*commands.values(), *VERBS.values())}
     return _matching(typed, names.items())
 
 
@@ -131,24 +131,21 @@ def files(typed: str) -> Candidates:
 # --- the other commands -----------------------------------------------------------------------------------------------
 
 
-def _of_command(name: str, before: Sequence[str], typed: str) -> Candidates:
+def _of_command(commands: Mapping[str, Command], name: str, before: Sequence[str], typed: str) -> Candidates:
     if name == "help":
-        return _commands(typed)
+        return _commands(commands, typed)
     if name == "completion":
         from raftkv.cli.completion.scripts import SCRIPTS
 
         return _matching(typed, ((shell, "") for shell in SCRIPTS))
     if name == "serve":
         return _settings(before, typed)
-    parser = _parser(name)
-    return [] if parser is None else _matching_or_files(parser, before, typed)
+    return _matching_or_files(_parser(name), before, typed) if name in commands else []
 
 
-def _parser(name: str) -> Parser | None:
+def _parser(name: str) -> Parser:
     import importlib
 
-    if name not in COMMANDS:
-        return None
     module = importlib.import_module(f"raftkv.cli.{name}")
     parser: Parser = module.make_parser()
     return parser

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.command import EXIT_OK, Command
 from raftkv.cli.completion.scripts import SCRIPTS
 from raftkv.config.errors import UsageError
 
@@ -42,25 +42,27 @@ def run(argv: Sequence[str]) -> int:
     return EXIT_OK
 
 
-def answer(argv: Sequence[str]) -> int:
+def answer(commands: Mapping[str, Command], argv: Sequence[str]) -> int:
     """What may come next, one candidate in each line. Says nothing if anything goes wrong: the user is typing."""
     try:
-        sys.stdout.write("".join(f"{line}\n" for line in _lines(*argv)))
+        sys.stdout.write("".join(f"{line}\n" for line in _lines(commands, *argv)))
     except Exception:
         if os.environ.get("RAFTKV_COMPLETION_DEBUG"):
             raise
     return EXIT_OK
 
 
-def _lines(shell: str, *words: str) -> list[str]:
+def _lines(commands: Mapping[str, Command], shell: str, *words: str) -> list[str]:
     from raftkv.cli.completion.candidates import candidates
 
     if shell == "bash":
         line, breaks = words
         typed, quote, before = split(line)
-        found = [name for name, _about in candidates(typed[1:]) if not quote or _UNQUOTABLE[quote] not in name]
+        found = [
+            name for name, _about in candidates(commands, typed[1:]) if not quote or _UNQUOTABLE[quote] not in name
+        ]
         return [_for_bash(name, typed[-1], quote, before, breaks) for name in found]
-    return [f"{name}\t{about}" if about else name for name, about in candidates(list(words))]
+    return [f"{name}\t{about}" if about else name for name, about in candidates(commands, list(words))]
 
 
 _BASH_SPECIAL: Final = re.compile(r"([^\w@%+=:,./-])")

@@ -20,9 +20,9 @@ from raftkv.etcdfiles.conversion import convert
 from raftkv.etcdfiles.snapshot import (
     ETCD_FORMAT,
     RAFTKV_FORMAT,
-    ArrivingSnapshot,
     SnapshotProcess,
 )
+from raftkv.etcdfiles.snapshot_pipe import ArrivingSnapshot
 from raftkv.mvcc import Store
 from raftkv.raft import EntryType
 from raftkv.server.offline.applying import apply_offline

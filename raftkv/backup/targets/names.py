@@ -1,0 +1,12 @@
+"""The names of the directories in a target that belong to a backup. A target may hold other files, too."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+GENERATION: Final = r"(?P<generation>\d{8}T\d{6}Z-[0-9a-f]{8})"
+
+
+def is_generation(name: str) -> bool:
+    return re.fullmatch(GENERATION, name) is not None

@@ -1,0 +1,1 @@
+"""The subcommands that call a server. `tables` lists them."""
