@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import refuse, status_of
-from raftkv.api.registry_counts import RegistryCounts, new_registry_counts
+from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
 from raftkv.apply import Kind, check_access, encode_as_user
 from raftkv.apply.access import Caller
@@ -82,9 +82,10 @@ class ApiContext:
         linearizable: Linearizable,
         space: SpaceWatch,
         budget: ListBudget,
+        registry: RegistryCounts,
         max_request_bytes: int,
     ) -> None:
-        self.registry: Final[RegistryCounts] = new_registry_counts()
+        self.registry: Final = registry
         self.traffic: Final = Traffic()
         self.auth = auth
         self.identify = identifier.identify

@@ -11,6 +11,7 @@ import logging
 import signal
 import sys
 from collections.abc import Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import uvloop
@@ -18,7 +19,8 @@ import uvloop
 from raftkv.api import errors, serving
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.pages.metrics_page import MetricsPage
-from raftkv.api.pages.pages import Guard, Pages
+from raftkv.api.pages.pages import Guard, Pages, health_pages
+from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.config import StartError
 from raftkv.config.systemd import STOPPING, notify
@@ -83,13 +85,12 @@ async def _run(config: Config) -> int:
             serving.close(bound_urls)
     node.stopped.add_done_callback(lambda _: ended.set())
     server = serving.Serving(loop, config, bound_urls, tls, node.scheduler)
-    pages = Pages(node, Guard(config.host_whitelist, config.cors))
     if recorder is not None:
         node.on_tick(recorder.on_tick)
-    services = Services(node, recorder)
-    metrics = MetricsPage(node, server, pages, services.routes(), services.registry, recorder)
-    pages.add(MetricsPage.PATH, metrics.answer)
-    services.cluster.bind(metrics.excerpt)
+    health, registry = health_pages(node), new_registry_counts()
+    metrics = MetricsPage(node, server, health, registry, recorder)
+    pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.answer})
+    services = Services(node, registry, metrics.excerpt, recorder)
     try:
         await server.open_probes(pages.handle_probe)
         await server.open_peers(node.peering.service, pages.handle_peer)
@@ -98,19 +99,18 @@ async def _run(config: Config) -> int:
         if await _unless_ended(ended, node.start()) is None:
             return await _stop(node, server, recorder)
         routes = services.routes()
+        gateway = None
         if config.enable_grpc_gateway:
-            pages.attach(
-                Gateway(
-                    routes,
-                    server.stats,
-                    node.auth,
-                    node.scheduler,
-                    loop,
-                    config.max_recv_bytes,
-                    by_certificate=config.client_tls.client_cert_auth,
-                )
+            gateway = Gateway(
+                routes,
+                server.stats,
+                node.auth,
+                node.scheduler,
+                loop,
+                config.max_recv_bytes,
+                by_certificate=config.client_tls.client_cert_auth,
             )
-        await server.open_clients(routes, pages.handle)
+        await server.open_clients(routes, partial(pages.handle, gateway=gateway))
         node.applying.send_replies = server.leave
     except Exception as failure:
         code = await _stop(node, server, recorder)

@@ -18,6 +18,7 @@ from raftkv.api.errors import Status
 from raftkv.api.lock import check_unlock
 from raftkv.api.range_stream import check_range_stream
 from raftkv.api.txn_check import check_delete_range, check_put, check_range, check_txn
+from raftkv.config import Config
 from raftkv.pb import backup_pb2, election_pb2, health_pb2, history_pb2, inspect_pb2, lock_pb2, reflection_pb2, rpc_pb2
 from raftkv.rpc.service import MethodKind
 
@@ -56,6 +57,12 @@ class MethodRow(NamedTuple):
     on_learner: OnLearner = OnLearner.REFUSED
     wants_leader: bool = True
     """A call with `hasleader: true` in its metadata is refused while no leader is known (G-20)."""
+
+
+def served_rows(config: Config) -> Mapping[str, MethodRow]:
+    """The methods that a member with these settings serves."""
+    rows = method_rows(config.max_txn_ops).items()
+    return {name: row for name, row in rows if config.enable_grpc_reflection or not name.startswith("grpc.reflection.")}
 
 
 def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:

@@ -6,7 +6,7 @@ The one module that knows which parts of the member each service uses.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from raftkv.api.admission import Admission
 from raftkv.api.auth import Auth
@@ -37,6 +37,8 @@ from raftkv.api.watch import WatchService
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Recorder
     from raftkv.api.context import Handlers
+    from raftkv.api.inspect.cluster import MetricsExcerpt
+    from raftkv.api.registry_counts import RegistryCounts
     from raftkv.rpc.service import Routes
     from raftkv.server import Node
 
@@ -48,10 +50,12 @@ class _Streaming(Protocol):
 
 
 class Services:
-    def __init__(self, node: Node, recorder: Recorder | None = None) -> None:
+    def __init__(
+        self, node: Node, registry: RegistryCounts, metrics: MetricsExcerpt, recorder: Recorder | None = None
+    ) -> None:
         """`recorder`: of the audit log, if there is one."""
         config = node.config
-        context = _context(node)
+        context = _context(node, registry)
         reads = ReadParts(
             node.store, node.backend, node.linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
@@ -97,8 +101,7 @@ class Services:
             node.space,
             config.quota_backend_bytes,
         )
-        inspect = Inspect(context, node, status.status)
-        self.cluster: Final = inspect.cluster
+        inspect = Inspect(context, node, status.status, metrics)
         services: list[Handlers] = [
             KV(context, reads, node.quota, node.compactor, max_txn_ops=config.max_txn_ops).handlers(),
             watch.handlers(),
@@ -114,7 +117,6 @@ class Services:
             backup.handlers(),
             inspect.handlers,
         ]
-        self.registry: Final = context.registry
         self._recorder = recorder
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
@@ -144,7 +146,7 @@ class Services:
             each.end_streams()
 
 
-def _context(node: Node) -> ApiContext:
+def _context(node: Node, registry: RegistryCounts) -> ApiContext:
     by_certificate = node.config.client_tls.client_cert_auth
     return ApiContext(
         HeaderEncoder(node.cluster_id, node.member_id),
@@ -158,6 +160,7 @@ def _context(node: Node) -> ApiContext:
         node.linearizable,
         node.space,
         node.list_budget,
+        registry,
         node.config.max_request_bytes,
     )
 

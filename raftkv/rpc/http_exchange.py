@@ -74,6 +74,7 @@ class HttpExchange:
         respond: Respond,
         outlet: Outlet | None = None,
         wants_socket: bool = False,
+        is_tls: bool = False,
     ) -> None:
         self.method = method
         self.target = target
@@ -86,8 +87,7 @@ class HttpExchange:
         """Complete. At most Limits.max_http_body_bytes."""
         self.peer = peer
         self.tls_common_name = tls_common_name
-        self.is_tls = False
-        """Set by the connection that made it."""
+        self.is_tls = is_tls
         self.cancelled = False
         """The client has disconnected. Whatever is sent now is discarded."""
         self.wants_socket = wants_socket

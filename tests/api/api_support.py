@@ -20,6 +20,7 @@ from raftkv.api.kv import KV
 from raftkv.api.leader_watch import LeaderWatch
 from raftkv.api.lease import LeaseService
 from raftkv.api.long_read import ReadParts
+from raftkv.api.registry_counts import new_registry_counts
 from raftkv.apply import Alarms, Applier, Kind, encode_batch
 from raftkv.auth import AuthStore
 from raftkv.backend import Backend
@@ -217,6 +218,7 @@ class FakeNode:
             Late(self, "linearizable"),
             self.space,
             self.list_budget,
+            new_registry_counts(),
             self.config.max_request_bytes,
         )
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from test_listen_pages import ALL, FakeNode, ask
 
-from raftkv.api.pages.pages import Guard, Pages
+from raftkv.api.pages.pages import Guard, Pages, health_pages
 from raftkv.raft import PeerStatus, ProgressState, Role
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.server.errors import RequestTimedOut
@@ -24,30 +24,34 @@ class Gateway:
 
 
 def pages_of(node: Any, guard: Guard = ALL) -> Pages:
-    return Pages(node, guard)
+    return Pages(node, guard, {})
 
 
-def request(pages: Pages, target: str, method: str = "POST", *, probe: bool = False, **headers: str) -> list[Any]:
+def request(
+    pages: Pages, target: str, method: str = "POST", *, probe: bool = False, gateway: Any = None, **headers: str
+) -> list[Any]:
     answers: list[Any] = []
     exchange = HttpExchange(
         method, target, list(headers.items()), b"", "", None, lambda *answer: answers.append(answer)
     )
-    (pages.handle_probe if probe else pages.handle)(exchange)
+    if probe:
+        pages.handle_probe(exchange)
+    else:
+        pages.handle(exchange, gateway)
     return answers
 
 
 @pytest.mark.parametrize("target", ["/v3/kv/put", "/v3beta/kv/put", "/v3/"])
-def test_the_gateway_is_there_when_it_was_attached(target: str) -> None:
+def test_the_gateway_serves_its_paths_if_it_is_enabled(target: str) -> None:
     """H-20: without it its paths are unknown. H-08: where only probes are served it never is."""
     pages = pages_of(FakeNode())
     [(status, _, _)] = request(pages, target)
     assert status == 404
     gateway: Any = Gateway()
-    pages.attach(gateway)
-    assert request(pages, target) == []
+    assert request(pages, target, gateway=gateway) == []
     [(asked, headers)] = gateway.asked
     assert (asked, headers["access-control-allow-origin"]) == (target, "*")
-    [(status, _, _)] = request(pages, target, probe=True)
+    [(status, _, _)] = request(pages, target, probe=True, gateway=gateway)
     assert status == 404
 
 
@@ -55,10 +59,9 @@ def test_the_gateway_is_guarded() -> None:
     """H-09, H-10."""
     gateway: Any = Gateway()
     pages = pages_of(FakeNode(), Guard(("good.example",), ("*",)))
-    pages.attach(gateway)
-    [(status, _, _)] = request(pages, "/v3/kv/put", host="evil.example")
+    [(status, _, _)] = request(pages, "/v3/kv/put", gateway=gateway, host="evil.example")
     assert status == 421
-    [(status, headers, body)] = request(pages, "/v3/kv/put", "OPTIONS", host="good.example")
+    [(status, headers, body)] = request(pages, "/v3/kv/put", "OPTIONS", gateway=gateway, host="good.example")
     assert (status, body) == (200, b"")
     assert dict(headers)["access-control-allow-methods"] == "POST, GET, OPTIONS, PUT, DELETE"
     assert gateway.asked == []
@@ -79,11 +82,11 @@ def test_which_pages_may_open_a_websocket(origin: str | None, status: int) -> No
     """Browsers do not ask for CORS headers here."""
     gateway: Any = Gateway()
     pages = pages_of(FakeNode(), Guard(("*",), ("http://127.0.0.1:8000",)))
-    pages.attach(gateway)
     headers = [("host", "127.0.0.1:2379")] + ([("origin", origin)] if origin is not None else [])
     answers: list[Any] = []
     pages.handle(
-        HttpExchange("GET", "/v3/watch", headers, b"", "", None, lambda *answer: answers.append(answer), None, True)
+        HttpExchange("GET", "/v3/watch", headers, b"", "", None, lambda *answer: answers.append(answer), None, True),
+        gateway,
     )
     assert [answer[0] for answer in answers] == ([status] if status else [])
     assert len(gateway.asked) == (not status)
@@ -141,14 +144,15 @@ def test_every_role_and_state_has_its_name() -> None:
 
 def test_checks_are_counted() -> None:
     """H-57: each check that was made, and how the last one went."""
-    node = FakeNode()
-    pages = pages_of(node)
+    node: Any = FakeNode()
+    health = health_pages(node)
+    pages = Pages(node, ALL, health.pages())
 
     def counts(kind: str, name: str) -> tuple[int, int, int]:
-        count = pages.check_counts[kind, name]
+        count = health.check_counts[kind, name]
         return count.passed, count.passes, count.failed
 
-    assert set(pages.check_counts) == {
+    assert set(health.check_counts) == {
         ("livez", "serializable_read"),
         ("readyz", "data_corruption"),
         ("readyz", "serializable_read"),

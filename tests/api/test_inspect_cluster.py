@@ -62,7 +62,7 @@ def link() -> FakeLink:
 def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
     members = [Member(OWN, ("http://a:1",), "a"), Member(OTHER, ("http://b:1",), "b")]
     relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
-    made = ClusterCheck(
+    return ClusterCheck(
         fake_node.context(),
         OWN,
         8,
@@ -71,9 +71,8 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
         lambda call, _request, _message: call.reply(raw(status_of(OWN))),
         dict,
         lambda: settings_of({}),
+        lambda _families: 'raftkv_build_info{version="1.0"} 1\n',
     )
-    made.bind(lambda _families: 'raftkv_build_info{version="1.0"} 1\n')
-    return made
 
 
 def ask(check: ClusterCheck) -> Any:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftkv.api.pages.pages import Guard, Pages
+from raftkv.api.pages.pages import Guard, Pages, health_pages
 from raftkv.apply import CORRUPT, NOSPACE
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.server.errors import RequestTimedOut
@@ -83,7 +83,7 @@ def ask(
         answers.append(Answer(status, dict(fields), body))
 
     exchange = HttpExchange(method, target, list(headers.items()), b"", "", None, respond)
-    pages = Pages(node, guard)  # type: ignore[arg-type]  # what the pages use of a Node
+    pages = Pages(node, guard, health_pages(node).pages())  # type: ignore[arg-type]  # what the pages use of a Node
     (pages.handle_probe if probe else pages.handle)(exchange)
     return answers
 

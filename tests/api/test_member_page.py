@@ -86,7 +86,7 @@ def ask(node: Any, method: str = "GET", guard: Guard | None = None, probe: bool 
         None,
         lambda status, headers, body: answers.append((status, (dict(headers), body))),
     )
-    pages = Pages(node, guard or Guard(("*",), ()))
+    pages = Pages(node, guard or Guard(("*",), ()), {})
     (pages.handle_probe if probe else pages.handle)(exchange)
     [(status, (headers, body))] = answers
     if status == 200:

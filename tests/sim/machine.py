@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.errors import status_of
+from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.config import StartError, load
 from raftkv.rpc.service import build_routes
@@ -231,7 +232,7 @@ class Machine:
         self._promises.watch_reads(node)
         told = self._told_to_stop
         node.stopped.add_done_callback(lambda _: told.set())
-        services = Services(node)
+        services = Services(node, new_registry_counts(), lambda _families: "")
         peer_routes = build_routes((node.peering.service.service(),))
         self._network.listen(f"{self.name}:{PEER_PORT}", process, lambda: peer_routes)
         starting, stopping = loop.create_task(node.start()), loop.create_task(told.wait())

@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, refuse
 from raftkv.checkup.commands import COMPOSE, Caller, supervisor_of
@@ -58,6 +58,9 @@ FAMILIES: Final = (
 )
 """What a report has of /metrics."""
 
+MetricsExcerpt: TypeAlias = "Callable[[Iterable[str]], str]"
+"""Returns these families of /metrics."""
+
 
 class ClusterCheck:
     def __init__(
@@ -70,6 +73,7 @@ class ClusterCheck:
         status: Handler,
         page: Callable[[], dict[str, Any]],
         settings: Callable[[], bytes],
+        metrics: MetricsExcerpt,
     ) -> None:
         """`status`: the handler of Maintenance.Status. `page`: /raftkv/member. `settings`: a SettingsResponse."""
         self._context = context
@@ -80,14 +84,10 @@ class ClusterCheck:
         self._status = status
         self._page = page
         self._settings = settings
-        self._metrics: Callable[[Iterable[str]], str] = _no_metrics
+        self._metrics = metrics
         self._waiting: list[Call] = []
         self._answer = b""
         self._answered_s = float("-inf")
-
-    def bind(self, metrics: Callable[[Iterable[str]], str]) -> None:
-        """`metrics(families)`: these families of /metrics. The page is made after this."""
-        self._metrics = metrics
 
     # --- one member ---------------------------------------------------------------------------------------------------
 
@@ -183,10 +183,6 @@ class _Reply:
 
     def reply(self, message: bytes) -> None:
         self.message = message
-
-
-def _no_metrics(_families: Iterable[str]) -> str:
-    return ""
 
 
 def _read(member: rpc_pb2.Member, response: bytes) -> Answer | str:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.inspect.authors import AUTHORS, Authors
-from raftkv.api.inspect.cluster import REPORT, ClusterCheck
+from raftkv.api.inspect.cluster import REPORT, ClusterCheck, MetricsExcerpt
 from raftkv.api.inspect.keys import Keys
 from raftkv.api.inspect.relay import Relay
 from raftkv.api.inspect.requests import Requests
@@ -25,12 +25,12 @@ _REQUESTS: Final = "Requests"
 
 
 class Inspect:
-    def __init__(self, context: ApiContext, node: Node, status: Handler) -> None:
+    def __init__(self, context: ApiContext, node: Node, status: Handler, metrics: MetricsExcerpt) -> None:
         """`status`: the handler of Maintenance.Status."""
         own_id, members, scheduler = node.member_id, node.members, node.scheduler
         relay = Relay(own_id, node.peering.links)
         settings = Settings(context, node.config.shared)
-        self.cluster: Final = ClusterCheck(
+        cluster = ClusterCheck(
             context,
             own_id,
             node.cluster_id,
@@ -39,6 +39,7 @@ class Inspect:
             status,
             partial(describe, node),
             settings.redacted_response,
+            metrics,
         )
         watchers = Watchers(context, node.hub, scheduler).watchers
         requests = Requests(context, context.traffic, node.loop).requests
@@ -46,7 +47,7 @@ class Inspect:
         keys = Keys(context, node.store, node.backend, scheduler, node.loop)
         relay.serve(
             {
-                REPORT: (inspect_pb2.ClusterRequest.FromString, self.cluster.report),
+                REPORT: (inspect_pb2.ClusterRequest.FromString, cluster.report),
                 _WATCHERS: (inspect_pb2.WatchersRequest.FromString, watchers),
                 _REQUESTS: (inspect_pb2.RequestsRequest.FromString, requests),
                 AUTHORS: (inspect_pb2.AuthorsRequest.FromString, authors.own_authors),
@@ -54,7 +55,7 @@ class Inspect:
         )
         node.peering.on_inspected = relay.on_asked
         self.handlers: Final[Handlers] = {
-            "raftkvpb.Inspect/Cluster": self.cluster.cluster,
+            "raftkvpb.Inspect/Cluster": cluster.cluster,
             "raftkvpb.Inspect/Settings": settings.settings,
             "raftkvpb.Inspect/Usage": Usage(context, node.backend, scheduler).usage,
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import status_of
+from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
 from raftkv.config import logs
 from raftkv.config.tables import FEATURE_GATES
@@ -24,11 +25,9 @@ from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.api.audit.recorder import AuditRecorder
-    from raftkv.api.pages.health import CheckCount
-    from raftkv.api.pages.pages import Pages
+    from raftkv.api.pages.health import CheckCount, HealthPages
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.api.serving import Serving
-    from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import MethodStats, Stats
     from raftkv.server import Node
     from raftkv.server.peers import Link
@@ -68,8 +67,7 @@ _PORT_COUNTERS: Final = {
 def readers(
     node: Node,
     server: Serving,
-    pages: Pages,
-    routes: Routes,
+    health: HealthPages,
     registry: RegistryCounts,
     recorder: AuditRecorder | None,
     descriptors: Descriptors,
@@ -77,11 +75,11 @@ def readers(
 ) -> dict[str, Reader]:
     """Metric family -> reader, for every family that these settings show."""
     return {
-        **_server(node, pages),
+        **_server(node, health),
         **_disk(node),
         **_network(node),
         **_store(node),
-        **_calls(server.stats, routes, timed=node.config.metrics == "extensive"),
+        **_calls(server.stats, served_rows(node.config), timed=node.config.metrics == "extensive"),
         **_own(node, server),
         **_registry(registry),
         "raftkv_audit_records_total": lambda: 0 if recorder is None else recorder.records,
@@ -96,7 +94,7 @@ def readers(
 # --- the member -------------------------------------------------------------------------------------------------------
 
 
-def _server(node: Node, pages: Pages) -> dict[str, Reader]:
+def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
     counters = node.counters
     promotions, installer = node.promotions, node.peering.installer
     config = node.config
@@ -124,12 +122,12 @@ def _server(node: Node, pages: Pages) -> dict[str, Reader]:
         "etcd_server_version": lambda: (((ETCD_VERSION,), 1),),
         "etcd_server_id": lambda: (((f"{node.member_id:x}",), 1),),
         "etcd_server_feature_enabled": lambda: ((labels, int(config.feature_gates[name])) for labels, name in gates),
-        "etcd_server_health_success": lambda: pages.health_count.passes,
-        "etcd_server_health_failures": lambda: pages.health_count.failed,
+        "etcd_server_health_success": lambda: health.health_count.passes,
+        "etcd_server_health_failures": lambda: health.health_count.failed,
         "etcd_server_healthcheck": lambda: (
-            ((name, probe), each.passed) for (probe, name), each in _made(pages.check_counts)
+            ((name, probe), each.passed) for (probe, name), each in _made(health.check_counts)
         ),
-        "etcd_server_healthchecks_total": lambda: _check_totals(pages.check_counts),
+        "etcd_server_healthchecks_total": lambda: _check_totals(health.check_counts),
         "etcd_cluster_version": lambda: _cluster_version(node.applier.cluster_version),
     }
 
@@ -278,9 +276,9 @@ class _Alarms:
 # --- gRPC -------------------------------------------------------------------------------------------------------------
 
 
-def _calls(stats: Stats, routes: Routes, *, timed: bool) -> dict[str, Reader]:
+def _calls(stats: Stats, rows: Mapping[str, MethodRow], *, timed: bool) -> dict[str, Reader]:
     """Every method has its series from the start."""
-    methods = [_Method(path, TYPES[method.kind], stats) for path, method in routes.items()]
+    methods = [_Method(f"/{name}".encode(), TYPES[row.kind], stats) for name, row in rows.items()]
     totals = {
         "grpc_server_started_total": attrgetter("started"),
         "grpc_server_msg_received_total": attrgetter("received"),

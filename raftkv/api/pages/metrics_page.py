@@ -17,11 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from raftkv.api.audit.recorder import AuditRecorder
-    from raftkv.api.pages.pages import Pages
+    from raftkv.api.pages.health import HealthPages
     from raftkv.api.pages.request import Request
     from raftkv.api.registry_counts import RegistryCounts
     from raftkv.api.serving import Serving
-    from raftkv.rpc.service import Routes
     from raftkv.server import Node
     from raftkv.steps import Steps
 
@@ -40,12 +39,10 @@ class MetricsPage:
         self,
         node: Node,
         server: Serving,
-        pages: Pages,
-        routes: Routes,
+        health: HealthPages,
         registry: RegistryCounts,
         recorder: AuditRecorder | None,
     ) -> None:
-        """`routes`: the methods that are served. Their counters are shown from the start, as 0."""
         self._node = node
         self._under_way = 0
         self._durations = new_histogram("raftkv_scrape_duration_seconds")
@@ -54,7 +51,7 @@ class MetricsPage:
         families = [
             family for family in ALL_FAMILIES if family.name not in EXTENSIVE or node.config.metrics == "extensive"
         ]
-        figures = readers(node, server, pages, routes, registry, recorder, descriptors, self._durations)
+        figures = readers(node, server, health, registry, recorder, descriptors, self._durations)
         self._exposition = Exposition(families, figures)
 
     def excerpt(self, names: Iterable[str]) -> str:

@@ -72,20 +72,20 @@ def _host_name(host: str) -> str:
     return host.partition(":")[0].lower()
 
 
+def health_pages(node: Node) -> HealthPages:
+    timeout_s = node.config.request_timeout_s
+    return HealthPages(node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s)
+
+
 class Pages:
     """`handle` serves all pages to clients. `handle_probe` serves those for probes and Prometheus on the metrics URLs,
     and `handle_peer` those for other members."""
 
-    def __init__(self, node: Node, guard: Guard) -> None:
+    def __init__(self, node: Node, guard: Guard, probes: Mapping[str, Page]) -> None:
+        """`probes`: by path, the pages that are served on the metrics URLs, too."""
         self._node = node
         self._guard = guard
-        self._gateway: Gateway | None = None
-        timeout_s = node.config.request_timeout_s
-        health = HealthPages(node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s)
-        self.check_counts: Final = health.check_counts
-        self.health_count: Final = health.health_count
-        self._probes = health.pages()
-        self._probes[member_page.PATH] = partial(member_page.answer, node)
+        self._probes: dict[str, Page] = {**probes, member_page.PATH: partial(member_page.answer, node)}
         self._pages: dict[str, Page] = {
             **self._probes,
             "/version": self._version,
@@ -99,15 +99,8 @@ class Pages:
             self._pages |= console_pages(may_write=may_write, has_gateway=has_gateway)
         self._peer_pages: dict[str, Page] = {"/members": self._members, "/version": self._version}
 
-    def add(self, path: str, page: Page) -> None:
-        """Serve one more page, to clients and on the metrics URLs."""
-        self._probes[path] = self._pages[path] = page
-
-    def attach(self, gateway: Gateway) -> None:
-        """From now on the gateway serves its paths. Before, or without one, they are 404."""
-        self._gateway = gateway
-
-    def handle(self, exchange: HttpExchange) -> None:
+    def handle(self, exchange: HttpExchange, gateway: Gateway | None = None) -> None:
+        """Without a gateway its paths are 404."""
         if not self._guard.admits(exchange):
             _log.warning("refused a request for an unknown host", extra={"kv": {"host": exchange.header("host")}})
             exchange.respond(421, TEXT, _MISDIRECTED)
@@ -118,8 +111,8 @@ class Pages:
         cors = self._guard.cors(exchange)
         if exchange.method == "OPTIONS":
             exchange.respond(200, cors)
-        elif self._gateway is not None and exchange.path.startswith(PREFIXES):
-            self._gateway.handle(exchange, cors)
+        elif gateway is not None and exchange.path.startswith(PREFIXES):
+            gateway.handle(exchange, cors)
         else:
             _dispatch(self._pages, exchange, cors)
 

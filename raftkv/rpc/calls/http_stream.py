@@ -93,7 +93,6 @@ class HttpStream(ServerStream):
             self._respond(415, (("content-type", "text/plain"),), text)
             return
         self._exchange = self._make_exchange()
-        self._exchange.is_tls = True
         try:
             handler(self._exchange)
         except Exception:
@@ -117,6 +116,7 @@ class HttpStream(ServerStream):
             self.info.tls_common_name,
             self._respond,
             self,
+            is_tls=self.info.is_tls,
         )
 
     def _release_body(self) -> None:

@@ -207,8 +207,8 @@ class Http1Connection:
             self._respond,
             self,
             request.wants_socket,
+            is_tls=self._is_tls,
         )
-        exchange.is_tls = self._is_tls
         if self._handler is None:
             exchange.respond(404, (("content-type", "text/plain"),), b"404 page not found\n")
             return
