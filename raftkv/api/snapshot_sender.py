@@ -79,5 +79,3 @@ class SnapshotSender:
         if took_s > SLOW_S:
             fields = {"took_s": round(took_s), "size_bytes": size_bytes}
             _log.warning("a snapshot took long, and kept the store from reusing freed pages", extra={"kv": fields})
-
-

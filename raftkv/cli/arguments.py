@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
+from raftkv.cli.base.flags import SWITCH, TEXT, Flag
 from raftkv.cli.command import EXIT_OK
-from raftkv.cli.verbs.flags import SWITCH, TEXT, Flag
 from raftkv.config.errors import UsageError
 from raftkv.config.nearest import nearest
 

@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.arguments import Parser
+from raftkv.cli.base.flags import DURATION
 from raftkv.cli.command import EXIT_OK
 from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
 from raftkv.cli.moments import moment, shown
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.snapshot import add_restore_flags, explained, new_member, restore_from
 from raftkv.cli.tls import add_tls_flags
-from raftkv.cli.verbs.flags import DURATION
 from raftkv.config.errors import StartError, UsageError
 from raftkv.encryption import Recipients
 from raftkv.paths import is_directory, is_file
@@ -30,8 +30,8 @@ from raftkv.paths import is_directory, is_file
 if TYPE_CHECKING:
     from raftkv.backup.catalog import Generation
     from raftkv.backup.replay import Moment
-    from raftkv.cli.verbs.connection import Login
-    from raftkv.cli.verbs.flags import Given
+    from raftkv.cli.base.connection import Login
+    from raftkv.cli.base.flags import Given
     from raftkv.client import AsyncClient
 
 _CLIENT_FLAGS: Final = ("endpoints", "user", "cacert", "cert", "key", "insecure-skip-tls-verify", "command-timeout")
@@ -212,9 +212,9 @@ def _check_drill_keys(arguments: argparse.Namespace, recipients: Recipients) -> 
 
 def _client(arguments: argparse.Namespace) -> AsyncClient:
     """Takes what was not given from the variables of etcdctl, as all commands. Raises UsageError."""
-    from raftkv.cli.verbs.connection import SHARED, client_arguments, endpoints_of, with_environment
-    from raftkv.cli.verbs.failures import VerbError
-    from raftkv.cli.verbs.flags import read
+    from raftkv.cli.base.connection import SHARED, client_arguments, endpoints_of, with_environment
+    from raftkv.cli.base.failures import VerbError
+    from raftkv.cli.base.flags import read
     from raftkv.client import AsyncClient
 
     flags = {name: getattr(arguments, name.replace("-", "_")) for name in _CLIENT_FLAGS}
@@ -230,7 +230,7 @@ def _client(arguments: argparse.Namespace) -> AsyncClient:
 
 def _login(arguments: argparse.Namespace, given: Given) -> Login:
     """Never asks: a service has no terminal. Raises UsageError, VerbError."""
-    from raftkv.cli.verbs.connection import Login, password_in
+    from raftkv.cli.base.connection import Login, password_in
 
     if arguments.user and ":" in arguments.user:
         raise UsageError(

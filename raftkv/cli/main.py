@@ -13,7 +13,7 @@ from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, error_text, p
 from raftkv.config.errors import StartError, UsageError
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.flags import Flag
+    from raftkv.cli.base.flags import Flag
     from raftkv.cli.verbs.verb import Group, Verb
 
 _OVERVIEW: Final = """\
@@ -164,9 +164,8 @@ def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
     """The name of the command, and the other words. As in etcdctl, its flags may come before it."""
     if not argv[0].startswith("-") or argv[0] in _SHORTHANDS:
         return _SHORTHANDS.get(argv[0], argv[0]), argv[1:]
-    from raftkv.cli.verbs.connection import SHARED
-    from raftkv.cli.verbs.flags import are_flags
-    from raftkv.cli.verbs.running import first_argument
+    from raftkv.cli.base.connection import SHARED
+    from raftkv.cli.base.flags import are_flags, first_argument
 
     # Only the flags of a command tell whether a word is its name or a value, as in `--data-dir backup snapshot`.
     names = (at for at, word in enumerate(argv) if not word.startswith("-"))
@@ -180,7 +179,7 @@ def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 def _flags_of(name: str) -> Mapping[str, Flag]:
     """The flags that may come before a command of this name."""
-    from raftkv.cli.verbs.connection import SHARED
+    from raftkv.cli.base.connection import SHARED
     from raftkv.cli.verbs.tables import VERBS
     from raftkv.cli.verbs.verb import find_by_beginning, flags_of
 

@@ -14,16 +14,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.cli.arguments import Parser
+from raftkv.cli.base.connection import SHARED, SHARED_FLAGS
+from raftkv.cli.base.failures import complain, read_to_the_end
+from raftkv.cli.base.flags import TEXT, Flag, first_argument
 from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
 from raftkv.cli.output import gotext
 from raftkv.cli.progress import progress_bar
 from raftkv.cli.target import add_target_flags, targets_of, use_environment
 from raftkv.cli.tls import given_tls_flags
-from raftkv.cli.verbs.connection import SHARED, SHARED_FLAGS
-from raftkv.cli.verbs.failures import complain, read_to_the_end
-from raftkv.cli.verbs.flags import TEXT, Flag
-from raftkv.cli.verbs.running import first_argument
 from raftkv.config.errors import StartError, UsageError
 from raftkv.config.remedies import remedy_for
 from raftkv.encryption import HEAD_BYTES, CorruptCiphertext, EncryptionError, is_encrypted

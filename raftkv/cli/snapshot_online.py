@@ -12,8 +12,8 @@ from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.bbolt.writer import file_start
+from raftkv.cli.base.failures import described, remedy
 from raftkv.cli.target import HINT_UNAVAILABLE
-from raftkv.cli.verbs.failures import described, remedy
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
 from raftkv.config.errors import StartError
 from raftkv.rpc.codes import Code

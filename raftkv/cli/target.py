@@ -8,9 +8,9 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from raftkv.cli.base.connection import SHARED
+from raftkv.cli.base.flags import LIST, SWITCH
 from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
-from raftkv.cli.verbs.connection import SHARED
-from raftkv.cli.verbs.flags import LIST, SWITCH
 from raftkv.config.durations import parse_seconds
 from raftkv.config.errors import UsageError
 from raftkv.config.urls import Url, with_scheme
@@ -172,7 +172,7 @@ def credentials_of(arguments: argparse.Namespace) -> Credentials | None:
     elif not colon:
         if not sys.stdin.isatty():
             raise UsageError("--user: the password is missing", f"Write --user {name}:PASSWORD, or add --password")
-        from raftkv.cli.verbs.connection import ask_password
+        from raftkv.cli.base.connection import ask_password
 
         password = ask_password("Password: ", f"write --user {name}:PASSWORD")
     if os.fsencode(name + password).decode(errors="replace") != name + password:

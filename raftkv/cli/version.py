@@ -22,7 +22,7 @@ _GO_ARCH: Final[Mapping[str, str]] = {"x86_64": "amd64", "aarch64": "arm64", "AM
 def make_parser() -> Parser:
     # Here, because a server prints its version too.
     from raftkv.cli.arguments import Parser
-    from raftkv.cli.verbs.connection import SHARED_FLAGS
+    from raftkv.cli.base.connection import SHARED_FLAGS
 
     parser = Parser(
         prog=f"{program_name()} version",

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
+from raftkv.cli.base.failures import VerbError
 from raftkv.cli.verbs import stdin
-from raftkv.cli.verbs.failures import VerbError
 
 
 class Endless(io.RawIOBase):

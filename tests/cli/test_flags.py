@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.cli.base.connection import SHARED, login_of, password_in, with_environment
+from raftkv.cli.base.failures import VerbError
+from raftkv.cli.base.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, Given, by_name, read
 from raftkv.cli.target import credentials_of
-from raftkv.cli.verbs.connection import SHARED, login_of, password_in, with_environment
-from raftkv.cli.verbs.failures import VerbError
-from raftkv.cli.verbs.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, Given, by_name, read
 
 TABLE = by_name(
     (

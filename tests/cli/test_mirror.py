@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from helpers.processes import Server
 
+from raftkv.cli.base.failures import VerbError
 from raftkv.cli.verbs import mirror
-from raftkv.cli.verbs.failures import VerbError
 from raftkv.cli.verbs.mirror import _Copy
 from raftkv.client import Client
 

@@ -15,12 +15,12 @@ from raftkv.checkup.commands import Caller, Commands, Supervisor
 from raftkv.checkup.findings import findings
 from raftkv.checkup.metrics import Metrics
 from raftkv.checkup.view import Alarm, View
+from raftkv.cli.base.connection import with_environment
+from raftkv.cli.base.flags import read
+from raftkv.cli.base.session import Session
 from raftkv.cli.checkup.caller import caller_of
 from raftkv.cli.checkup.report import as_text
 from raftkv.cli.main import COMMANDS
-from raftkv.cli.verbs.connection import with_environment
-from raftkv.cli.verbs.flags import read
-from raftkv.cli.verbs.session import Session
 from raftkv.cli.verbs.tables import VERBS
 from raftkv.cli.verbs.verb import Group, flags_of
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.cli.verbs.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
 from raftkv.cli.verbs.txn_text import comparison, operation
 
 

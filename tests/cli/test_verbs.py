@@ -14,7 +14,7 @@ from helpers.forked_cli import ForkedCli, Run
 from helpers.processes import Server, clean_environment, free_port
 from helpers.terminal import Seen, on_terminal
 
-from raftkv.cli.verbs.failures import remedy
+from raftkv.cli.base.failures import remedy
 
 
 @pytest.fixture

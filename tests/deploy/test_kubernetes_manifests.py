@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.cli.verbs.connection import SHARED_FLAGS
+from raftkv.cli.base.connection import SHARED_FLAGS
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.checkup.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
+from raftkv.cli.base.connection import DEFAULT_ENDPOINTS, SHARED, variable
 from raftkv.cli.local.directory import LocalCluster, LocalMember
 from raftkv.cli.local.hints import DEFAULT_DIR, program, typed
 from raftkv.cli.local.processes import State
-from raftkv.cli.verbs.connection import DEFAULT_ENDPOINTS, SHARED, variable
 from raftkv.config.errors import StartError
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 _REPEATED: Final = ("cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport", "user", "auth-jwt-token")
 

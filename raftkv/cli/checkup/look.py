@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.checkup.member_page import answer_from
 from raftkv.checkup.view import Answer, NoAnswer, Pages, View, view_of
+from raftkv.cli.base.connection import endpoints_of_member
+from raftkv.cli.base.failures import VerbError, described, remedy
+from raftkv.cli.base.session import call
 from raftkv.cli.checkup.caller import start_command
 from raftkv.cli.checkup.pages import read_pages
-from raftkv.cli.verbs.connection import endpoints_of_member
-from raftkv.cli.verbs.failures import VerbError, described, remedy
-from raftkv.cli.verbs.session import call
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._endpoints import load_tls, parse_endpoints
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
@@ -26,7 +26,7 @@ from raftkv.rpc.codes import Code
 if TYPE_CHECKING:
     import ssl
 
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Client
 
 EXIT_DOWN: Final = 7

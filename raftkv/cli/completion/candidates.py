@@ -7,11 +7,10 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.connection import SHARED
+from raftkv.cli.base.failures import VerbError
+from raftkv.cli.base.flags import Flag, Given, first_argument, read
 from raftkv.cli.command import Command
-from raftkv.cli.verbs.connection import SHARED
-from raftkv.cli.verbs.failures import VerbError
-from raftkv.cli.verbs.flags import Flag, Given, read
-from raftkv.cli.verbs.running import first_argument
 from raftkv.cli.verbs.tables import KV, VERBS
 from raftkv.cli.verbs.verb import Group, Verb, flags_of
 
@@ -25,7 +24,7 @@ _PERMISSIONS: Final = ("read", "write", "readwrite")
 
 
 def candidates(commands: Mapping[str, Command], words: Sequence[str]) -> Candidates:
-    """`commands`: those beside the verbs. `words`: those after `raftkv`. The last one is being typed, and may be empty."""
+    """`commands`: all but the verbs. `words`: those after `raftkv`. The last is being typed, and may be empty."""
     *before, typed = words
     at = first_argument(before, SHARED)
     if at is None:

@@ -6,13 +6,13 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.connection import connect, endpoints_of, login_of, with_environment
 from raftkv.cli.output.programs import hex_id
-from raftkv.cli.verbs.connection import connect, endpoints_of, login_of, with_environment
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.decoding.characters import visible
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.flags import Given
+    from raftkv.cli.base.flags import Given
     from raftkv.client import Client
 
 TIMEOUT_S: Final = 1.0

@@ -8,11 +8,11 @@ import json
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.cli.base.failures import described, remedy
 from raftkv.cli.importing.errors import ImportFailed
 from raftkv.cli.importing.writing import explained
+from raftkv.cli.key_history import tells_progress
 from raftkv.cli.output.gotext import size
-from raftkv.cli.verbs.failures import described, remedy
-from raftkv.cli.verbs.key_history import tells_progress
 from raftkv.client import EtcdError, PermissionDenied, Refused
 from raftkv.client._methods import GET_ALARMS, RANGE, STATUS, TXN
 from raftkv.pb import rpc_pb2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.verbs.failures import VerbError
+from raftkv.cli.base.failures import VerbError
 
 EXIT_STILL_WRITTEN: Final = 6
 """Both sides were equal, but clients still write to the source."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.cli.importing.errors import first_of
 from raftkv.cli.importing.side import RETRY_S
 from raftkv.cli.importing.writing import size_of
-from raftkv.cli.verbs.key_history import QUIET_S
+from raftkv.cli.key_history import QUIET_S
 from raftkv.client import EtcdError, Unavailable
 from raftkv.pb import kv_pb2
 

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.cli.verbs.failures import described
+from raftkv.cli.base.failures import described
 from raftkv.client import AsyncClient, Refused, Unavailable
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import RANGE, READ_TXN, Method

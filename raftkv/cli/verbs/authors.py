@@ -7,14 +7,14 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.audit.search import Author, Search
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError
-from raftkv.cli.verbs.session import call
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
+from raftkv.cli.base.session import call
 from raftkv.client import EtcdError
 from raftkv.client._methods import AUTHORS
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 MOST_REVISIONS: Final = 1000
 """That members search for at once."""

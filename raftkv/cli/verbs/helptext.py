@@ -7,9 +7,9 @@ import textwrap
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.cli.base.connection import SHARED_FLAGS
+from raftkv.cli.base.flags import Flag
 from raftkv.cli.command import program_name
-from raftkv.cli.verbs.connection import SHARED_FLAGS
-from raftkv.cli.verbs.flags import Flag
 from raftkv.cli.verbs.verb import Group, Verb
 
 _FLAG_COLUMN: Final = 30

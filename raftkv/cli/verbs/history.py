@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
+from raftkv.cli.key_history import changes_of, times_of
 from raftkv.cli.moments import shown
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import hex_id, text
 from raftkv.cli.output.stream import Format
 from raftkv.cli.progress import busy
 from raftkv.cli.verbs.authors import authors
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.verbs.key_history import changes_of, times_of
 from raftkv.decoding.characters import visible
 from raftkv.decoding.objects import last_manager
 from raftkv.decoding.secrets import Mask
@@ -25,7 +25,7 @@ from raftkv.decoding.text import readable
 
 if TYPE_CHECKING:
     from raftkv.api.audit.search import Author
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Event, KeyValue
 
 NO_TIMES: Final = "Only raftkv knows when revisions were written, and this server is etcd or an earlier raftkv."

@@ -8,6 +8,8 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Any
 
+from raftkv.cli.base.connection import Login, client_arguments, login_of, password_in
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
 from raftkv.cli.command import EXIT_INTERRUPTED
 from raftkv.cli.importing import verdict
 from raftkv.cli.importing.conductor import Conductor, Options
@@ -15,14 +17,12 @@ from raftkv.cli.importing.errors import GOES_ON, first_of
 from raftkv.cli.importing.progress import Progress, display_for, show
 from raftkv.cli.importing.side import Side
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.connection import Login, client_arguments, login_of, password_in
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
 from raftkv.cli.verbs.other_cluster import new_prefix_of, other_client_arguments
 from raftkv.client import AsyncClient
 
 if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
     from raftkv.cli.importing.conductor import Result
-    from raftkv.cli.verbs.session import Session
 
 FROM_PASSWORD = "RAFTKV_FROM_PASSWORD"  # the name of a variable
 

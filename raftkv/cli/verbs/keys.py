@@ -6,10 +6,10 @@ import sys
 import time
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
+from raftkv.cli.base.flags import NUMBER
 from raftkv.cli.command import program_name
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
-from raftkv.cli.verbs.flags import NUMBER
 from raftkv.cli.verbs.requests import delete_request, get_request, put_request
 from raftkv.cli.verbs.revision_times import revision_at
 from raftkv.cli.verbs.stdin import can_ask, is_agreed
@@ -21,8 +21,8 @@ from raftkv.pb import rpc_pb2
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from raftkv.cli.base.session import Session
     from raftkv.cli.output.stream import Output
-    from raftkv.cli.verbs.session import Session
     from raftkv.pb import kv_pb2
 
 PAUSE_S: Final = 2.0

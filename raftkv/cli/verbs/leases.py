@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
+from raftkv.cli.base.flags import NUMBER
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
-from raftkv.cli.verbs.flags import NUMBER
 from raftkv.cli.verbs.requests import lease_id
 from raftkv.cli.verbs.signals import end_at_interrupt
 from raftkv.client import Unavailable
@@ -15,7 +15,7 @@ from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LI
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 _RENEWALS: Final = 3
 """In the time after which a lease would expire."""

@@ -8,7 +8,7 @@ import subprocess
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
 from raftkv.cli.verbs.signals import Stopped, stoppable
 from raftkv.client._methods import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -16,7 +16,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Leadership, Lock
 
 ELECTION_TTL_S: Final = 60

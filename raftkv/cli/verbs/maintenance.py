@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from raftkv.cli.base.connection import endpoints_of_member
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, described, exit_code, remedy
+from raftkv.cli.base.session import call
 from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.connection import endpoints_of_member
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, described, exit_code, remedy
 from raftkv.cli.verbs.members import member_id
-from raftkv.cli.verbs.session import call
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._methods import (
     CHANGE_ALARM,
@@ -29,8 +29,8 @@ from raftkv.client._methods import (
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
     from raftkv.cli.output.pretty import Column
-    from raftkv.cli.verbs.session import Session
 
 T = TypeVar("T")
 

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from raftkv.checkup.commands import Commands, supervisor_of
 from raftkv.checkup.figures import is_up
 from raftkv.checkup.view import Seen, View
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, read_to_the_end
+from raftkv.cli.base.session import call
 from raftkv.cli.checkup.caller import caller_of
 from raftkv.cli.checkup.look import look
 from raftkv.cli.output.programs import hex_id
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, read_to_the_end
 from raftkv.cli.verbs.member_start import Newcomer, instructions
-from raftkv.cli.verbs.session import call
 from raftkv.cli.verbs.stdin import can_ask, is_agreed
 from raftkv.client import EtcdError, OutcomeUnknown, Unavailable
 from raftkv.client._methods import MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE
@@ -28,7 +28,7 @@ from raftkv.config.urls import Url
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Client
 
     T = TypeVar("T")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
 from raftkv.cli.output.gotext import quoted, yes_or_no
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError
 from raftkv.cli.verbs.requests import is_serializable
 from raftkv.client._methods import (
     LOCAL_MEMBER_LIST,
@@ -19,7 +19,7 @@ from raftkv.client._methods import (
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 HEADINGS: Final = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 

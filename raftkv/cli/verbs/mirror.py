@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
 from raftkv.cli.verbs.other_cluster import new_prefix_of, other_client_arguments
 from raftkv.cli.verbs.signals import end_at_interrupt, failing_together, start_beside
 from raftkv.client import Client, Op
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Event
 
 REPORT_S: Final = 30.0

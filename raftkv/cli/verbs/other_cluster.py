@@ -6,11 +6,11 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from raftkv.cli.verbs.connection import ask_password
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError
+from raftkv.cli.base.connection import ask_password
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 
 def other_client_arguments(

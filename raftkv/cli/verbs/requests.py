@@ -6,8 +6,8 @@ import os
 import sys
 from typing import Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.verbs.flags import Given
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
+from raftkv.cli.base.flags import Given
 from raftkv.cli.verbs.stdin import read_all
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import rpc_pb2

@@ -6,15 +6,15 @@ import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError
 from raftkv.cli.moments import moment, shown
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError
 from raftkv.client import Code, EtcdError
 from raftkv.client._methods import REVISION_AT
 from raftkv.pb import history_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 NOT_ETCD: Final = "this server is etcd or an earlier raftkv, which do not know when revisions were written"
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import importlib
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
+from raftkv.cli.base.connection import show_settings, with_environment
+from raftkv.cli.base.failures import VerbError, explained
+from raftkv.cli.base.flags import first_argument, read
+from raftkv.cli.base.session import Session
 from raftkv.cli.command import EXIT_OK, program_name
-from raftkv.cli.verbs.connection import show_settings, with_environment
-from raftkv.cli.verbs.failures import VerbError, explained
-from raftkv.cli.verbs.flags import Flag, read
-from raftkv.cli.verbs.session import Session
 from raftkv.cli.verbs.verb import Group, Verb, flags_of
 from raftkv.config.nearest import nearest
 
@@ -45,19 +45,6 @@ def _run_group(group: Group, argv: Sequence[str], words: str) -> int:
         hint = f"Did you mean {match}?" if match else f"See `{program_name()} {words} --help`"
         raise VerbError(f"unknown command {argv[at]!r} of `{program_name()} {words}`", hint)
     return run(verb, [*argv[:at], *argv[at + 1 :]], words)
-
-
-def first_argument(argv: Sequence[str], flags: Mapping[str, Flag]) -> int | None:
-    """Where the first word is that is neither a flag nor the value of one."""
-    shorts = {flag.short: flag for flag in flags.values() if flag.short}
-    at = 0
-    while at < len(argv):
-        word = argv[at]
-        if not word.startswith("-") or word in ("-", "--"):
-            return at
-        flag = flags.get(word[2:]) if word.startswith("--") else shorts.get(word[1:])
-        at += 2 if flag is not None and flag.kind.metavar else 1
-    return None
 
 
 def _explain(command: Verb | Group, words: str) -> int:

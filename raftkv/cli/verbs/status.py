@@ -13,7 +13,7 @@ from raftkv.cli.checkup.report import as_text, print_table
 from raftkv.cli.output.stream import Format
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 EXIT_CODES: Final = {Level.HEALTHY: 0, Level.ATTENTION: 6, Level.DOWN: EXIT_DOWN}
 

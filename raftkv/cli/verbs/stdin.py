@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
 
 MOST_BYTES: Final = 1 << 31
 """No member takes a larger request."""

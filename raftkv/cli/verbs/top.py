@@ -10,11 +10,11 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, VerbError, described
+from raftkv.cli.base.session import call
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import text
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_VALUE, VerbError, described
-from raftkv.cli.verbs.session import call
 from raftkv.cli.verbs.signals import Stopped, stoppable
 from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
 from raftkv.client._methods import MEMBER_LIST, REQUESTS
@@ -22,7 +22,7 @@ from raftkv.decoding.characters import visible
 from raftkv.pb import inspect_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 ETCD: Final = "Only changes are shown: etcd and earlier raftkv do not say who asks, and for what."
 LONGEST_S: Final = 60.0

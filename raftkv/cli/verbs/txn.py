@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from raftkv.cli.verbs.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
 from raftkv.cli.verbs.stdin import read_line
 from raftkv.cli.verbs.txn_text import comparison, operation
 from raftkv.client._methods import READ_TXN, TXN
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
     from raftkv.cli.output.stream import Output
-    from raftkv.cli.verbs.session import Session
 
 T = TypeVar("T")
 

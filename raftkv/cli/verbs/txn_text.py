@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_INPUT, VerbError
-from raftkv.cli.verbs.flags import NUMBER, by_name, read
+from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.base.flags import NUMBER, by_name, read
 from raftkv.cli.verbs.requests import delete_request, get_request, lease_id, put_request
 from raftkv.cli.verbs.tables.keys import DEL, GET, PUT
 from raftkv.pb import rpc_pb2

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, described
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, described
 from raftkv.cli.verbs.requests import interval
 from raftkv.cli.verbs.revision_times import revision_at
 from raftkv.client import Compacted, Key, NotFound, Op, OutcomeUnknown
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Client, KeyValue
 
 MOST_OPERATIONS: Final = 128

@@ -7,12 +7,12 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
+from raftkv.cli.base.session import call
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import text
 from raftkv.cli.output.stream import Format
 from raftkv.cli.progress import busy, progress_bar
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.verbs.session import call
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import after_prefix
 from raftkv.client._methods import USAGE
@@ -20,7 +20,7 @@ from raftkv.decoding.characters import visible
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Client, KeyValue
 
 NOT_ALL: Final = "The numbers are those of the keys as they are now: {why}."

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.cli.base.connection import ask_password
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
 from raftkv.cli.output.gotext import yes_or_no
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.connection import ask_password
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, VerbError
 from raftkv.cli.verbs.stdin import read_line
 from raftkv.client import EtcdError
 from raftkv.client._interval import TO_THE_END, after_prefix
@@ -33,8 +33,8 @@ from raftkv.client._methods import (
 from raftkv.pb import auth_pb2, rpc_pb2
 
 if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
     from raftkv.cli.output.stream import Output
-    from raftkv.cli.verbs.session import Session
 
 _ROOT: Final = "root"
 _PERMISSIONS: Final = frozenset(auth_pb2.Permission.Type.keys())

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple, TypeVar
 
-from raftkv.cli.verbs.connection import SHARED_FLAGS
-from raftkv.cli.verbs.failures import EXIT_FAILED
-from raftkv.cli.verbs.flags import Flag, by_name
+from raftkv.cli.base.connection import SHARED_FLAGS
+from raftkv.cli.base.failures import EXIT_FAILED
+from raftkv.cli.base.flags import Flag, by_name
 
 MESSAGES: Final = frozenset({"simple", "json", "fields", "protobuf"})
 WITHOUT_FIELDS: Final = frozenset({"simple", "json", "protobuf"})

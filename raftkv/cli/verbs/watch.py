@@ -8,9 +8,7 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.cli.output.gotext import quoted
-from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.failures import (
+from raftkv.cli.base.failures import (
     EXIT_BAD_ARGUMENTS,
     EXIT_BAD_INPUT,
     EXIT_ENDED,
@@ -20,7 +18,9 @@ from raftkv.cli.verbs.failures import (
     exit_code,
     remedy,
 )
-from raftkv.cli.verbs.flags import Given, by_name, read
+from raftkv.cli.base.flags import Given, by_name, read
+from raftkv.cli.output.gotext import quoted
+from raftkv.cli.output.stream import Format
 from raftkv.cli.verbs.signals import end_at_interrupt, failing_together, start_beside
 from raftkv.cli.verbs.stdin import read_line
 from raftkv.cli.verbs.tables.keys import WATCH
@@ -30,7 +30,7 @@ from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
     from raftkv.client import Event, Watch, WatchAnswer
 
 LOOK_S: Final = 0.2

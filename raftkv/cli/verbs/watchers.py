@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.cli.base.connection import endpoints_of_member
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError, described, remedy
+from raftkv.cli.base.session import call
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import text
 from raftkv.cli.output.stream import Format
-from raftkv.cli.verbs.connection import endpoints_of_member
-from raftkv.cli.verbs.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError, described, remedy
-from raftkv.cli.verbs.session import call
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import MEMBER_LIST, WATCHERS
@@ -18,7 +18,7 @@ from raftkv.decoding.characters import visible
 from raftkv.pb import inspect_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 NOT_ETCD: Final = "only raftkv says who watches, and this server is etcd or an earlier raftkv"
 MOST_ASKED: Final = 2**31 - 1

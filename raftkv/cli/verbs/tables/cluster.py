@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.verbs.flags import DURATION, LIST, NUMBER, TEXT, Flag
+from raftkv.cli.base.flags import DURATION, LIST, NUMBER, TEXT, Flag
 from raftkv.cli.verbs.verb import EVERY_FORMAT, TABLES, WITHOUT_FIELDS, Group, Verb
 
 _PEER_URLS: Final = Flag("peer-urls", "where the other members reach it", TEXT, metavar="URL,...")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.verbs.failures import EXIT_BAD_CONNECTION
-from raftkv.cli.verbs.flags import LIST, NUMBER, TEXT, Flag
+from raftkv.cli.base.failures import EXIT_BAD_CONNECTION
+from raftkv.cli.base.flags import LIST, NUMBER, TEXT, Flag
 from raftkv.cli.verbs.verb import WITHOUT_PROTOBUF, Group, Verb
 
 MOST_WITHOUT_QUESTION: Final = 10

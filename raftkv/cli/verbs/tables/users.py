@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.verbs.flags import TEXT, Flag
+from raftkv.cli.base.flags import TEXT, Flag
 from raftkv.cli.verbs.verb import WITHOUT_FIELDS, Group, Verb
 
 _INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from raftkv.cli.base.failures import EXIT_FAILED, VerbError
 from raftkv.cli.command import program_name
-from raftkv.cli.verbs.failures import EXIT_FAILED, VerbError
 from raftkv.config.durations import parse_seconds
 from raftkv.config.nearest import nearest
 
@@ -176,3 +176,16 @@ def _unknown(shown: str, name: str, table: Mapping[str, Flag], command: str) -> 
 
 def _see(command: str) -> str:
     return f"See `{program_name()} {command} --help`"
+
+
+def first_argument(argv: Sequence[str], flags: Mapping[str, Flag]) -> int | None:
+    """Where the first word is that is neither a flag nor the value of one."""
+    shorts = {flag.short: flag for flag in flags.values() if flag.short}
+    at = 0
+    while at < len(argv):
+        word = argv[at]
+        if not word.startswith("-") or word in ("-", "--"):
+            return at
+        flag = flags.get(word[2:]) if word.startswith("--") else shorts.get(word[1:])
+        at += 2 if flag is not None and flag.kind.metavar else 1
+    return None

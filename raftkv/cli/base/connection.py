@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
-from raftkv.cli.verbs.flags import DURATION, LIST, NUMBER, TEXT, Flag, Given, by_name, store
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
+from raftkv.cli.base.flags import DURATION, LIST, NUMBER, TEXT, Flag, Given, by_name, store
 from raftkv.config.nearest import nearest
 
 if TYPE_CHECKING:

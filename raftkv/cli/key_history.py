@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.verbs.failures import VerbError
+from raftkv.cli.base.failures import VerbError
 from raftkv.client import Code, Compacted, EtcdError
 from raftkv.client._methods import RANGE, STATUS, TIME_OF
 from raftkv.client._values import Event
 from raftkv.pb import history_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.verbs.session import Session
+    from raftkv.cli.base.session import Session
 
 SILENCE_S: Final = 60.0
 """A server may search a long history for this long before it says something."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from raftkv.cli.base.connection import connect, endpoints_of, login_of
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
 from raftkv.cli.command import program_name
 from raftkv.cli.output.stream import Format, Output
-from raftkv.cli.verbs.connection import connect, endpoints_of, login_of
-from raftkv.cli.verbs.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from raftkv.cli.verbs.connection import Login
-    from raftkv.cli.verbs.flags import Given
+    from raftkv.cli.base.connection import Login
+    from raftkv.cli.base.flags import Given
     from raftkv.client import Client
     from raftkv.client._methods import Method
 
