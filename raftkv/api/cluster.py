@@ -13,7 +13,6 @@ from urllib.parse import urlsplit
 from raftkv.api.errors import BAD_URLS, Status, refuse, status_of
 from raftkv.apply import Kind
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.pb.splice import framed
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
@@ -61,8 +60,7 @@ class Cluster:
             self._context.authorise(call, self._context.auth.check_authenticated, self._reply_list, call)
 
     def _reply_list(self, call: Call) -> None:
-        members = (each.to_message().SerializeToString() for each in self._members)
-        body = b"".join(framed(b"\x12", each) for each in members)
+        body = rpc_pb2.MemberListResponse(members=[each.to_message() for each in self._members]).SerializeToString()
         call.reply(self._context.header_without_revision() + body)
 
     def member_add(self, call: Call, request: rpc_pb2.MemberAddRequest, _message: bytes) -> None:

@@ -12,18 +12,18 @@ from raftkv.api.traffic import Traffic
 from raftkv.apply import Kind, check_access, encode_as_user
 from raftkv.apply.access import Caller
 from raftkv.auth import NO_IDENTITY, AuthError, Identity
-from raftkv.pb.splice import framed, varint
+from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
 from raftkv.server.upkeep.list_budget import LARGE_BYTES
 
 if TYPE_CHECKING:
-    from raftkv.api.header import HeaderEncoder
     from raftkv.api.identity import Identifier
     from raftkv.apply import Applier
     from raftkv.auth import AuthStore
     from raftkv.backend import Backend
     from raftkv.lease import Lessor
     from raftkv.mvcc import Store
+    from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
     from raftkv.server.callbacks import Linearizable, Propose
     from raftkv.server.upkeep.list_budget import ListBudget
@@ -264,5 +264,6 @@ def _header_bytes(identity: Identity) -> int:
     user, revision = identity
     if not user:
         return 0
-    size = len(framed(b"\x12", user.encode())) + 1 + len(varint(revision))
+    name_bytes = len(user.encode())
+    size = 2 + len(varint(name_bytes)) + name_bytes + len(varint(revision))  # with two tags
     return size if _REQUEST_ID_BYTES + size < 128 else size + 1  # its own length then takes one more byte

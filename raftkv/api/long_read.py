@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.api.errors import Status, refuse
@@ -78,7 +79,8 @@ def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]
             yield from steps
 
 
-class LongRead(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class LongRead:
     """One read."""
 
     context: ApiContext

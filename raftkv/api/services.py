@@ -16,7 +16,6 @@ from raftkv.api.context import ApiContext
 from raftkv.api.downgrade import Downgrade
 from raftkv.api.election import Election
 from raftkv.api.hash import Hashes
-from raftkv.api.header import HeaderEncoder
 from raftkv.api.health import Health
 from raftkv.api.history import History
 from raftkv.api.identity import Identifier
@@ -33,6 +32,7 @@ from raftkv.api.snapshot import Snapshots
 from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.api.status import Status
 from raftkv.api.watch import WatchService
+from raftkv.pb.responses import HeaderEncoder
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Recorder

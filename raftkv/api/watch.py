@@ -15,7 +15,7 @@ from raftkv.api.registry_counts import ROOT
 from raftkv.auth import AuthError
 from raftkv.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmptyError, watch_interval
 from raftkv.pb import rpc_pb2
-from raftkv.pb.splice import varint
+from raftkv.pb.responses import FRAGMENT, watch_id_field
 from raftkv.rpc.codes import GO_NAMES
 
 if TYPE_CHECKING:
@@ -32,10 +32,6 @@ NO_WATCH_ID: Final = -1
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
-
-# Encoded field tags of WatchResponse.
-_WATCH_ID: Final = b"\x10"
-_FRAGMENT: Final = b"\x38\x01"
 
 
 class WatchService:
@@ -262,7 +258,7 @@ class WatchStream:
         watch_id = watcher.watch_id
         head = self._context.header(batch.header_revision)
         if watch_id:
-            head += _WATCH_ID + varint(watch_id)
+            head += watch_id_field(watch_id)
         if watch_id in self._fragmented:
             for fragment in self._fragments(head, batch):
                 self._full = not self._call.send(fragment)
@@ -279,10 +275,10 @@ class WatchStream:
             yield head + batch.body
             return
         piece: list[bytes] = []
-        size = head_bytes = len(head) + len(_FRAGMENT)
+        size = head_bytes = len(head) + len(FRAGMENT)
         for entry in batch.entries:
             if piece and size + len(entry) >= limit:
-                yield head + _FRAGMENT + b"".join(piece)
+                yield head + FRAGMENT + b"".join(piece)
                 piece, size = [], head_bytes
             piece.append(entry)
             size += len(entry)

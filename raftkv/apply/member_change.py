@@ -13,8 +13,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.apply.errors import MalformedEntry
 from raftkv.membership import ImpossibleChange, Member, Members, TooManyLearners
-from raftkv.pb import peer_pb2
-from raftkv.pb.splice import framed
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadConfChange, ConfChange, ConfChangeSingle, ConfChangeType, decode_conf_change
 from raftkv.raft.confchange import apply_change
 
@@ -23,11 +22,6 @@ if TYPE_CHECKING:
     from raftkv.raft import ConfState
 
 MemberChange = peer_pb2.MemberChange
-
-# Encoded field tags of the responses.
-_NEWCOMER: Final = b"\x12"
-_MEMBERS_AFTER_ADD: Final = b"\x1a"
-_MEMBERS: Final = b"\x12"
 
 
 class _Operation(NamedTuple):
@@ -137,17 +131,13 @@ def change_members(
         return after, members_body(members)
     newcomer = members.get(member.id)
     assert newcomer is not None
-    body = framed(_NEWCOMER, newcomer.to_message().SerializeToString())
-    return after, body + _members_body(_MEMBERS_AFTER_ADD, members)
+    response = rpc_pb2.MemberAddResponse(member=newcomer.to_message(), members=[each.to_message() for each in members])
+    return after, response.SerializeToString()
 
 
 def members_body(members: Members) -> bytes:
     """The list of members as field 2. Only the response to an addition has it in another field."""
-    return _members_body(_MEMBERS, members)
-
-
-def _members_body(tag: bytes, members: Members) -> bytes:
-    return b"".join(framed(tag, each.to_message().SerializeToString()) for each in members)
+    return rpc_pb2.MemberListResponse(members=[each.to_message() for each in members]).SerializeToString()
 
 
 def _next_conf_state(conf_state: ConfState, change: ConfChange) -> ConfState:

@@ -21,10 +21,10 @@ from raftkv.bbolt.writer import Bucket, Item, SmallBucket
 from raftkv.etcdfiles import buckets
 from raftkv.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE
 from raftkv.membership.members import Member
-from raftkv.mvcc.frames import DELETE_TYPE, FRAME_TAG, event_key, key_value
+from raftkv.mvcc.frames import DELETE_TYPE, FRAME_TAG, event_key, key_only, key_value
 from raftkv.mvcc.packing import PACKED, event_bytes, unpack
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.pb.splice import varint
+from raftkv.pb.etcdfiles_pb2 import Lease
 from raftkv.wire import decode_conf_state
 
 if TYPE_CHECKING:
@@ -85,8 +85,7 @@ class KeyBucket:
             if first == FRAME_TAG:
                 yield key, event[2:] if event[1] < 0x80 else key_value(event)  # as key_value, in less time
             elif first == DELETE_TYPE:
-                user_key = event_key(event)
-                yield key + TOMBSTONE, b"\x0a" + varint(len(user_key)) + user_key
+                yield key + TOMBSTONE, key_only(event_key(event))
             elif first == PACKED:
                 yield key, key_value(unpack(event))
             else:
@@ -111,8 +110,7 @@ class LeaseBucket:
     def items(self) -> Iterator[Item]:
         for key, value in self._txn.cursor(self._leases):
             ttl_s, remaining_s = unpack_lease(value)
-            lease = b"\x08" + varint(unpack_lease_id(key)) + b"\x10" + varint(ttl_s)
-            yield key, lease + b"\x18" + varint(remaining_s) if remaining_s else lease
+            yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
 
 
 def _meta(txn: ReadTxn, meta: Db) -> Iterator[Item]:

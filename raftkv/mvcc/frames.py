@@ -71,6 +71,21 @@ def frame(key: bytes, create: int, mod: int, version: int, value: bytes, lease: 
     return put_frame(key, b"\x10" + number(create) + b"\x18" + number(mod) + b"\x20" + number(version), value, lease)
 
 
+def mod_field(mod: int) -> bytes:
+    """What all puts of one revision share of their numbers: the field mod, and the tag of the version."""
+    return b"\x18" + number(mod) + b"\x20"
+
+
+def put_numbers(create: int, mod: bytes, version: int) -> bytes:
+    """The `numbers` of `put_frame`. `mod`: from `mod_field`."""
+    return b"\x10" + number(create) + mod + number(version)
+
+
+def key_only(key: bytes) -> bytes:
+    """A serialized KeyValue with only the key: how etcd stores a tombstone."""
+    return b"\x0a" + number(len(key)) + key
+
+
 def frame_of(key_value: bytes) -> bytes:
     """The frame of a serialized KeyValue."""
     return b"\x12" + number(len(key_value)) + key_value

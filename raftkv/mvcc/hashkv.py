@@ -22,12 +22,11 @@ import google_crc32c
 
 from raftkv.backend.handles import ReadTxn
 from raftkv.backend.schema import REVISION_BYTES, pack_revision
-from raftkv.mvcc.frames import DELETE_TYPE, event_key, key_value
+from raftkv.mvcc.frames import DELETE_TYPE, event_key, key_only, key_value
 from raftkv.mvcc.packing import event_bytes, unpack
 from raftkv.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.mvcc.state import StoreState
 from raftkv.mvcc.userkeys import get_record
-from raftkv.pb.splice import varint
 from raftkv.steps import Steps
 
 SLICE_EVENTS: Final = 2000
@@ -105,8 +104,7 @@ class _Sums:
 
     def _add_readable(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
         if event[0] == DELETE_TYPE:
-            key = event_key(event)
-            hashed = etcd_revision(revision) + b"t\x0a" + varint(len(key)) + key
+            hashed = etcd_revision(revision) + b"t" + key_only(event_key(event))
         else:
             hashed = etcd_revision(revision) + key_value(unpack(event))
         self._crc = google_crc32c.extend(self._crc, hashed)

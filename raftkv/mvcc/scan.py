@@ -27,7 +27,7 @@ from raftkv.mvcc.query import Fields, RangeQuery
 from raftkv.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame, older_stored
 from raftkv.mvcc.state import StoreState
 from raftkv.mvcc.userkeys import walk
-from raftkv.pb.splice import varint
+from raftkv.pb.responses import range_tail
 from raftkv.steps import Steps
 
 SLICE_KEYS: int = 2000
@@ -38,9 +38,6 @@ CACHED_QUICKER: Final = 8
 """A step takes so many times more bytes from the cache, because these are neither looked up nor copied."""
 FEW_EVENTS: Final = 512
 """Up to so many revisions after the read one, reading their events is cheap enough in any case."""
-
-_MORE: Final = b"\x18\x01"
-_COUNT_TAG: Final = b"\x20"
 
 
 class RangeResult(NamedTuple):
@@ -159,7 +156,7 @@ class RangeScan:
     def result(self) -> RangeResult:
         found, more = self._cut()
         frames = self._frames if self._order is None else self._order.frames()
-        body = b"".join([*self._joined, *frames, *self._tail(more)])
+        body = b"".join([*self._joined, *frames, range_tail(more, self._count)])
         return RangeResult(body, self._count, found, more, self._newest)
 
     def pieces(self) -> Iterator[bytes]:
@@ -176,7 +173,7 @@ class RangeScan:
             frames = self._order.frames()
             while piece := b"".join(islice(frames, count)):
                 yield piece
-        yield b"".join(self._tail(more))
+        yield range_tail(more, self._count)
 
     def _cut(self) -> tuple[int, bool]:
         """Cuts the result to the limit. Returns (number of kvs, whether there are more)."""
@@ -187,9 +184,6 @@ class RangeScan:
         if self._order is None:
             del self._frames[limit - self._joined_count :]
         return limit, True
-
-    def _tail(self, more: bool) -> list[bytes]:
-        return ([_MORE] if more else []) + ([_COUNT_TAG + varint(self._count)] if self._count else [])
 
     # --- fetching ---
 

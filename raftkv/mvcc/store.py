@@ -28,9 +28,9 @@ from raftkv.mvcc.records import HEADER_BYTES, event_at, frame_at, newest_state, 
 from raftkv.mvcc.scan import RangeResult, RangeScan
 from raftkv.mvcc.state import FIRST_REVISION, StoreState
 from raftkv.mvcc.writer import DELETE_BYTES, Writer
+from raftkv.pb.responses import COUNT_OF_ONE
 from raftkv.steps import Steps
 
-_ONE = b"\x20\x01"
 """The field count = 1 of RangeResponse."""
 
 _COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36", "before_growth")
@@ -127,7 +127,7 @@ class Store(StoreState):
             if record is None or len(record) == HEADER_BYTES:
                 return RangeResult(b"", 0, 0, False, self.current_revision)
             frame = event_at(txn, self.tables, record[:REVISION_BYTES])
-            return RangeResult(frame + _ONE, 1, 1, False, self.current_revision)
+            return RangeResult(frame + COUNT_OF_ONE, 1, 1, False, self.current_revision)
         scan = RangeScan(self, txn, query, self.current_revision)
         for _ in scan.steps():
             pass

@@ -21,7 +21,15 @@ from typing import Final, TypeAlias
 from raftkv.backend.handles import WriteTxn
 from raftkv.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, pack_u64, short_key
 from raftkv.mvcc.errors import KeyNotFoundError
-from raftkv.mvcc.frames import KeyState, delete_event, delete_events, number, put_frame, put_head_bytes
+from raftkv.mvcc.frames import (
+    KeyState,
+    delete_event,
+    delete_events,
+    mod_field,
+    put_frame,
+    put_head_bytes,
+    put_numbers,
+)
 from raftkv.mvcc.packing import SMALLEST_PACKED_BYTES, CompressedAhead, pack
 from raftkv.mvcc.query import RangeQuery, interval
 from raftkv.mvcc.records import HEADER_BYTES, event_at, has_lease, newest_state, newest_states
@@ -150,16 +158,14 @@ class Writer:
         main = self._main
         sub = self._sub
         if not self._mod:
-            encoded = number(main)
-            self._mod = b"\x18" + encoded + b"\x20"
-            self._created = b"\x10" + encoded + self._mod + b"\x01"
+            self._mod = mod_field(main)
+            self._created = put_numbers(main, self._mod, 1)
         self._sub = sub + 1
         if old is not None and len(old) > HEADER_BYTES:
             mod, _, create, version, old_lease = _unpack_header(old)
             version += 1
             prev = old[:REVISION_BYTES]
-            numbers = b"\x10" + number(create) + self._mod + number(version)
-            frame = put_frame(key, numbers, value, lease)
+            frame = put_frame(key, put_numbers(create, self._mod, version), value, lease)
         else:
             mod, create, version, old_lease, prev = 0, main, 1, 0, None
             frame = put_frame(key, self._created, value, lease)

@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 
 from raftkv.api.admission import Admission
 from raftkv.api.context import ApiContext
-from raftkv.api.header import HeaderEncoder
 from raftkv.api.identity import Identifier
 from raftkv.api.kv import KV
 from raftkv.api.leader_watch import LeaderWatch
@@ -29,6 +28,7 @@ from raftkv.membership import Members
 from raftkv.mvcc import Store
 from raftkv.mvcc.watch import WatchHub
 from raftkv.pb import rpc_pb2
+from raftkv.pb.responses import HeaderEncoder
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.counters import Counters

@@ -8,9 +8,9 @@ from typing import Any, Final, TypeAlias
 
 from google.protobuf.message import DecodeError, Message
 
-from raftkv.api.header import has_succeeded
 from raftkv.apply.large_values import plain_value_at
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
+from raftkv.pb.responses import has_succeeded
 
 About: TypeAlias = "dict[str, Any]"
 """`keys`: single keys, and intervals as (key, range_end). `request`: the fields of a request that has none of these."""

@@ -18,7 +18,7 @@ from raftkv.api.audit.link import Link, Message
 from raftkv.config.logfile import RotatingFile
 from raftkv.config.logoutput import LogOutput, StreamOutput
 from raftkv.config.model import LogRotation
-from raftkv.pb import rpc_pb2
+from raftkv.pb.responses import revision_of
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class Lines:
                 what = f',"keys":[{_json(_text(about))}]'
         else:
             what = "".join(f',"{name}":{_json(_readable(value))}' for name, value in about.items())
-        revision = _revision(answer)
+        revision = revision_of(answer)
         at_revision = f',"revision":{revision}' if revision else ""
         result = '"OK"' if code == Code.OK else f'"{Code(code).name}","error":{encode_text(error)}'
         return f'{{"time":"{self._moment(at)}",{who}{what}{at_revision},"result":{result}}}'
@@ -82,13 +82,6 @@ class Lines:
             self._second = second
             self._second_text = datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
         return f"{self._second_text}.{int((at - second) * 1000):03}Z"
-
-
-def _revision(answer: bytes) -> int:
-    """Of the header with which an answer begins: `0a length header`. 0: there is none."""
-    if answer[:1] != b"\x0a":
-        return 0
-    return rpc_pb2.ResponseHeader.FromString(answer[2 : 2 + answer[1]]).revision
 
 
 def _json(value: Any) -> str:

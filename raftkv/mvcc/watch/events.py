@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from raftkv.mvcc.frames import DELETE_TYPE
 from raftkv.mvcc.writer import Change
-from raftkv.pb.splice import framed, varint
+from raftkv.pb.responses import as_prev_kv, watch_event
 
 RevisionEvents: TypeAlias = tuple[int, Sequence[Change]]
 """A main revision and its events by ascending sub revision. Every revision has events."""
@@ -21,11 +21,6 @@ NODELETE: Final = 2
 WITH_PREV: Final = 4
 """Bits of a *variant*: which events of its range a watcher wants, and in which form. Watchers with the same range and
 variant get the same bytes."""
-
-_ENTRY_TAG: Final = b"\x5a"
-"""WatchResponse.events: field 11, length-delimited."""
-_PREV_TAG: Final = b"\x1a"
-"""Event.prev_kv: field 3, length-delimited."""
 
 
 class SharedEvent:
@@ -54,21 +49,20 @@ class SharedEvent:
         self._alone_with_prev: EventBatch | None = None
 
     def plain(self) -> bytes:
-        """`5a len Event`, without prev_kv."""
+        """The entry, without prev_kv."""
         entry = self._plain
         if entry is None:
-            event = self.event
-            entry = self._plain = _ENTRY_TAG + varint(len(event)) + event
+            entry = self._plain = watch_event(self.event)
         return entry
 
     def with_prev(self) -> bytes:
-        """`5a len Event`, with prev_kv if there is a previous value."""
+        """The entry, with prev_kv if there is a previous value."""
         prev_frame = self.prev_frame
         if prev_frame is None:
             return self.plain()
         entry = self._with_prev
         if entry is None:
-            entry = self._with_prev = framed(_ENTRY_TAG, self.event + _PREV_TAG + prev_frame[1:])
+            entry = self._with_prev = watch_event(self.event + as_prev_kv(prev_frame))
         return entry
 
     def alone(self, header_revision: int, with_prev: bool) -> EventBatch:
@@ -99,7 +93,7 @@ class EventBatch:
         self.first_revision = first_revision
         self.last_revision = last_revision
         self.entries = entries
-        """One `5a len Event` for each event, in order; never empty. Separate, because a response may be split between
+        """One for each event, in order; never empty. Separate, because a response may be split between
         events."""
         self._body: bytes | None = entries[0] if len(entries) == 1 else None
 
