@@ -11,17 +11,17 @@ from typing import Any
 
 from chaos.broken._launch import launch
 from raftkv.server.callbacks import Read
-from raftkv.server.node import Node
+from raftkv.server.consensus.raft_node import RaftNode
 
-_linearizable = Node.linearizable
+_linearizable = RaftNode.linearizable
 
 
-def read_as_leader(node: Node, read: Read, context: Any) -> None:
-    if node.leader_id == node.member_id:
+def read_as_leader(node: RaftNode, read: Read[Any], context: Any) -> None:
+    if node.core.lead == node.member_id:
         read(context, None)
     else:
         _linearizable(node, read, context)
 
 
 if __name__ == "__main__":
-    sys.exit(launch(Node, "linearizable", read_as_leader))
+    sys.exit(launch(RaftNode, "linearizable", read_as_leader))

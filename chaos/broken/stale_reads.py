@@ -11,12 +11,12 @@ from typing import Any
 
 from chaos.broken._launch import launch
 from raftkv.server.callbacks import Read
-from raftkv.server.node import Node
+from raftkv.server.consensus.raft_node import RaftNode
 
 
-def read_at_once(_node: Node, read: Read, context: Any) -> None:
+def read_at_once(_node: RaftNode, read: Read[Any], context: Any) -> None:
     read(context, None)
 
 
 if __name__ == "__main__":
-    sys.exit(launch(Node, "linearizable", read_at_once))
+    sys.exit(launch(RaftNode, "linearizable", read_at_once))

@@ -13,17 +13,18 @@ from typing import Any
 from chaos.broken._launch import launch
 from raftkv.apply import txn as transactions
 from raftkv.pb import rpc_pb2
+from raftkv.steps import Steps
 
 ONE_IN = 30
 
 _choose = transactions.choose
 
 
-def choose_most(view: Any, txn: rpc_pb2.TxnRequest, *more: Any) -> transactions.Choice:
-    choice = _choose(view, txn, *more)
-    puts = [place for place, (field, _) in enumerate(choice.steps) if field == "request_put"]
+def choose_most(view: Any, txn: rpc_pb2.TxnRequest, *more: Any) -> Steps[transactions.Choice]:
+    choice = yield from _choose(view, txn, *more)
+    puts = [place for place, each in enumerate(choice.branch) if isinstance(each, rpc_pb2.PutRequest)]
     if len(puts) > 1 and zlib.crc32(txn.SerializeToString()) % ONE_IN == 0:
-        del choice.steps[puts[1]]
+        del choice.branch[puts[1]]
     return choice
 
 

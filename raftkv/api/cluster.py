@@ -7,11 +7,11 @@ the change gave.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from raftkv.api.errors import BAD_URLS, Status, refuse, status_of
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response, Result
 from raftkv.pb import peer_pb2, rpc_pb2
 
 if TYPE_CHECKING:
@@ -77,14 +77,14 @@ class Cluster:
         method = peer_pb2.ForwardRequest.PROMOTE
         self._leader_calls.call(method, message, self._finish_promotion, call, deadline_s=call.deadline)
 
-    def _finish(self, call: Call, result: Any) -> None:
-        if type(result) is tuple:
-            call.reply(self._context.header_without_revision() + result[1])
+    def _finish(self, call: Call, result: Result) -> None:
+        if isinstance(result, Response):
+            call.reply(self._context.header_without_revision() + result.body)
         else:
             refuse(call, status_of(result))
 
     def _finish_promotion(self, call: Call, result: bytes | Exception) -> None:
-        self._finish(call, result if isinstance(result, Exception) else (0, result))
+        self._finish(call, result if isinstance(result, Exception) else Response(0, result))
 
 
 def check_peer_urls(request: rpc_pb2.MemberAddRequest | rpc_pb2.MemberUpdateRequest) -> Status | None:

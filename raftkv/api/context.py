@@ -9,7 +9,7 @@ from raftkv.api import errors
 from raftkv.api.errors import refuse, status_of
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
-from raftkv.apply import Kind, check_access, encode_as_user
+from raftkv.apply import Kind, Response, Result, check_access, encode_as_user
 from raftkv.apply.access import Caller
 from raftkv.auth import NO_IDENTITY, AuthError, Identity
 from raftkv.pb.splice import varint
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from raftkv.mvcc import Store
     from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
-    from raftkv.server.callbacks import Linearizable, Propose
+    from raftkv.server.callbacks import Finish, Linearizable, Propose
     from raftkv.server.upkeep.list_budget import ListBudget
     from raftkv.server.upkeep.space_watch import SpaceWatch
 
@@ -115,7 +115,7 @@ class ApiContext:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    def propose(self, call: Call, kind: int, message: bytes, finish: Callable[[Call, Any], None] | None = None) -> None:
+    def propose(self, call: Call, kind: int, message: bytes, finish: Finish[Call] | None = None) -> None:
         """Have the request applied. `finish(call, result)` answers; by default with header and body.
 
         With authentication on, the caller's identity goes into the log too, and the rights are checked when the
@@ -159,10 +159,10 @@ class ApiContext:
         else:
             self.refuse_no_space(call)
 
-    def finish(self, call: Call, result: Any) -> None:
-        """Answer with the result of applying: (revision, body), or the refusal."""
-        if type(result) is tuple:
-            header, body = self._encoder.encode(result[0], self._applier.term), result[1]
+    def finish(self, call: Call, result: Result) -> None:
+        """Send the response to an applied request, or its rejection."""
+        if isinstance(result, Response):
+            header, body = self._encoder.encode(result.revision, self._applier.term), result.body
             if len(body) <= LARGE_BYTES:
                 call.reply(header + body)
             else:

@@ -22,7 +22,7 @@ from raftkv.api.txn_check import (
     is_read_only,
     is_serializable,
 )
-from raftkv.apply import PUT_OVERHEAD_BYTES, Kind, ReadOnlyTxn, txn_cost
+from raftkv.apply import PUT_OVERHEAD_BYTES, Kind, ReadOnlyTxn, Response, Result, txn_cost
 from raftkv.apply.access import check_range as check_range_access
 from raftkv.apply.access import check_txn as check_txn_access
 from raftkv.apply.work import scans_too_much
@@ -155,9 +155,9 @@ class KV:
         else:
             self._context.propose(call, Kind.COMPACT, message)
 
-    def _finish_physical(self, call: Call, result: Any) -> None:
+    def _finish_physical(self, call: Call, result: Result) -> None:
         """The reply waits until this member has deleted what the compaction made unreadable (CMP-06)."""
-        if type(result) is tuple:
+        if isinstance(result, Response):
             self._compactor.when_finished(lambda: self._context.finish(call, result))
         else:
             self._context.finish(call, result)

@@ -93,7 +93,7 @@ async def _run(config: Config) -> int:
     services = Services(node, registry, metrics.excerpt, recorder)
     try:
         await server.open_probes(pages.handle_probe)
-        await server.open_peers(node.peering.service, pages.handle_peer)
+        await server.open_peers(services.peer_service, pages.handle_peer)
         readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
         node.on_tick(readiness.on_tick)
         if await _unless_ended(ended, node.start()) is None:
@@ -111,7 +111,6 @@ async def _run(config: Config) -> int:
                 by_certificate=config.client_tls.client_cert_auth,
             )
         await server.open_clients(routes, partial(pages.handle, gateway=gateway))
-        node.applying.send_replies = server.leave
     except Exception as failure:
         code = await _stop(node, server, recorder)
         if isinstance(failure, Removed):  # while it was down

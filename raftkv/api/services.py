@@ -6,7 +6,7 @@ The one module that knows which parts of the member each service uses.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.admission import Admission
 from raftkv.api.auth import Auth
@@ -102,6 +102,8 @@ class Services:
             config.quota_backend_bytes,
         )
         inspect = Inspect(context, node, status.status, metrics)
+        self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
+        """What the peer URLs serve."""
         services: list[Handlers] = [
             KV(context, reads, node.quota, node.compactor, max_txn_ops=config.max_txn_ops).handlers(),
             watch.handlers(),

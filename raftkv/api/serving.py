@@ -39,9 +39,8 @@ from raftkv.server.peers.link import PEER_LIMITS
 if TYPE_CHECKING:
     from raftkv.config import Config, Url
     from raftkv.rpc.http_exchange import HttpHandler
-    from raftkv.rpc.service import Routes
+    from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.peers import PeerService
     from raftkv.server.security.tls import MemberTls
 
 _log = logging.getLogger(__name__)
@@ -255,7 +254,7 @@ class Serving:
         """This and the other `open_` methods raise StartError if another server has taken the port since `bind`."""
         await self._open_listener(Purpose.PROBES, {}, handler)
 
-    async def open_peers(self, service: PeerService, handler: HttpHandler) -> None:
+    async def open_peers(self, service: Service, handler: HttpHandler) -> None:
         """Always with raftkv's own server, even if clients get grpcio's."""
         limits = PEER_LIMITS._replace(
             max_message_bytes=MAX_PEER_MESSAGE_BYTES,
@@ -263,7 +262,7 @@ class Serving:
             keepalive_min_time_s=0.0,
             drain_timeout_s=PEER_DRAIN_S,
         )
-        await self._open_listener(Purpose.PEER, build_routes((service.service(),)), handler, limits)
+        await self._open_listener(Purpose.PEER, build_routes((service,)), handler, limits)
 
     async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
         pages_apart = bool(self.urls(Purpose.HTTP))

@@ -1,7 +1,8 @@
 """raftkv.apply: applies committed log entries and returns their results.
 
-Start with `applier`. `batch` has the format of an entry, `txn` runs transactions, `access` checks permissions, and
-`state_hash` computes the hash by which members notice that their states differ.
+Start with `applier`. `batch` has the format of an entry, `handlers` says what each request does, `txn` runs
+transactions, `access` checks permissions, and `state_hash` computes the hash by which members notice that their states
+differ.
 """
 
 from raftkv.apply.access import (
@@ -16,7 +17,7 @@ from raftkv.apply.access import (
     check_txn,
 )
 from raftkv.apply.alarms import CORRUPT, NOSPACE, Alarms
-from raftkv.apply.applier import COPIES_OF_VALUE, Applier, PreparedEntry
+from raftkv.apply.applier import Applier, LongApplied, Policy, PreparedEntry
 from raftkv.apply.batch import (
     AUTH_CHANGES,
     CLIENT_KINDS,
@@ -32,12 +33,12 @@ from raftkv.apply.batch import (
     encode_batch,
 )
 from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
+from raftkv.apply.growth import COPIES_OF_VALUE, Growth, batch_growth, reserve_record
 from raftkv.apply.large_values import large_values
-from raftkv.apply.long_entry import LongEntry
 from raftkv.apply.member_change import MemberChange, encode_member_change
 from raftkv.apply.quota import LEASE_GRANT_COST_BYTES, PUT_OVERHEAD_BYTES, txn_cost
 from raftkv.apply.read_only_txn import ReadOnlyTxn
-from raftkv.apply.results import Applied, Result
+from raftkv.apply.results import Applied, Response, Result
 from raftkv.apply.state_hash import RecentHashes, first_difference
 
 __all__ = [
@@ -58,16 +59,20 @@ __all__ = [
     "Batch",
     "Caller",
     "CorruptAlarm",
+    "Growth",
     "Kind",
-    "LongEntry",
+    "LongApplied",
     "MalformedEntry",
     "MemberChange",
     "NoSpaceAlarm",
+    "Policy",
     "PreparedEntry",
     "ReadOnlyTxn",
     "RecentHashes",
+    "Response",
     "ResponseTooLarge",
     "Result",
+    "batch_growth",
     "check_access",
     "check_alarm",
     "check_delete_range",
@@ -84,5 +89,6 @@ __all__ = [
     "encode_member_change",
     "first_difference",
     "large_values",
+    "reserve_record",
     "txn_cost",
 ]

@@ -41,6 +41,10 @@ class Alarms:
         """The database was reopened, so its old table handles are invalid."""
         self._tables = tables
 
+    @property
+    def any_active(self) -> bool:
+        return bool(self._active)
+
     def active(self, alarm_type: int = NONE) -> list[tuple[int, int]]:
         """(member id, alarm type) of all active alarms, or of those of one type."""
         return [each for each in self._active if alarm_type in (NONE, each[1])]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 HASHED_RESPONSES: Final = 1
 """The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""
 LOCAL_RESPONSES: Final = 2
-"""Only the proposer builds responses. Used once every member reads it (`Applier.batch_format`)."""
+"""Only the proposer builds responses. Used once every member reads it (`Versions.batch_format`)."""
 
 
 class Kind(IntEnum):

@@ -1,25 +1,97 @@
-"""Estimates what log entries may need beside `Applier.growth`, before they are applied on a disk that is almost full.
+"""Estimates the disk space that applying log entries needs. Writing beyond the reserved space can kill the process.
 
-`Applier.growth` counts each request as one key and as large as it is. Space for more is reserved while the request is
-applied. If the disk may not have that space, this must be known before anything is changed.
+`batch_growth` counts each request as one key and as large as it is. Space for more is reserved while the request is
+applied. If the disk may not have that space, `Growth` tells before anything is changed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from raftkv.apply.batch import AUTH_CHANGES, Kind, requests_in
-from raftkv.mvcc.writer import key_growth
+from raftkv.apply.batch import AUTH_CHANGES, Kind, count_requests, requests_in
+from raftkv.backend.space.reservation import ENTRY_BYTES
+from raftkv.mvcc.writer import DELETE_BYTES, key_growth
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import EntryType
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from raftkv.backend import Backend
+    from raftkv.lease import Lessor
+    from raftkv.mvcc import Store
     from raftkv.raft import Entry
 
+COPIES_OF_VALUE: Final = 2
+"""Space for a value, relative to its size. Each value is stored once, but a large one can waste as much at the end of
+its pages."""
+MIN_PAGE_BYTES: Final = 4096
+PAGES_PER_REQUEST: Final = 4
+"""Leaf pages that a put copies: in `current`, `history`, `events`, and one for a block counter or a lease."""
 KEYS_PER_AUTH_CHANGE = 64
 """Deleting a role changes the records of its users. Each record is small."""
+
+
+def batch_growth(entries: Sequence[Entry]) -> tuple[int, int]:
+    """(bytes of values, pages) for `Backend.reserve_batch`."""
+    data_bytes = requests = 0
+    for entry in entries:
+        data_bytes += len(entry.data)
+        requests += count_requests(entry.data) if entry.type is EntryType.NORMAL else 1
+    return COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * requests
+
+
+def reserve_bytes(backend: Backend, size_bytes: int) -> None:
+    """Reserve space for more than the requests themselves. The pages counted before are copies, and never more than the
+    file has, but deletions also add new pages, and puts may write a key or a value several times."""
+    backend.reserve_more(0, COPIES_OF_VALUE * size_bytes)
+
+
+def reserve_record(backend: Backend, size_bytes: int) -> None:
+    """Reserve space for the record of a user or role. One request may change many of them."""
+    backend.reserve_more(PAGES_PER_REQUEST + COPIES_OF_VALUE * (size_bytes // MIN_PAGE_BYTES))
+
+
+class Growth:
+    """Upper bounds for what requests need beyond `batch_growth`, given the current state."""
+
+    def __init__(self, backend: Backend, store: Store, lessor: Lessor) -> None:
+        self._backend = backend
+        self._store = store
+        self._lessor = lessor
+        self._key_counter = KeyCounter(self._keys_to_delete, self._keys_of_lease)
+
+    def extra_pages(self, entries: Sequence[Entry]) -> int:
+        more_bytes = COPIES_OF_VALUE * put_bytes(entries, self._value_bytes)
+        return PAGES_PER_REQUEST * self._key_counter.count(entries) + -(-more_bytes // ENTRY_BYTES)
+
+    def pages_of_request(self, kind: int, message: bytes) -> int:
+        """The request must not be wrapped with its user (`Kind.AS_USER`)."""
+        return PAGES_PER_REQUEST * self._key_counter.of_request(kind, message)
+
+    def _value_bytes(self, key: bytes) -> int:
+        state = self._store.get(self._backend.read(), key)
+        return 0 if state is None else len(state.value)
+
+    def _keys_of_lease(self, lease_id: int) -> int:
+        """Looks only at these keys: hundreds of leases may expire at once."""
+        if lease_id not in self._lessor:
+            return 0
+        count = key_bytes = 0
+        for keys in self._lessor.keys_in_slices(self._backend.read(), lease_id):
+            count += len(keys)
+            key_bytes += sum(map(len, keys))
+        return _with_new_pages(count, 2 * key_bytes + DELETE_BYTES * count)
+
+    def _keys_to_delete(self, key: bytes, range_end: bytes) -> int:
+        return _with_new_pages(self._store.most_keys(key, range_end), self._store.delete_bytes(key, range_end))
+
+
+def _with_new_pages(keys: int, new_bytes: int) -> int:
+    """The space for deleting so many keys, which adds `new_bytes` to the tables, counted in keys. A delete writes each
+    key twice, and long keys need more than `Backend` reserves for their pages."""
+    return keys + -(-COPIES_OF_VALUE * new_bytes // (PAGES_PER_REQUEST * ENTRY_BYTES))
 
 
 class KeyCounter:

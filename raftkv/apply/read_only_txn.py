@@ -8,12 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import in_slices
 from raftkv.apply.responder import UNLIMITED
-from raftkv.apply.txn import OP_RANGE, RESPONSES, SUCCEEDED, Snapshot, op_header
+from raftkv.apply.txn import Snapshot, choose
 from raftkv.mvcc import MvccError, RangeQuery, RangeScan
 from raftkv.mvcc.scan import SLICE_BYTES
-from raftkv.pb.splice import varint
+from raftkv.pb.responses import SUCCEEDED, range_op_head
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,10 +40,10 @@ class ReadOnlyTxn:
     __slots__ = (
         "_branches",
         "_done_bytes",
-        "_header",
         "_max_bytes",
         "_request",
         "_responses",
+        "_revision",
         "_scan",
         "_step_end_bytes",
         "_store",
@@ -64,7 +63,7 @@ class ReadOnlyTxn:
         self._request = request
         self._view = Snapshot(store, txn)
         self._succeeded = False
-        self._header = op_header(store.current_revision)
+        self._revision = store.current_revision
         # Create all scans now: each one is planned for the current state.
         self._branches = (self._plan(request.failure), self._plan(request.success))
         self._scan: RangeScan | None = None
@@ -108,7 +107,7 @@ class ReadOnlyTxn:
     def steps(self) -> Steps[None]:
         """Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision, and
         TooManyRanges, but not in the first step."""
-        choice = yield from in_slices.choose(self._view, self._request)
+        choice = yield from choose(self._view, self._request)
         self._succeeded = choice.succeeded
         scans = self._branches[choice.succeeded]
         if isinstance(scans, MvccError):
@@ -146,7 +145,5 @@ class ReadOnlyTxn:
         if self._succeeded:
             yield SUCCEEDED
         for pieces in self._responses:
-            size_bytes = len(self._header) + sum(map(len, pieces))
-            reply = OP_RANGE + varint(size_bytes)
-            yield RESPONSES + varint(len(reply) + size_bytes) + reply + self._header
+            yield range_op_head(self._revision, sum(map(len, pieces)))
             yield from pieces

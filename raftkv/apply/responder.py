@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.apply.errors import ResponseTooLarge
+from raftkv.apply.results import Response
 
 UNLIMITED: Final = 1 << 62
 SMALL_BYTES: Final = 64 << 10
@@ -37,14 +38,14 @@ class Responder:
         self._taken_bytes += size_bytes
         return self.is_building
 
-    def respond(self, revision: int, body: bytes) -> tuple[int, bytes]:
+    def respond(self, revision: int, body: bytes) -> Response:
         """The result of a request that has been applied. Raises ResponseTooLarge."""
         if not self._limit_bytes:
-            return revision, b""
+            return Response(revision)
         # A dropped response counts too. Otherwise each request of the entry could read up to the limit.
         self._left_bytes -= self._taken_bytes
         self._taken_bytes = 0
         if not self.is_building:
             self.is_building = True
             raise ResponseTooLarge(self._limit_bytes, revision)
-        return revision, body
+        return Response(revision, body)

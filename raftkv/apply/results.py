@@ -1,4 +1,4 @@
-"""The result of applying a log entry."""
+"""The results of applying requests and log entries."""
 
 from __future__ import annotations
 
@@ -7,8 +7,18 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from raftkv.raft import ConfChange
 
-Result: TypeAlias = "tuple[int, bytes] | Exception"
-"""(revision for the header, response body without its header), or the error with which the request was refused."""
+
+class Response(NamedTuple):
+    """The result of a request that succeeded."""
+
+    revision: int
+    """For the response header."""
+    body: bytes = b""
+    """The encoded response without its header. Empty on members where no client waits for it."""
+
+
+Result: TypeAlias = Response | Exception
+"""A response, or the error with which the request was rejected."""
 
 
 class Applied(NamedTuple):
@@ -18,4 +28,4 @@ class Applied(NamedTuple):
     number: int
     results: list[Result]
     change: ConfChange | None = None
-    """A change of Raft's configuration, for `RawNode.apply_conf_change`. None if there is none or it was refused."""
+    """A change of Raft's configuration, for `RawNode.apply_conf_change`. None if there is none or it was rejected."""

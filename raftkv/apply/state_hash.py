@@ -26,6 +26,7 @@ from google_crc32c import extend
 from google_crc32c import value as crc32c
 
 from raftkv.apply.errors import ResponseTooLarge
+from raftkv.apply.results import Response, Result
 
 if TYPE_CHECKING:
     from raftkv.mvcc.watch import RevisionEvents
@@ -38,7 +39,7 @@ NO_EVENTS: Final = 0
 """What `sum_of` returns for an entry without events."""
 
 LARGE_EVENT_BYTES: Final = 2000
-"""Copying events or answers of this size takes longer than a call for each."""
+"""Copying events of this size takes longer than a call for each."""
 
 RECENT_HASHES: Final = 16_384
 """Number of hashes that a member keeps. They take 128 KiB, and last for ten seconds or more at full load."""
@@ -80,45 +81,35 @@ def mix(
     term: int,
     revision: int,
     events_crc: int,
-    results: Sequence[tuple[int, bytes] | Exception],
+    results: Sequence[Result],
+    *,
+    with_bodies: bool = True,
 ) -> int:
     """The 64-bit hash after an entry. previous: the hash before it. revision: the store's revision after the entry.
-    events_crc: see `sum_of`."""
-    mixed = _MIX.pack(previous, index, term, revision, events_crc, _results_crc(results))
+    events_crc: see `sum_of`. with_bodies: whether all members have built the responses."""
+    mixed = _MIX.pack(previous, index, term, revision, events_crc, _results_crc(results, with_bodies))
     return int.from_bytes(blake2b(mixed, digest_size=_HASH_BYTES).digest(), "big")
 
 
-def without_responses(results: Sequence[tuple[int, bytes] | Exception]) -> list[tuple[int, bytes] | Exception]:
-    """The results as a member has them that builds no responses."""
-    stripped: list[tuple[int, bytes] | Exception] = []
+def _results_crc(results: Sequence[Result], with_bodies: bool) -> int:
+    revisions: list[int] = []
+    bodies: list[bytes] = []
     for result in results:
-        if isinstance(result, tuple):
-            stripped.append((result[0], b""))
-        else:
-            stripped.append((result.revision, b"") if isinstance(result, ResponseTooLarge) else result)
-    return stripped
-
-
-def _results_crc(results: Sequence[tuple[int, bytes] | Exception]) -> int:
-    try:
-        revisions = [result[0] for result in results]  # type: ignore[index]
-    except TypeError:  # a refusal is not a tuple
-        return _results_crc([_as_pair(result) for result in results])
+        if isinstance(result, Response):
+            revisions.append(result.revision)
+            bodies.append(result.body if with_bodies else b"")
+        elif isinstance(result, ResponseTooLarge):  # it has succeeded, as on all other members
+            revisions.append(result.revision)
+            bodies.append(b"")
+        else:  # only the class name counts, since the text may contain something local
+            revisions.append(_REFUSED)
+            bodies.append(type(result).__name__.encode())
     crc: int = crc32c(_packed(revisions))
-    bodies = [result[1] for result in results]  # type: ignore[index]
-    if any(bodies):  # most requests have none
+    if any(bodies):
         crc = extend(crc, _packed(map(len, bodies)))
-        if max(map(len, bodies)) > LARGE_EVENT_BYTES:
-            for each in bodies:
-                crc = extend(crc, each)
-        else:
-            crc = extend(crc, b"".join(bodies))
+        for each in bodies:
+            crc = extend(crc, each)
     return crc
-
-
-def _as_pair(result: tuple[int, bytes] | Exception) -> tuple[int, bytes]:
-    """Only the class name of a refusal counts, since its text may contain something local."""
-    return (_REFUSED, type(result).__name__.encode()) if isinstance(result, Exception) else result
 
 
 def _packed(numbers: Iterable[int]) -> bytes:

@@ -2,47 +2,44 @@
 
 1. `choose` evaluates the compares against the state before the transaction. Its result is the tree of operations that
    will run.
-2. `check` looks for everything that could refuse one of them, in the same state. So a refused transaction has changed
+2. `check` looks for everything that could reject one of them, in the same state. So a rejected transaction has changed
    nothing. All members check the revisions of ranges, although only one of them reads the ranges.
 3. `run` runs the operations. None of them can fail any more. Ranges see the writes before them. The `Responder` says
    whether ranges and previous values are read at all.
 
-The caller must validate the request, and adds the header of the response.
+Whatever may read or delete many keys is a generator (see `steps`). The caller must validate the request, and adds
+the header of the response.
 """
 
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.lease import LeaseNotFound
 from raftkv.mvcc import KeyNotFoundError, RangeQuery
-from raftkv.pb import rpc_pb2
-from raftkv.pb.splice import framed, varint
+from raftkv.pb import responses, rpc_pb2
+from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.apply.responder import Responder
     from raftkv.backend import ReadTxn
     from raftkv.lease import Lessor
-    from raftkv.mvcc import KeyState, RangeResult, RangeScan, Store, Writer
+    from raftkv.mvcc import KeyState, Store, Writer
 
 _Compare = rpc_pb2.Compare
 
-# Encoded field tags of the responses.
-SUCCEEDED: Final = b"\x10\x01"
-RESPONSES: Final = b"\x1a"
-OP_RANGE: Final = b"\x0a"
-_OP_PUT: Final = b"\x12"
-_OP_DELETE: Final = b"\x1a"
-_OP_TXN: Final = b"\x22"
-_DELETED: Final = b"\x10"
-_PREV_KVS_TAG: Final = b"\x1a"
-_EMPTY_HEADER: Final = b"\x0a\x00"
+SLICE_KEYS: int = 1000
+"""Keys that compares read in one step."""
+SLICE_BYTES: int = 1 << 20
+"""Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
 
-
-CountCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
+Operation: TypeAlias = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest
+ChargeCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
 """Called before an interval is compared, and with its size after a single value was read. May raise an error."""
+Settle: TypeAlias = Callable[[], None]
+"""Called after each step of a delete."""
 
 
 class View(Protocol):
@@ -53,8 +50,6 @@ class View(Protocol):
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
         """The existing keys of a range in order."""
-
-    def range(self, query: RangeQuery) -> RangeResult: ...
 
 
 class Snapshot:
@@ -72,65 +67,63 @@ class Snapshot:
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
         return self._store.states(self.txn, key, range_end, with_value=with_value)
 
-    def range(self, query: RangeQuery) -> RangeResult:
-        return self._store.range(self.txn, query)
+
+class Choice:
+    """The branch that runs."""
+
+    __slots__ = ("branch", "succeeded")
+
+    def __init__(self, succeeded: bool, branch: list[Operation | Choice]) -> None:
+        self.succeeded: Final = succeeded
+        self.branch: Final = branch
 
 
-class Choice(NamedTuple):
-    """The operations of the branch that runs."""
-
-    succeeded: bool
-    steps: list[tuple[str, Any]]
-    """(field of RequestOp, its message). For request_txn, the second is a nested Choice."""
+def choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None = None) -> Steps[Choice]:
+    return _choose(view, txn, charge, _StepSize())
 
 
-def choose(view: View, txn: rpc_pb2.TxnRequest, count: CountCompare | None = None) -> Choice:
-    succeeded = all(holds(view, compare, count) for compare in txn.compare)
-    steps: list[tuple[str, Any]] = []
+def _choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None, step: _StepSize) -> Steps[Choice]:
+    succeeded = True
+    for compare in txn.compare:
+        succeeded = yield from _holds(view, compare, charge, step)
+        if not succeeded:
+            break
+    branch: list[Operation | Choice] = []
     for op in txn.success if succeeded else txn.failure:
         field = op.WhichOneof("request")
-        assert field is not None, "validation refuses an empty operation"
-        message = getattr(op, field)
-        steps.append((field, choose(view, message, count) if field == "request_txn" else message))
-    return Choice(succeeded, steps)
+        assert field is not None, "validation rejects an empty operation"
+        if field == "request_txn":
+            nested = yield from _choose(view, op.request_txn, charge, step)
+            branch.append(nested)
+        else:
+            branch.append(getattr(op, field))
+    return Choice(succeeded, branch)
 
 
-def is_plain_put(choice: Choice) -> bool:
-    """Only a put runs, without a lease and with a value of its own."""
-    if len(choice.steps) != 1:
-        return False
-    field, put = choice.steps[0]
-    return field == "request_put" and not (put.lease or put.ignore_value or put.ignore_lease)
+def operations(choice: Choice) -> list[Operation]:
+    """All operations in the order in which they will run, with those of nested transactions."""
+    flat: list[Operation] = []
+    for each in choice.branch:
+        if isinstance(each, Choice):
+            flat += operations(each)
+        else:
+            flat.append(each)
+    return flat
 
 
-def check(view: View, store: Store, lessor: Lessor, choice: Choice) -> None:
+def check(view: View, store: Store, lessor: Lessor, chosen: list[Operation]) -> None:
     """Raises KeyNotFoundError, LeaseNotFound, CompactedError or FutureRevisionError, whichever comes first.
 
-    A negative revision means the current one, as in a Range request. (In a transaction, etcd may answer
-    that it is compacted.)"""
+    A negative revision means the current one, as in a Range request. (In a transaction, etcd may respond that it is
+    compacted.)"""
     deleted_from: bytes | None = None
-    for field, message in _path(choice):
-        if field == "request_delete_range":
-            if message.range_end == b"\x00" and (deleted_from is None or message.key < deleted_from):
-                deleted_from = message.key
-        elif field == "request_put":
-            _check_put(view, lessor, message, deleted_from, lease_first=not store.follows_36)
-        else:
-            store.check_readable(message.revision)
-
-
-def kept_values(choice: Choice) -> list[bytes]:
-    """The keys whose stored values are written again, however small the request is."""
-    return [put.key for field, put in _path(choice) if field == "request_put" and put.ignore_value]
-
-
-def _path(choice: Choice) -> Iterator[tuple[str, Any]]:
-    """All operations in the order in which they will run, without the nested transactions themselves."""
-    for field, message in choice.steps:
-        if field == "request_txn":
-            yield from _path(message)
-        else:
-            yield field, message
+    for each in chosen:
+        if isinstance(each, rpc_pb2.PutRequest):
+            _check_put(view, lessor, each, deleted_from, lease_first=not store.follows_36)
+        elif isinstance(each, rpc_pb2.RangeRequest):
+            store.check_readable(each.revision)
+        elif each.range_end == b"\x00" and (deleted_from is None or each.key < deleted_from):
+            deleted_from = each.key
 
 
 def _check_put(
@@ -159,28 +152,57 @@ def _check_put(
 # --- compares ---------------------------------------------------------------------------------------------------------
 
 
-def holds(view: View, compare: rpc_pb2.Compare, count: CountCompare | None = None) -> bool:
+class _StepSize:
+    """Counts what all compares of a transaction have read since the last yield: many short ones take long too."""
+
+    __slots__ = ("_keys", "_read_bytes")
+
+    def __init__(self) -> None:
+        self._keys = self._read_bytes = 0
+
+    def is_full_after(self, state: KeyState | None) -> bool:
+        self._keys += 1
+        self._read_bytes += 0 if state is None else len(state.value)
+        if self._keys < SLICE_KEYS and self._read_bytes < SLICE_BYTES:
+            return False
+        self._keys = self._read_bytes = 0
+        return True
+
+
+def _holds(view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, step: _StepSize) -> Steps[bool]:
+    """Each step seeks its first key again, because the view may read from another transaction by then."""
     with_value = needs_value(compare)
     if not compare.range_end:
         found = view.get(compare.key, with_value=with_value)
-        if with_value and found is not None and count is not None:
-            count(compare, len(found.value))
-        return compare_key(compare, found)
-    if count is not None:
-        count(compare, 0)
-    any_key = False
-    for record in view.states(compare.key, compare.range_end, with_value=with_value):
-        any_key = True
-        if not compare_key(compare, record):
-            return False
-    return any_key or compare_key(compare, None)
+        if charge is not None and with_value and found is not None:
+            charge(compare, len(found.value))
+        if step.is_full_after(found):
+            yield
+        return _compare_key(compare, found)
+    if charge is not None:
+        charge(compare, 0)
+    start, any_key, holds = compare.key, False, True
+    while holds:
+        for state in view.states(start, compare.range_end, with_value=with_value):
+            any_key, holds = True, _compare_key(compare, state)
+            if step.is_full_after(state):
+                start = state.key + b"\x00"
+                break
+            if not holds:
+                return False
+        else:
+            if step.is_full_after(None):  # the interval may have had tombstones only
+                yield
+            return any_key or _compare_key(compare, None)
+        yield
+    return False
 
 
 def needs_value(compare: rpc_pb2.Compare) -> bool:
     return compare.target == _Compare.VALUE
 
 
-def compare_key(compare: rpc_pb2.Compare, record: KeyState | None) -> bool:
+def _compare_key(compare: rpc_pb2.Compare, record: KeyState | None) -> bool:
     """The result for one key. `record` None: for a missing key, and so for an interval without keys."""
     if compare.target == _Compare.VALUE:
         # For a missing key, every comparison of the value is false, even NOT_EQUAL.
@@ -216,76 +238,38 @@ def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
 # --- running ----------------------------------------------------------------------------------------------------------
 
 
-def run(writer: Writer, choice: Choice, responder: Responder) -> bytes:
+def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) -> Steps[bytes]:
     """Run the chosen operations. Returns the body of the TxnResponse, without its header."""
-    responses = [_RUN[field](writer, message, responder) for field, message in choice.steps]
-    return body(choice, responses) if responder.is_building else b""
+    parts = [responses.SUCCEEDED] if choice.succeeded else []
+    for each in choice.branch:
+        if isinstance(each, rpc_pb2.PutRequest):
+            body = put(writer, each, responder)
+            parts += (responses.put_op_head(writer.revision, len(body)), body)
+            if each.ignore_value:  # it has copied a value of any size
+                yield
+        elif isinstance(each, rpc_pb2.RangeRequest):
+            pieces = yield from _range(writer, each, responder)
+            parts += (responses.range_op_head(writer.revision, sum(map(len, pieces))), *pieces)
+        elif isinstance(each, rpc_pb2.DeleteRangeRequest):
+            body = yield from delete(writer, each, responder, settle)
+            parts += (responses.delete_op_head(writer.revision, len(body)), body)
+        else:
+            body = yield from run(writer, each, responder, settle)
+            parts += (responses.txn_op_head(len(body)), body)
+    return b"".join(parts) if responder.is_building else b""
 
 
-def operations(choice: Choice) -> int:
-    """Number of operations that will run, with those of nested transactions."""
-    return sum(operations(step) if field == "request_txn" else 1 for field, step in choice.steps)
-
-
-def body(choice: Choice, responses: Sequence[bytes]) -> bytes:
-    """The body of the TxnResponse, without its header."""
-    parts = [SUCCEEDED] if choice.succeeded else []
-    for response in responses:  # some are so large that each copy of them takes long
-        parts.append(RESPONSES + varint(len(response)))
-        parts.append(response)
-    return b"".join(parts)
-
-
-def op_header(revision: int) -> bytes:
-    """The header of an operation in a transaction. Like in etcd, it has only the revision."""
-    return framed(b"\x0a", b"\x18" + varint(revision))
-
-
-def scan(writer: Writer, request: rpc_pb2.RangeRequest) -> RangeScan:
-    return writer.scan(RangeQuery.from_request(request))
-
-
-def range_response(writer: Writer, found: RangeScan, responder: Responder) -> bytes:
-    """`found` is done, or holds more than fits."""
-    if not responder.take(found.held_bytes):
-        return b""
-    return _framed(OP_RANGE, [op_header(writer.revision), *found.pieces()])
-
-
-def put_response(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
-    body = put(writer, request, responder)
-    return framed(_OP_PUT, op_header(writer.revision) + body)
-
-
-def delete_response(writer: Writer, body: bytes) -> bytes:
-    return _framed(_OP_DELETE, [op_header(writer.revision), body])
-
-
-def txn_response(body: bytes) -> bytes:
-    return _framed(_OP_TXN, [_EMPTY_HEADER, body])  # etcd sends an empty header here, without a revision
-
-
-def _framed(tag: bytes, parts: list[bytes]) -> bytes:
-    """Copies the parts only once: they may fill half the memory budget."""
-    return b"".join([tag, varint(sum(map(len, parts))), *parts])
-
-
-def _run_range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> bytes:
+def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> Steps[list[bytes]]:
     if not responder.is_building:
-        return b""
-    found = scan(writer, request)
-    for _ in found.steps():
-        if not responder.fits(found.held_bytes):
+        return []
+    scan = writer.scan(RangeQuery.from_request(request))
+    for _ in scan.steps():
+        if not responder.fits(scan.held_bytes):
             break
-    return range_response(writer, found, responder)
-
-
-_RUN: Final[dict[str, Callable[[Any, Any, Any], bytes]]] = {
-    "request_range": _run_range,
-    "request_put": put_response,
-    "request_delete_range": lambda writer, request, to: delete_response(writer, delete(writer, request, to)),
-    "request_txn": lambda writer, choice, to: txn_response(run(writer, choice, to)),
-}
+        yield
+    if request.range_end:  # also after a short one: a transaction may have thousands
+        yield
+    return list(scan.pieces()) if responder.take(scan.held_bytes) else []
 
 
 def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
@@ -298,22 +282,24 @@ def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> by
     return _previous(writer, prev, responder) if prev is not None and request.prev_kv else b""
 
 
-def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder) -> bytes:
-    """Delete a range. Returns the body of the DeleteRangeResponse: the count and, if requested, the deleted
-    KeyValues."""
-    deleted = writer.delete_range(request.key, request.range_end)
-    prev_kvs = [prev_kv(writer, each, responder) for each in deleted] if request.prev_kv else []
-    return delete_body(len(deleted), prev_kvs) if responder.is_building else b""
-
-
-def delete_body(count: int, prev_kvs: list[bytes]) -> bytes:
-    return b"".join([_DELETED, varint(count), *prev_kvs]) if count else b""
-
-
-def prev_kv(writer: Writer, revision: bytes, responder: Responder) -> bytes:
-    """One of `prev_kvs`. KeyValues are stored with the tag of field 2, and this is field 3."""
-    frame = _previous(writer, revision, responder)
-    return _PREV_KVS_TAG + frame[1:] if frame else b""
+def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, settle: Settle) -> Steps[bytes]:
+    """Delete a key or an interval. Returns the body of the DeleteRangeResponse: the count and, if requested, the
+    deleted KeyValues."""
+    count, read_bytes = 0, 0
+    prev_kvs: list[bytes] = []
+    for deleted in writer.delete_in_steps(request.key, request.range_end):
+        count += len(deleted)
+        if request.range_end:
+            settle()
+            yield
+        for revision in deleted if request.prev_kv and responder.is_building else ():
+            frame = _previous(writer, revision, responder)
+            prev_kvs.append(responses.as_prev_kv(frame))
+            read_bytes += len(frame)
+            if read_bytes >= SLICE_BYTES:
+                read_bytes = 0
+                yield
+    return responses.delete_body(count, prev_kvs) if responder.is_building else b""
 
 
 def _previous(writer: Writer, revision: bytes, responder: Responder) -> bytes:

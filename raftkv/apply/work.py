@@ -25,6 +25,31 @@ _EDGE_KEYS: Final = 512
 """A count reads the keys of the blocks at both ends of its interval."""
 
 
+class OverBudget(Exception):
+    """The request must wait for the next call of `apply`, or be applied in steps. It has not changed anything yet."""
+
+
+class WorkBudget:
+    """Limits how long one call of `apply` blocks the event loop."""
+
+    __slots__ = ("limit", "used")
+
+    def __init__(self, limit: int | None) -> None:
+        self.limit: Final = limit
+        self.used = 0
+
+    def charge(self, work: int) -> None:
+        """Call this before a request changes anything. Raises OverBudget."""
+        self.used += work
+        if self.limit is not None and self.used > self.limit:
+            raise OverBudget
+
+    def check_requests(self, count: int) -> None:
+        """Raises OverBudget if an entry with so many requests is long, however short each of them is."""
+        if self.limit is not None and count > self.limit:
+            raise OverBudget
+
+
 def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> int:
     """An upper bound of the keys in an interval. Values count by the average size of all stored events."""
     passed = store.most_and_passed(key, range_end)[1]

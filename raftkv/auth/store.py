@@ -56,7 +56,9 @@ _key_of = attrgetter("key")
 class AuthStore:
     """Callers must not modify the messages that its methods return."""
 
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: Tables, before_write: Callable[[int], None] | None = None) -> None:
+        """`before_write` is called with the size of each record, to reserve disk space."""
+        self._before_write = before_write
         self._tables = tables
         self._users: dict[str, auth_pb2.User] = {}
         self._roles: dict[str, auth_pb2.Role] = {}
@@ -68,8 +70,6 @@ class AuthStore:
         """The authRevision. Every change of a user or role raises it, and identities of older revisions become
         invalid."""
         self.tokens = SimpleTokens()
-        self.before_write: Callable[[int], None] = _ignore_size
-        """Called before a record is written, with its size in bytes."""
 
     def load(self, txn: ReadTxn) -> None:
         """Read everything, at start and after a snapshot was installed. Raises SchemaError.
@@ -363,7 +363,8 @@ class AuthStore:
         self._roles[name] = role
 
     def _put(self, txn: WriteTxn, table: Db, name: str, record: bytes) -> None:
-        self.before_write(len(record))
+        if self._before_write is not None:
+            self._before_write(len(record))
         txn.put(_table_key(name), record, db=table)
 
     def _changed(self, txn: WriteTxn) -> None:
@@ -377,10 +378,6 @@ _ROOT_ROLE: Final = auth_pb2.Role(
     name=ROOT.encode(),
     keyPermission=[auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"", range_end=TO_THE_END)],
 )
-
-
-def _ignore_size(_size_bytes: int) -> None:
-    """Default of `before_write`."""
 
 
 def _table_key(name: str) -> bytes:

@@ -57,15 +57,21 @@ CHECKPOINT_LIMIT: Final = 1000
 class Lessor:
     """Counters are plain integers; the metrics read them."""
 
-    def __init__(self, tables: Tables, *, checkpoint_interval_s: float = CHECKPOINT_INTERVAL_S) -> None:
+    def __init__(
+        self,
+        tables: Tables,
+        granted_ttls: Histogram | None = None,
+        *,
+        checkpoint_interval_s: float = CHECKPOINT_INTERVAL_S,
+    ) -> None:
         self._tables = tables
         self._checkpoint_interval_s = checkpoint_interval_s
         self._leases: dict[int, Lease] = {}
         self._clock: ExpiryClock | None = None
         """Set on the leader only."""
         self.granted = 0
-        self.granted_ttls: Histogram | None = None
-        """Granted TTLs in seconds. Set by the code that exports metrics."""
+        self.granted_ttls: Final = granted_ttls
+        """In seconds."""
         self.revoked = 0
         self.renewed = 0
 
@@ -114,13 +120,9 @@ class Lessor:
             self._clock.add(lease)
         return lease.ttl_s
 
-    def revoke(self, txn: WriteTxn, lease_id: int) -> list[bytes]:
-        """Remove a lease and return its keys, sorted. The caller deletes them in the same transaction. The calls of
-        `detach` that follow from this do nothing. Raises LeaseNotFound."""
-        return [key for keys in self.revoke_in_slices(txn, lease_id) for key in keys]
-
-    def revoke_in_slices(self, txn: WriteTxn, lease_id: int) -> Iterator[list[bytes]]:
-        """The same with about SLICE_KEYS keys per step. The lease exists until the last step."""
+    def revoke_in_steps(self, txn: WriteTxn, lease_id: int) -> Iterator[list[bytes]]:
+        """Remove a lease, and yield its keys in order, about SLICE_KEYS at a time. The caller deletes them in the same
+        transaction. The lease exists until the last step. Raises LeaseNotFound."""
         lease = self._lease(lease_id)
         while entries := self._first_entries(txn, lease_id):
             for key, _ in entries:

@@ -91,7 +91,7 @@ def frame_of(key_value: bytes) -> bytes:
     return b"\x12" + number(len(key_value)) + key_value
 
 
-def put_frame(key: bytes, numbers: bytes, value: bytes | memoryview, lease: int) -> bytes:
+def put_frame(key: bytes, numbers: bytes, value: bytes, lease: int) -> bytes:
     """The frame of a put. `numbers`: its fields create, mod and version (2, 3, 4), encoded. Hot."""
     key_size, size = len(key), len(value)
     if size and not lease and key_size + size < _SMALL - _NUMBERS_MAX:
@@ -169,7 +169,7 @@ def value_fields(value: bytes, lease: int) -> bytes:
     return b"".join((b"\x2a", number(len(value)), value, tail)) if value else tail
 
 
-def put_head_bytes(event: bytes, value: bytes | memoryview, lease: int) -> int:
+def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
     """Length of a put's frame up to its value: key and numbers."""
     size = len(value)
     value_bytes = 1 + len(number(size)) + size if size else 0

@@ -24,9 +24,11 @@ class LongWriter(Writer):
 
     __slots__ = ("_on_events", "spans")
 
-    def __init__(self, state: StoreState, txn: WriteTxn, on_events: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, state: StoreState, txn: WriteTxn, reserve: Callable[[int], None], on_events: Callable[[bytes], None]
+    ) -> None:
         """`on_events` gets the bytes of all events in order, a few at a time."""
-        super().__init__(state, txn)
+        super().__init__(state, txn, reserve)
         self._on_events = on_events
         self.spans: list[Span] = []
 
@@ -35,7 +37,7 @@ class LongWriter(Writer):
             self._state.current_revision = self._main
         return self._state.current_revision
 
-    def put(self, key: bytes, value: bytes | memoryview, lease: int = 0) -> bytes | None:
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         prev = super().put(key, value, lease)
         self._hand_over()
         return prev

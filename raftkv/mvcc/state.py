@@ -6,7 +6,6 @@ is a StoreState with the operations that the rest of raftkv calls.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from raftkv.backend.schema import Tables
@@ -24,7 +23,6 @@ class StoreState:
     """The store as of the newest write, committed or not."""
 
     __slots__ = (
-        "before_growth",
         "blocks",
         "compacted_revision",
         "compress",
@@ -55,9 +53,6 @@ class StoreState:
         self.follows_36 = False
         """Answer like etcd 3.6 where 3.7 answers differently. Members compare the results of entries, so all of them
         change at the same entry: the one that raises the cluster's version."""
-        self.before_growth: Callable[[int], None] | None = None
-        """Called before a request adds much more than its own size, with the bytes that this adds, to reserve room on
-        the disk: when it deletes many keys, or a put has a long key or keeps a value."""
         # Counters since the start, for metrics.
         self.puts = 0
         self.deletes = 0

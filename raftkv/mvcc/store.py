@@ -27,13 +27,11 @@ from raftkv.mvcc.query import RangeQuery, interval
 from raftkv.mvcc.records import HEADER_BYTES, event_at, frame_at, newest_state, newest_states
 from raftkv.mvcc.scan import RangeResult, RangeScan
 from raftkv.mvcc.state import FIRST_REVISION, StoreState
-from raftkv.mvcc.writer import DELETE_BYTES, Writer
+from raftkv.mvcc.writer import DELETE_BYTES
 from raftkv.pb.responses import COUNT_OF_ONE
 from raftkv.steps import Steps
 
-"""The field count = 1 of RangeResponse."""
-
-_COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36", "before_growth")
+_COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36")
 """What a fork takes over and gives back as it is."""
 _COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
 """Attributes of StoreState that a fork counts from 0."""
@@ -73,10 +71,6 @@ class Store(StoreState):
         """Takes the table handles of the reopened environment. The data is the same (Defragment)."""
         self.tables = tables
         self.blocks.rebind(tables)
-
-    def writer(self, txn: WriteTxn) -> Writer:
-        """The writer of one apply batch. There may be only one at a time."""
-        return Writer(self, txn)
 
     def fork(self) -> Store:
         """A copy of the state, for a writer whose changes must not be seen yet. Write nothing here before `join`."""

@@ -14,7 +14,7 @@ the existence of leases are checked by `apply`, not here.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count, islice, repeat
 from typing import Final, TypeAlias
 
@@ -65,7 +65,7 @@ LeaseMove: TypeAlias = tuple[bytes, int, int]
 
 
 def key_growth(key_bytes: int) -> int:
-    """For `before_growth`: what a put of a key of this length adds, beside the size of its request. The key is in
+    """What a put of a key of this length adds, beside the size of its request. The key is in
     several tables, whose pages are partly empty. For most keys the pages reserved for each request are enough."""
     if key_bytes <= LONG_KEY_BYTES:
         return 0
@@ -73,7 +73,7 @@ def key_growth(key_bytes: int) -> int:
 
 
 class Writer:
-    """The writes of one batch in `txn`. Made by `Store.writer`."""
+    """The writes of one batch in `txn`. There may be only one at a time."""
 
     __slots__ = (
         "_append_event",
@@ -87,6 +87,7 @@ class Writer:
         "_mod",
         "_put",
         "_put_history",
+        "_reserve",
         "_state",
         "_sub",
         "_tables",
@@ -98,8 +99,11 @@ class Writer:
         "puts",
     )
 
-    def __init__(self, state: StoreState, txn: WriteTxn) -> None:
+    def __init__(self, state: StoreState, txn: WriteTxn, reserve: Callable[[int], None]) -> None:
+        """`reserve(size_bytes)` is called before writes that add much more to the tables than the size of their
+        request. It raises an error if the disk is full."""
         tables = state.tables
+        self._reserve = reserve
         self._state = state
         self._txn = txn
         self._tables = tables
@@ -146,14 +150,14 @@ class Writer:
         """The revision for a header at this point of the request: current + 1 after the first change."""
         return self._main if self._sub else self._state.current_revision
 
-    def put(self, key: bytes, value: bytes | memoryview, lease: int = 0) -> bytes | None:
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Stores `value`. Returns the revision of the previous KeyValue, for `frame`; None if the key did not exist.
 
         Costs two LMDB puts for a new key, three for a known one.
         """
         is_short = len(key) <= KEY_CHUNK
-        if len(key) > LONG_KEY_BYTES and self._state.before_growth is not None:
-            self._state.before_growth(key_growth(len(key)))
+        if len(key) > LONG_KEY_BYTES:
+            self._reserve(key_growth(len(key)))
         old = self._get(key) if is_short else get_record(self._txn, self._tables, key)
         main = self._main
         sub = self._sub
@@ -201,32 +205,24 @@ class Writer:
                 raise KeyNotFoundError
             if value is None:
                 value = state.value
-                if self._state.before_growth is not None:
-                    self._state.before_growth(len(value))
+                self._reserve(len(value))
             lease = state.lease if lease is None else lease
         return self.put(key, value, lease)
 
-    def delete_range(self, key: bytes, range_end: bytes = b"") -> list[bytes]:
-        """Deletes the live keys of the interval in key order. Returns their revisions, for `frame`.
+    def delete_in_steps(self, key: bytes, range_end: bytes = b"") -> Iterator[list[bytes]]:
+        """Deletes the live keys of the interval in key order, SLICE_KEYS at a time. Each step yields the revisions of
+        the deleted keys, for `frame`. Nothing else may be written between two steps.
 
-        If there are none, no new revision is used.
+        If there are no live keys, no new revision is used.
         """
-        if range_end:
-            return [revision for revisions in self.delete_in_slices(key, range_end) for revision in revisions]
         self._state.deletions += 1
-        record = self._get(key) if len(key) <= KEY_CHUNK else get_record(self._txn, self._tables, key)
-        if record is None or len(record) == HEADER_BYTES:
-            return []
-        self._delete(key, record)
-        return [record[:REVISION_BYTES]]
-
-    def delete_in_slices(self, key: bytes, range_end: bytes) -> Iterator[list[bytes]]:
-        """Deletes an interval in steps of SLICE_KEYS keys. Each step yields the revisions of the deleted keys.
-
-        Nothing else may be written between two steps.
-        """
+        if not range_end:
+            record = self._get(key) if len(key) <= KEY_CHUNK else get_record(self._txn, self._tables, key)
+            if record is not None and len(record) > HEADER_BYTES:
+                self._delete(key, record)
+                yield [record[:REVISION_BYTES]]
+            return
         start: bytes | None = key
-        self._state.deletions += 1
         while start is not None:
             revisions, start = self._delete_slice(start, range_end)
             yield revisions
@@ -283,8 +279,7 @@ class Writer:
 
     def _announce(self, keys: Sequence[bytes]) -> None:
         """Lets the backend reserve room for these deletes. Not needed for a few short keys."""
-        if self._state.before_growth is not None:
-            self._state.before_growth(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
+        self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
 
     def _delete(self, key: bytes, old: bytes) -> None:
         main, sub = self._main, self._sub
@@ -323,7 +318,7 @@ class Writer:
         return next(prev for changed, _, prev in self._changes if changed == key)
 
     def frame(self, revision: bytes) -> bytes:
-        """The frame of a KeyValue that `put` or `delete_range` superseded."""
+        """The frame of a KeyValue that `put` or `delete_in_steps` superseded."""
         return event_at(self._txn, self._tables, revision)
 
     def get(self, key: bytes, *, with_value: bool = True) -> KeyState | None:

@@ -268,9 +268,9 @@ class RawNode:
         return self._raft.role is Role.LEADER
 
     @property
-    def reads_at_once(self) -> bool:
-        """`committed` is a read index without asking other members: this node leads, is the only voter, and has
-        committed an entry of its term."""
+    def is_quorum(self) -> bool:
+        """This node is a quorum by itself: it leads, is the only voter, and has committed an entry of its term. So
+        `committed` is a read index without asking other members."""
         raft = self._raft
         return raft.role is Role.LEADER and raft.tracker.is_single_voter and raft.committed_in_term
 

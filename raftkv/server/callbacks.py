@@ -1,25 +1,38 @@
-"""The callbacks by which parts of a member ask for something and hear of it later."""
+"""The callbacks by which parts of a member ask for something and get the result later.
+
+A callback comes with a context, which it gets back. That saves a closure for each request.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
+
+from raftkv.apply import Result
 
 if TYPE_CHECKING:
     import asyncio
 
-Finish: TypeAlias = Callable[[Any, Any], None]
-"""finish(context, result): result is what `apply` made of the request, or a NodeError."""
-Propose: TypeAlias = Callable[[int, bytes, Finish, Any], None]
-"""propose(kind, message, finish, context): see `Node.propose`."""
+Context = TypeVar("Context")
+Value = TypeVar("Value")
 
-Read: TypeAlias = Callable[[Any, Any], None]
-"""read(context, None) when the read may be done now, or read(context, error)."""
-Linearizable: TypeAlias = Callable[[Read, Any], None]
-"""linearizable(read, context): see `Node.linearizable`."""
+Finish: TypeAlias = Callable[[Context, Result], None]
+"""Gets the response to a proposal, its rejection by `apply`, or a NodeError."""
+Read: TypeAlias = Callable[[Context, Exception | None], None]
+"""Gets None when the read may be done, or the reason why it may not."""
 
 
-def settle(waiter: asyncio.Future[Any], result: Any) -> None:
-    """A `Finish` for coroutines. Its context is a future, which gets the result unless it was cancelled."""
+class Propose(Protocol):
+    def __call__(self, kind: int, message: bytes, finish: Finish[Context], context: Context, /) -> None:
+        """See `RaftNode.propose`."""
+
+
+class Linearizable(Protocol):
+    def __call__(self, read: Read[Context], context: Context, /) -> None:
+        """See `RaftNode.linearizable`."""
+
+
+def settle(waiter: asyncio.Future[Value], result: Value) -> None:
+    """A callback for coroutines. Its context is a future, which gets the result unless it was cancelled."""
     if not waiter.done():
         waiter.set_result(result)

@@ -1,7 +1,7 @@
-"""One member of the cluster: makes its parts, connects them, and drives them with a clock tick.
+"""One member of the cluster: builds its parts, starts and stops them, and drives them with a clock tick.
 
-Clients' requests enter through `propose` and `linearizable`. All state belongs to the event loop. Each part receives
-the objects that it uses, never the node. Knows nothing of gRPC: results are passed to callbacks.
+Parts are built in dependency order, and each receives the objects that it uses, never the node. A part notifies later
+ones through a `Hook`. All state belongs to the event loop. Nothing here knows gRPC: results are passed to callbacks.
 """
 
 from __future__ import annotations
@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from raftkv.apply import Growth, Policy
 from raftkv.backend import BackendError
 from raftkv.lease import min_ttl_s
-from raftkv.metrics import new_histogram
 from raftkv.mvcc import times
 from raftkv.mvcc.watch import WatchHub
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
 from raftkv.server.cluster.cluster_version import ClusterVersion
-from raftkv.server.cluster.first_election import FirstElection
+from raftkv.server.cluster.divergence import Divergence
+from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
+from raftkv.server.cluster.installer import Installer
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.cluster.leadership import Leadership
@@ -28,16 +30,24 @@ from raftkv.server.cluster.peering import Peering
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
-from raftkv.server.consensus.applying import Applying
+from raftkv.server.consensus import apply_queue
+from raftkv.server.consensus.apply_queue import ApplyQueue
+from raftkv.server.consensus.applying import Applying, ApplyMetrics
+from raftkv.server.consensus.batching import Batcher
+from raftkv.server.consensus.early_compression import EarlyCompression
+from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, Proposals
+from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.consensus.time_marks import TimeMarks
 from raftkv.server.consensus.timeout_errors import TimeoutErrors
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
-from raftkv.server.errors import RequestTimedOut, Stopped, TooManyRequests
+from raftkv.server.errors import RequestTimedOut, Stopped
+from raftkv.server.hooks import Hook
 from raftkv.server.lifecycle import Lifecycle
+from raftkv.server.peers import PeerService
 from raftkv.server.scheduler import Scheduler
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
@@ -54,6 +64,7 @@ from raftkv.server.upkeep.list_budget import ListBudget
 from raftkv.server.upkeep.loop_lag import LoopLag
 from raftkv.server.upkeep.quota import Quota
 from raftkv.server.upkeep.space_watch import SpaceWatch
+from raftkv.server.upkeep.store_space import StoreSpace
 from raftkv.server.upkeep.watch_catchup import WatchCatchUp
 from raftkv.wal import WalError
 
@@ -64,7 +75,6 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.raft import Status as RaftStatus
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.callbacks import Finish, Read
     from raftkv.server.cluster.leader_calls import Status
     from raftkv.server.security.authenticator import SignedTokens
     from raftkv.server.startup.bootstrap import Booted
@@ -109,29 +119,23 @@ class Node:
         self._loop_lag = LoopLag(loop, self.durations.loop_lag)
         self._last_tick_s = loop.time()
         self._tick_timer: asyncio.TimerHandle | None = None
+        self._ticked: Hook[[float]] = Hook()
         self._take_state(booted)
-        self._make_consensus(booted)
-        self._make_upkeep(booted)
-        self._make_cluster(booted, status_of, to_peers)
+        self._make_raft()
+        self._make_apply()
+        self._make_upkeep()
+        self._make_peering(booted, to_peers)
+        self._make_cluster(status_of)
+        self._make_space_watch()
+        self._make_ready_loop()
+        self._make_peer_service()
         self.authenticator = Authenticator(
             loop, config, self.auth, self.applier, self.propose, self.linearizable, signed_tokens
         )
-        self._connect()
-        self._on_tick: list[Callable[[float], None]] = [
-            self.list_budget.on_tick,
-            self.authenticator.on_tick,
-            self.promotions.on_tick,
-            self.slow_requests.on_tick,
-            self.peering.on_tick,
-            self.leadership.on_tick,
-            self.leader_calls.on_tick,
-            FreeMemory(loop.time(), self.store.frame_cache).on_tick,
-        ]
-        if config.auto_compaction is not None:
-            plan = make_plan(config.auto_compaction)
-            self.on_tick(AutoCompactor(plan, self.store, lambda: self.leads, self.propose).on_tick)
+        self._applying.applied.subscribe(self.authenticator.on_applied)
+        self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
 
-    # --- wiring -------------------------------------------------------------------------------------------------------
+    # --- building the parts -------------------------------------------------------------------------------------------
 
     def _take_state(self, booted: Booted) -> None:
         """What lives on disk, and the state machines over it."""
@@ -145,25 +149,14 @@ class Node:
         self.auth = booted.auth
         self.applier = booted.applier
         self.hub = WatchHub(self.store, self.backend.tables)
-        self._wal = booted.wal
         self.log = booted.storage
+        self._wal = booted.wal
         self._directory_lock = booted.lock
         self.backend.failed.add_done_callback(lambda failed: self.life.fail(failed.result()))
-        self.lessor.granted_ttls = new_histogram("etcd_debugging_lease_ttl_total")
         self.min_lease_ttl_s = min_ttl_s(self.config.election_ticks, self.config.heartbeat_interval_ms)
 
-    def _make_consensus(self, booted: Booted) -> None:
-        clock = self.loop.time
-        # First numbers are random and not taken from the clock, which may have been set back since the last start.
-        self.proposals = Proposals(
-            self.member_id, secrets.randbits(62), clock, self.slow_requests, lambda: self.applier.batch_format
-        )
-        self.rawnode = RawNode(self._raft_config(), booted.storage, random.SystemRandom())
-        self.reads = Reads(self.rawnode, secrets.randbits(62), self.slow_requests)
-        self.ready_loop = ReadyLoop(self.loop, self.rawnode, booted.storage, booted.wal, self.proposals, self.life.fail)
-
-    def _raft_config(self) -> RaftConfig:
-        return RaftConfig(
+    def _make_raft(self) -> None:
+        raft_config = RaftConfig(
             id=self.member_id,
             election_ticks=self.config.election_ticks,
             heartbeat_ticks=1,
@@ -175,207 +168,177 @@ class Node:
             max_unapplied_bytes=MAX_UNAPPLIED_BYTES,
             pre_vote=self.config.pre_vote,
         )
+        versions = self.applier.versions
+        # First numbers are random and not taken from the clock, which may have been set back since the last start.
+        self.proposals = Proposals(
+            self.member_id, secrets.randbits(62), self.loop.time, self.slow_requests, lambda: versions.batch_format
+        )
+        self.rawnode = RawNode(raft_config, self.log, random.SystemRandom())
+        self.reads = Reads(self.rawnode, secrets.randbits(62), self.slow_requests)
+        raft = self.raft = RaftNode(self.loop, self.life, self.rawnode, self.proposals, self.reads, self.applier)
+        self.propose, self.linearizable = raft.propose, raft.linearizable
+        self.log_writer = LogWriter(self.loop, self._wal, self.log, self.life.fail)
+        self.scheduler = Scheduler(self.loop, self.life.fail, lambda: raft.is_awake)
 
-    def _make_upkeep(self, booted: Booted) -> None:
-        loop, config, fail = self.loop, self.config, self.life.fail
-        self.scheduler = Scheduler(loop, fail, lambda: self.ready_loop.is_due)
-        self.watch_catch_up = WatchCatchUp(self.hub, self.backend, self.scheduler)
-        self.wake_watchers = self.watch_catch_up.wake
+    def _make_apply(self) -> None:
+        config, backend = self.config, self.backend
         self.list_budget = ListBudget(config.max_list_bytes_in_flight)
-        self.applier.max_response_bytes = self._max_response_bytes
-        self.quota = Quota(self.backend, config.quota_backend_bytes)
+        self.quota = Quota(backend, config.quota_backend_bytes)
+        growth = Growth(backend, self.store, self.lessor)
+        self._store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
+        watchers = WatchCatchUp(self.hub, backend, self.scheduler)
+        self.wake_watchers = watchers.wake
+        self._compression = EarlyCompression()
+        if self.store.compress:
+            self.log_writer.staged.subscribe(self._compression.begin)
+        policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes, self._compression.take)
+        metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
+        self._applying = Applying(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
+        self.applies = ApplyQueue(self.raft, self._applying, self._store_space, self.scheduler)
+        self._ticked.subscribe(self.list_budget.on_tick)
+
+    def _make_upkeep(self) -> None:
+        config, backend, fail = self.config, self.backend, self.life.fail
         self.checkpoints = Checkpoints(
-            loop, self.backend, booted.wal, self.durations.apply, booted.storage.first_needed_on_disk, fail
+            self.loop, backend, self._wal, self.durations.apply, self.log.first_needed_on_disk, fail
         )
         self.compactor = Compactor(
-            self.scheduler, self.backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
+            self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
-        self._converter = Converter(self.scheduler, self.backend, self.store)
-        self._pausables: tuple[Pausable, ...] = (self.ready_loop, self.compactor, self._converter, self.checkpoints)
+        self._converter = Converter(self.scheduler, backend, self.store)
+        self._pausables: tuple[Pausable, ...] = (self.applies, self.compactor, self._converter, self.checkpoints)
         self._exchange = asyncio.Lock()
         """Held while the open store is being replaced."""
         state_machines = (self.store, self.lessor, self.members, self.alarms, self.auth, self.hub)
-        self.defragmenter = Defragmenter(self.backend, self._pausables, state_machines, fail, self._exchange)
+        self.defragmenter = Defragmenter(backend, self._pausables, state_machines, fail, self._exchange)
         self.lease_keeper = LeaseKeeper(
             self.lessor,
             self.propose,
             lambda: self.rawnode.term,
             config.election_timeout_ms / 1000,
             LATE_TICKS * config.heartbeat_interval_ms / 1000,
-            lambda *request: self.space.has_room_for(*request),
+            self._store_space.fits_request,
             checkpoints=config.feature_gates["LeaseCheckpoint"],
         )
         self.new_lease_id = self.lease_keeper.new_id
+        self._applying.applied.subscribe(lambda _index: self.compactor.wake())
+        free_memory = FreeMemory(self.loop.time(), self.store.frame_cache)
+        self._ticked.subscribe(self.lease_keeper.on_tick, self.checkpoints.on_tick, free_memory.on_tick)
+        if config.auto_compaction is not None:
+            plan = make_plan(config.auto_compaction)
+            self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.leads, self.propose).on_tick)
 
-    def _make_cluster(self, booted: Booted, status_of: Callable[[Exception], Status], to_peers: Tls | None) -> None:
-        """The parts that know of other members."""
-        config, clock, rawnode, schedule = self.config, self.loop.time, self.rawnode, self.ready_loop.schedule
-        self.first_election = FirstElection(
-            rawnode,
-            lambda: self._is_only_member,
-            clock(),
-            config.election_ticks,
-            enabled=config.initial_election_tick_advance,
+    def _make_peering(self, booted: Booted, tls: Tls | None) -> None:
+        """The links to other members, and what uses nothing else."""
+        config, raft = self.config, self.raft
+        peering = self.peering = Peering(raft, config, booted, self.durations.snapshot, tls)
+        links = peering.links
+        self.installer = Installer(
+            peering.identity,
+            self.backend,
+            config.data_dir / "member" / "snap",
+            self._pausables,
+            self._exchange,
+            peering,
+            self.life.spawn,
+            self.life.fail,
+            tls,
         )
-        self._time_marks = TimeMarks(
-            rawnode, self.proposals, self._newest_time_s, lambda: self.peering.clocks_ahead_s()
+        self.divergence = Divergence(raft, self.applier, self.alarms, links)
+        self.leadership = Leadership(raft.core, links.connected_since, raft.wake, config.request_timeout_s)
+        self.timeout_errors = TimeoutErrors(
+            self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
-        self.ready_loop.before_batch = self._time_marks.before_own
-        self.peering = Peering(
-            loop=self.loop,
-            config=config,
-            booted=booted,
-            life=self.life,
-            rawnode=rawnode,
-            ready_loop=self.ready_loop,
-            first_election=self.first_election,
-            propose=self.propose,
-            pausables=self._pausables,
-            exchange=self._exchange,
-            sent_snapshots=self.durations.snapshot,
-            tls=to_peers,
-            hold=lambda message: self.reconfiguration.hold(message),
-            before_proposals=self._time_marks.before_forwarded,
-            on_forwarded=lambda call, request: self.leader_calls.on_forwarded(call, request),
-            on_store_replaced=self._on_store_replaced,
+        self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peering.clocks_ahead_s)
+        version = ClusterVersion(self.applier, lambda: self.leads, peering.cluster_versions, self.propose)
+        peering.store_replaced.subscribe(self._on_store_replaced)
+        self._applying.members_changed.subscribe(peering.on_members_changed)
+        self._applying.applied.subscribe(self.divergence.on_applied)
+        self._ticked.subscribe(peering.on_tick, self.leadership.on_tick, version.on_tick)
+
+    def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
+        """Membership changes, and calls that only the leader can serve."""
+        config, raft, links = self.config, self.raft, self.peering.links
+        self.reconfiguration = Reconfiguration(
+            raft, self.members, links, self.timeout_errors, self.leadership, self.peering.own_removal, config
         )
-        links = self.peering.links
+        self.promotions = Promotions(
+            self.members,
+            self.reconfiguration,
+            lambda: self.leads,
+            self.loop.time,
+            automatic=config.learner_auto_promote,
+        )
+        self.leader_calls = LeaderCalls(
+            raft,
+            links,
+            self.lease_keeper,
+            self.lessor,
+            self.applier,
+            self.backend,
+            self.promotions,
+            status_of,
+            timeout_s=config.request_timeout_s,
+        )
+        self._leader_changes = LeaderChanges(
+            raft,
+            self.applier,
+            self.timeout_errors,
+            self.lease_keeper,
+            self.leadership,
+            self.reconfiguration,
+            self.counters,
+        )
+        self._applying.applied.subscribe(
+            self.leader_calls.on_applied, self.reconfiguration.on_applied, self._leader_changes.on_applied
+        )
+        self._ticked.subscribe(self.reconfiguration.propose_next, self.promotions.on_tick, self.leader_calls.on_tick)
+
+    def _make_space_watch(self) -> None:
         self.full_members = FullMembers(
             own_id=self.member_id,
-            rawnode=rawnode,
+            rawnode=self.rawnode,
             applier=self.applier,
             members=self.members,
-            connected_since=links.connected_since,
-            tell_leader=lambda *call: self.leader_calls.call(*call),
-            schedule=schedule,
-            clock=clock,
+            connected_since=self.peering.links.connected_since,
+            tell_leader=self.leader_calls.call,
+            schedule=self.raft.wake,
+            clock=self.loop.time,
         )
         self.space = SpaceWatch(
             member_id=self.member_id,
             backend=self.backend,
             quota=self.quota,
             alarms=self.alarms,
-            applier=self.applier,
-            log_is_full=self.ready_loop.check_log_space,
+            store_space=self._store_space,
+            log_is_full=self.log_writer.is_full,
             propose=self.propose,
             others=self.full_members,
-            lags=lambda: self.ready_loop.is_short_of_room or self.peering.installer.lacks_room,
-            auto_disarm=config.auto_disarm,
+            lags=lambda: self.log_writer.lacks_space or self._store_space.lacks_space or self.installer.lacks_room,
+            auto_disarm=self.config.auto_disarm,
         )
-        self.timeout_errors = TimeoutErrors(
-            self.member_id, config.election_timeout_ms / 1000, links.connected_since, self._voters
-        )
-        self.reconfiguration = Reconfiguration(
-            own_id=self.member_id,
-            members=self.members,
-            rawnode=rawnode,
-            proposals=self.proposals,
-            links=links,
-            timeout_errors=self.timeout_errors,
-            schedule=schedule,
-            clock=clock,
-            call_soon=self.loop.call_soon,
-            hear=self.peering.on_peer_message,
-            answer_remover=self.peering.own_removal.answer,
-            hand_over=lambda: self.leadership.begin_hand_over(),
-            timeout_s=config.request_timeout_s,
-            strict=config.strict_reconfig_check,
-            max_learners=config.max_learners,
-        )
-        self.promotions = Promotions(
-            self.members,
-            self.reconfiguration,
-            lambda: self.leads,
-            clock,
-            automatic=config.learner_auto_promote,
-        )
-        self.leadership = Leadership(rawnode, links.connected_since, schedule, config.request_timeout_s)
-        self._leader_changes = LeaderChanges(
-            clock=clock,
-            rawnode=rawnode,
-            timeout_errors=self.timeout_errors,
-            leases=self.lease_keeper,
-            reads=self.reads,
-            leadership=self.leadership,
-            reconfiguration=self.reconfiguration,
-            counters=self.counters,
-        )
-        self.leader_calls = LeaderCalls(
-            clock=clock,
-            life=self.life,
-            rawnode=rawnode,
-            links=links,
-            leases=self.lease_keeper,
-            lessor=self.lessor,
-            applier=self.applier,
-            backend=self.backend,
-            promotions=self.promotions,
-            on_full_disk=self.full_members.on_report,
-            linearizable=self.linearizable,
-            confirm_leadership=self.confirm_leadership,
-            status_of=status_of,
-            timeout_s=config.request_timeout_s,
-        )
-        self._cluster_version = ClusterVersion(
-            self.applier, lambda: self.leads, self.peering.cluster_versions, self.propose
-        )
-        own = peer_pb2.MemberRecord(
-            ID=self.member_id,
-            name=config.name,
-            clientURLs=[str(url) for url in config.advertise_client_urls],
-            data_id=booted.data_id,
-        )
-        self._publisher = Publisher(
-            own=own,
-            life=self.life,
-            rawnode=rawnode,
-            applier=self.applier,
-            members=self.members,
-            propose=self.propose,
-            cluster_versions=self.peering.cluster_versions,
-            lags_without_space=lambda: self.space.is_left_behind,
-            retry_s=config.heartbeat_interval_ms / 1000,
-            repeat_s=config.election_timeout_ms / 1000,
-        )
+        self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
+        self.log_writer.flushed.subscribe(self._on_flushed)
+        self._applying.before_apply.subscribe(self.space.before_apply)
+        self._applying.applied.subscribe(self.space.after_apply)
+        self._ticked.subscribe(self.space.on_tick)
 
-    def _connect(self) -> None:
-        """Give the ready loop what takes its results."""
-        self.applying = Applying(
-            loop=self.loop,
-            own_id=self.member_id,
-            rawnode=self.rawnode,
-            ready_loop=self.ready_loop,
-            proposals=self.proposals,
-            applier=self.applier,
-            store=self.store,
-            backend=self.backend,
-            quota=self.quota,
-            space=self.space,
-            hub=self.hub,
-            watch_catch_up=self.watch_catch_up,
-            scheduler=self.scheduler,
-            leases=self.lease_keeper,
-            counters=self.counters,
-            durations=self.durations.apply,
-            on_applied=(
-                self.reads.on_applied,
-                self.leader_calls.on_applied,
-                self.authenticator.on_applied,
-                self.reconfiguration.on_applied,
-                lambda _index: self.peering.divergence.on_applied(),
-                lambda _index: self.compactor.wake(),
-            ),
-            on_members_changed=self.peering.on_members_changed,
-            slow_s=self.config.warning_apply_duration_s,
+    def _make_ready_loop(self) -> None:
+        raft, log, links = self.raft, self.log_writer, self.peering.links
+        batcher = Batcher(raft, log, self.applies, links, self._time_marks.before_own)
+        self._ready_loop = ReadyLoop(raft, batcher, log, links, self.applies, self.installer.install)
+        self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state)
+        self._ticked.subscribe(batcher.on_tick)
+
+    def _make_peer_service(self) -> None:
+        raft, log, peering = self.raft, self.log_writer, self.peering
+        forwarded = ForwardedProposals(
+            raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
         )
-        self.ready_loop.connect(
-            self.peering.links,
-            self.applying,
-            install=self.peering.installer.install,
-            on_soft_state=self._leader_changes.on_soft_state,
-            on_read_states=lambda states: self.reads.on_read_states(states, self.applier.index, self.loop.time()),
-            on_flushed=self._on_flushed,
-        )
+        self.inbox = Inbox(raft, log, peering, forwarded, self.installer, self.divergence, self.leader_calls)
+        self.peer_service = PeerService(peering, self.inbox, peering.copies)
+        peering.members_updated.subscribe(self.peer_service.check_streams)
+        peering.link_closed.subscribe(self.peer_service.drop)
 
     def _on_flushed(self, result: FlushResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
@@ -395,7 +358,7 @@ class Node:
         return None if span is None else span[1]
 
     def _on_store_replaced(self) -> None:
-        """The store was replaced by a copy of another member's: load everything in memory from it."""
+        """A snapshot was installed: load everything in memory from it."""
         tables = self.backend.tables
         for each in (self.store, self.lessor, self.members, self.alarms, self.auth):
             each.rebind(tables)
@@ -409,7 +372,7 @@ class Node:
         self.peering.update_links()
         self.compactor.wake()
         self._converter.wake()
-        self.watch_catch_up.wake()
+        self.wake_watchers()
 
     # --- start and stop -----------------------------------------------------------------------------------------------
 
@@ -421,13 +384,33 @@ class Node:
         settle_flag(self.config)
         self.peering.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
-        self.first_election.start()
+        self.peering.first_election.start()
         self._loop_lag.start()
-        self.ready_loop.check_log_space()
-        self.ready_loop.schedule()
+        self.log_writer.is_full()  # begins to allocate the next segment
+        self.raft.wake()
         self.compactor.wake()
         self._converter.wake()
-        await self._publisher.publish()
+        await self._publish()
+
+    async def _publish(self) -> None:
+        config = self.config
+        own = peer_pb2.MemberRecord(
+            ID=self.member_id,
+            name=config.name,
+            clientURLs=[str(url) for url in config.advertise_client_urls],
+            data_id=self.peering.identity.data_id,
+        )
+        publisher = Publisher(
+            own,
+            self.raft,
+            self.applier,
+            self.members,
+            self.peering.cluster_versions,
+            lambda: self.space.is_left_behind,
+            retry_s=config.heartbeat_interval_ms / 1000,
+            repeat_s=config.election_timeout_ms / 1000,
+        )
+        await publisher.publish()
 
     async def hand_over(self) -> None:
         """Before `stop`: transfer the leadership, so that the others need not wait for an election timeout."""
@@ -439,14 +422,13 @@ class Node:
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self._loop_lag.stop()
-        self.scheduler.stop()
-        self.applying.give_up()
-        self.defragmenter.halt()
-        self.compactor.pause()
-        self._converter.pause()
-        self.ready_loop.stop()
+        self._stop_writing()
+        self._compression.stop()
+        self.log_writer.stop(flush=not self.life.failed)
         self._fail_waiting()
         self.authenticator.close()
+        self.installer.stop()
+        self.peer_service.end_streams()
         await self.peering.stop()
         await self.defragmenter.settled()
         await self.checkpoints.stop()
@@ -471,18 +453,19 @@ class Node:
         self.authenticator.fail_all(Stopped())
 
     def _stop_writing(self) -> None:
-        self.ready_loop.halt()
+        self._ready_loop.stop()
         self.defragmenter.halt()
         self.compactor.pause()
         self._converter.pause()
         self.checkpoints.pause()
         self.scheduler.stop()
+        self.applies.stop()
 
     # --- the clock ----------------------------------------------------------------------------------------------------
 
     def on_tick(self, callback: Callable[[float], None]) -> None:
         """Have `callback(now)` called every heartbeat interval."""
-        self._on_tick.append(callback)
+        self._ticked.subscribe(callback)
 
     def _tick(self) -> None:
         if self.stopped.done():
@@ -490,74 +473,22 @@ class Node:
         now = self.loop.time()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         late, self._last_tick_s = now - self._last_tick_s > 2 * self.config.heartbeat_interval_ms / 1000, now
-        if late and self.rawnode.is_leader and not self._is_only_member:
+        if late and self.rawnode.is_leader and not self.raft.is_only_member():
             self.counters.late_heartbeats += 1
         try:
             self.rawnode.tick()
             self.proposals.expire(now - self.config.request_timeout_s, self.timeout_errors.proposal_error)
             self.reads.on_tick(now, self.config.request_timeout_s, RequestTimedOut())
-            self.lease_keeper.on_tick(now)
-            self.checkpoints.on_tick(now)
-            self.reconfiguration.propose_next(now)
-            self.peering.trim_log()
-            self.space.on_tick(now)
-            self.ready_loop.quorum_rtt_s = self.peering.links.quorum_rtt_s(self._voters())
-            self._cluster_version.on_tick(now)
-            self.first_election.on_tick(now)
-            for callback in self._on_tick:
-                callback(now)
+            self._ticked.emit(now)
         except Exception as failure:
             self.life.fail(failure)
-        self.ready_loop.schedule()
+        self.raft.wake()
 
     def now(self) -> float:
         """Seconds of the loop's monotonic clock, by which deadlines and leases are measured."""
         return self.loop.time()
 
     # --- requests -----------------------------------------------------------------------------------------------------
-
-    def propose(self, kind: int, message: bytes, finish: Finish, context: Any) -> None:
-        """Have a request applied by all members; `finish(context, result)` is called later, exactly once.
-
-        The result is what `apply` made of it, or a NodeError. A proposal made without a leader waits for one.
-        """
-        if self.stopped.done():
-            finish(context, Stopped())
-        elif self.proposals.add(kind, message, finish, context):
-            self.ready_loop.schedule()
-        else:
-            finish(context, TooManyRequests())
-
-    def linearizable(self, read: Read, context: Any) -> None:
-        """Call `read(context, None)` when a read of the local store is linearizable, or `read(context, error)`."""
-        if self.stopped.done():
-            read(context, Stopped())
-        elif self.rawnode.reads_at_once and (self.rawnode.has_applied_all or self._has_applied_all_answered):
-            # A lone voter's commit index cannot be overtaken. Usually all that is committed is applied in the same turn
-            # of the loop. It is not while the store is defragmented, the disk is full or a long entry is applied.
-            read(context, None)
-        else:
-            self.reads.add(read, context)
-            self.reads.maybe_start(self.loop.time())
-            self.ready_loop.schedule()
-
-    def confirm_leadership(self, read: Read, context: Any) -> None:
-        """Call `read(context, None)` when a majority has said that this member still leads, or `read(context, error)`.
-        Unlike `linearizable` it does not wait until anything is applied, which a defragmentation may delay for long."""
-        if self.stopped.done():
-            read(context, Stopped())
-        elif self.rawnode.reads_at_once:
-            read(context, None)
-        else:
-            self.reads.add_question(read, context)
-            self.reads.maybe_start(self.loop.time())
-            self.ready_loop.schedule()
-
-    @property
-    def _has_applied_all_answered(self) -> bool:
-        """Every write that a client was told of is in the store: this member alone answers, usually after applying, and
-        what others answered lies before the first entry of its term."""
-        return self._is_only_member and self.applier.term == self.rawnode.term and not self.applying.answers_ahead
 
     async def defragment(self) -> None:
         """Rewrite this member's store without its free pages. See `Defragmenter.run` for what it raises."""
@@ -593,11 +524,3 @@ class Node:
         """This member has no vote yet, and refuses most requests."""
         own = self.members.get(self.member_id)
         return own is not None and own.is_learner
-
-    def _voters(self) -> tuple[int, ...]:
-        return self.applier.conf_state.voters
-
-    @property
-    def _is_only_member(self) -> bool:
-        conf_state = self.applier.conf_state
-        return conf_state.voters == (self.member_id,) and not conf_state.learners

@@ -565,18 +565,18 @@ def test_refused_membership_change_does_not_count_as_uncommitted() -> None:
     assert solo.node.status().uncommitted_bytes == 0
 
 
-def test_reads_at_once_needs_a_single_voter_with_a_commit_in_its_term() -> None:
+def test_is_quorum_needs_a_single_voter_with_a_commit_in_its_term() -> None:
     """RF-32, RF-30."""
     alone, among_three = Solo(voters=1), Solo(voters=3)
-    assert not alone.node.reads_at_once
+    assert not alone.node.is_quorum
     alone.node.campaign()
     alone.save(alone.node.ready())
-    assert (alone.node.is_leader, alone.node.reads_at_once) == (True, False)
+    assert (alone.node.is_leader, alone.node.is_quorum) == (True, False)
     alone.settle()
-    assert alone.node.reads_at_once
+    assert alone.node.is_quorum
     among_three.lead()
     among_three.step(T.APP_RESP, 2, term=1, index=1)
-    assert not among_three.node.reads_at_once
+    assert not among_three.node.is_quorum
 
 
 def test_appends_and_heartbeats_carry_the_state_hash() -> None:

@@ -233,7 +233,7 @@ class Machine:
         told = self._told_to_stop
         node.stopped.add_done_callback(lambda _: told.set())
         services = Services(node, new_registry_counts(), lambda _families: "")
-        peer_routes = build_routes((node.peering.service.service(),))
+        peer_routes = build_routes((services.peer_service,))
         self._network.listen(f"{self.name}:{PEER_PORT}", process, lambda: peer_routes)
         starting, stopping = loop.create_task(node.start()), loop.create_task(told.wait())
         await asyncio.wait((starting, stopping), return_when=asyncio.FIRST_COMPLETED)

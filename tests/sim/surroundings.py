@@ -16,7 +16,7 @@ from raftkv.lease import Lessor
 from raftkv.membership import checks
 from raftkv.mvcc import pages, scan, writer
 from raftkv.mvcc.watch import catchup
-from raftkv.server.consensus import applying
+from raftkv.server.consensus import apply_queue
 from raftkv.server.peers import link
 from raftkv.server.upkeep import checkpoints, free_memory, watch_catchup
 from raftkv.wal import Wal, files, wal
@@ -73,7 +73,7 @@ def small() -> AbstractContextManager[None]:
             (watch_catchup, "EVENTS_PER_SLICE", 5),
             (catchup, "LONG_REVISION", 10),
             (Lessor, "__init__", partialmethod(Lessor.__init__, checkpoint_interval_s=1.0)),
-            (applying, "MOST_WORK", 20),
+            (apply_queue, "MAX_WORK", 20),
             (checks, "STEADY_S", 0.5),  # else hardly any member would be added while there are faults
             *((module, "SLICE_KEYS", 5) for module in (writer, scan, pages)),
         ]

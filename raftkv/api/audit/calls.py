@@ -7,7 +7,6 @@ from time import time
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from raftkv.api.audit import requests
-from raftkv.api.audit.requests import put_key
 from raftkv.api.forwarded_call import WatchedCall, WatchedReceiver
 from raftkv.pb import backup_pb2, rpc_pb2
 from raftkv.rpc.codes import GO_NAMES, Code
@@ -83,7 +82,7 @@ class AuditedCall(WatchedCall):
 
     def reply(self, message: bytes) -> None:
         if self.subject.is_put:
-            self._record(message[:HEADER_BYTES], put_key(self.message))
+            self._record(message[:HEADER_BYTES], rpc_pb2.PutRequest.FromString(self.message).key)
         elif self.subject.is_write:
             self._record_write(message)
         self._call.reply(message)

@@ -8,7 +8,6 @@ from typing import Any, Final, TypeAlias
 
 from google.protobuf.message import DecodeError, Message
 
-from raftkv.apply.large_values import plain_value_at
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.pb.responses import has_succeeded
 
@@ -64,14 +63,6 @@ _CLAIMED: Final[Mapping[type[Message], Callable[[Any, bytes], bytes]]] = {
 """The one key that a call for a lock or an election writes. Only the answer has that of a new claim."""
 
 _SECRET: Final = frozenset({"password", "hashedPassword", "value"})
-
-
-def put_key(message: bytes) -> bytes:
-    # Nearly every put is a short key and a value. To parse it would take as long as all the rest of the audit. If more
-    # follows, that may be another key, and the last one counts.
-    if len(message) > 2 and len(message) > 2 + message[1] and plain_value_at(message):
-        return message[2 : 2 + message[1]]
-    return rpc_pb2.PutRequest.FromString(message).key
 
 
 def written(kind: type[Message], message: bytes, answer: bytes) -> About | None:

@@ -53,7 +53,7 @@ class Inspect:
                 AUTHORS: (inspect_pb2.AuthorsRequest.FromString, authors.own_authors),
             }
         )
-        node.peering.on_inspected = relay.on_asked
+        self.on_peer_request: Final = relay.on_asked
         self.handlers: Final[Handlers] = {
             "raftkvpb.Inspect/Cluster": cluster.cluster,
             "raftkvpb.Inspect/Settings": settings.settings,

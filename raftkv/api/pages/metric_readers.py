@@ -96,7 +96,7 @@ def readers(
 
 def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
     counters = node.counters
-    promotions, installer = node.promotions, node.peering.installer
+    promotions, installer = node.promotions, node.installer
     config = node.config
     gates = [((name, gate.stage.upper()), name) for name, gate in FEATURE_GATES.items()]
     return {
@@ -169,7 +169,7 @@ def _disk(node: Node) -> dict[str, Reader]:
         "etcd_disk_backend_defrag_duration_seconds": lambda: defragmenter.durations,
         "etcd_disk_backend_snapshot_duration_seconds": lambda: durations.snapshot,
         "etcd_disk_defrag_inflight": lambda: int(defragmenter.running),
-        "etcd_snap_db_save_total_duration_seconds": lambda: node.peering.installer.saves,
+        "etcd_snap_db_save_total_duration_seconds": lambda: node.installer.saves,
     }
 
 
@@ -178,7 +178,7 @@ def _disk(node: Node) -> dict[str, Reader]:
 
 def _network(node: Node) -> dict[str, Reader]:
     peering = node.peering
-    service = peering.service
+    service = node.peer_service
     own = f"{node.member_id:x}"
 
     def per_link(figure: Callable[[Link], float]) -> Callable[[], Series]:
@@ -201,7 +201,7 @@ def _network(node: Node) -> dict[str, Reader]:
         "etcd_network_peer_received_bytes_total": lambda: _by_member(service.received_from),
         "etcd_network_peer_received_failures_total": lambda: _by_member(service.malformed_from),
     }
-    tables = {"send": peering.copies.transfers.members, "receive": peering.installer.transfers.members}
+    tables = {"send": peering.copies.transfers.members, "receive": node.installer.transfers.members}
     for way, table in tables.items():
         found[f"etcd_network_snapshot_{way}_success"] = transfers(table, "succeeded")
         found[f"etcd_network_snapshot_{way}_failures"] = transfers(table, "failed")
@@ -362,8 +362,8 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_mvcc_deleted_keys_total": lambda: node.store.deletes,
         "raftkv_slow_requests_total": lambda: node.slow_requests.total,
         "raftkv_log_lines_lost_total": logs.lost_lines,
-        "raftkv_state_hash_checks_total": lambda: node.peering.divergence.checked,
-        "raftkv_state_hash_differences_total": lambda: node.peering.divergence.differed,
+        "raftkv_state_hash_checks_total": lambda: node.divergence.checked,
+        "raftkv_state_hash_differences_total": lambda: node.divergence.differed,
         "raftkv_backups_total": lambda: node.counters.backups,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_list_cache_bytes": lambda: node.store.frame_cache.held_bytes,

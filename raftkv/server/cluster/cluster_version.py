@@ -6,13 +6,13 @@ Members tell each other their own version in probes. The leader compares them an
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.apply import Kind
 from raftkv.version import PROTOCOL_VERSION, version_parts
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
+    from raftkv.apply import Applier, Result
     from raftkv.server.callbacks import Propose
 
 CHECK_EVERY_S: Final = 4.0
@@ -39,7 +39,7 @@ class ClusterVersion:
             return
         self._last_check_s = now
         if self._leads():
-            due = due_version(self._applier.protocol_version, self._member_versions())
+            due = due_version(self._applier.versions.protocol, self._member_versions())
             if due is not None:
                 self._propose(Kind.CLUSTER_VERSION, due.encode("ascii"), _forget_result, None)
 
@@ -54,5 +54,5 @@ def due_version(current: str, others: Collection[str | None]) -> str | None:
     return lowest
 
 
-def _forget_result(_context: None, _result: Any) -> None:
+def _forget_result(_context: None, _result: Result) -> None:
     """The next check proposes it again if it is still due."""

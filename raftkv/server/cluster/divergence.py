@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import first_difference
-from raftkv.pb import peer_pb2
-from raftkv.server.errors import Diverged
+from raftkv.apply import CORRUPT, Kind, first_difference
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.server.errors import Diverged, NodeError
 from raftkv.server.peers import PeerCallError
 from raftkv.server.peers.protocol import DIVERGED, STATE_HASHES
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
-    from raftkv.server.peers import Identity, Links
+    from raftkv.apply import Alarms, Applier, Result
+    from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.peers import Links
+    from raftkv.server.peers.link import Link
 
 _log = logging.getLogger(__name__)
 
@@ -34,26 +35,17 @@ AGAIN_S: Final = 1.0
 """The shortest time between two inquiries. Every message of a member with a different state would start one."""
 RECENT: Final = 4096
 """How many entries to look back for the first that differs."""
+RAISE_AGAIN_S: Final = 0.5
 
 
 class Divergence:
     """Call `check` for every message with a state hash, and `on_applied` after every batch."""
 
-    def __init__(
-        self,
-        identity: Identity,
-        applier: Applier,
-        links: Links,
-        voters: Callable[[], tuple[int, ...]],
-        spawn: Callable[..., asyncio.Task[None]],
-        on_diverged: Callable[[Diverged], None],
-    ) -> None:
-        self._identity = identity
+    def __init__(self, raft: RaftNode, applier: Applier, alarms: Alarms, links: Links) -> None:
+        self._raft = raft
         self._applier = applier
+        self._alarms = alarms
         self._links = links
-        self._voters = voters
-        self._spawn = spawn
-        self._on_diverged = on_diverged
         self._later: dict[int, tuple[int, int]] = {}
         """Member -> its newest (index, hash) that this member has not applied yet."""
         self._inquiring = False
@@ -69,9 +61,8 @@ class Divergence:
         elif index > self._applier.index:
             self._later[sender] = (index, state_hash)
 
-    def on_applied(self) -> None:
+    def on_applied(self, index: int) -> None:
         if self._later:
-            index = self._applier.index
             for sender in [each for each, (told, _) in self._later.items() if told <= index]:
                 self.check(sender, *self._later.pop(sender))
 
@@ -89,7 +80,7 @@ class Divergence:
             self._inquiring = True
             fields = {"other": f"{other:x}", "index": index}
             _log.error("the state of another member differs; asking all members", extra={"kv": fields})
-            self._spawn(self._inquire(other, index))
+            self._raft.life.spawn(self._inquire(other, index))
 
     async def _inquire(self, other: int, index: int) -> None:
         try:
@@ -105,8 +96,8 @@ class Divergence:
             # As long as this member may be wrong, it must not serve.
             _log.error("the comparison of states failed; stopping this member", extra={"kv": {"error": str(failure)}})
             first = index
-        await self._tell(self._identity.member_id, first)
-        self._on_diverged(_verdict(self._identity.member_id, first))
+        await self._tell(self._raft.member_id, first)
+        self._raft.life.end(_verdict(self._raft.member_id, first))
 
     async def _is_cleared(self, own: int, index: int, other: int) -> bool:
         """Whether a majority has the same hash as this member.
@@ -118,9 +109,9 @@ class Divergence:
         late_s = loop.time() + DECIDE_S
         while True:
             told = await self._ask_all(index, index)
-            voters = self._voters()
-            asked = [told.get(each) for each in voters if each not in (self._identity.member_id, other)]
-            agree = (self._identity.member_id in voters) + asked.count([own])
+            voters = self._raft.voters()
+            asked = [told.get(each) for each in voters if each not in (self._raft.member_id, other)]
+            agree = (self._raft.member_id in voters) + asked.count([own])
             undecided = sum(not hashes for hashes in asked)
             if agree > len(voters) // 2:
                 return True
@@ -144,7 +135,7 @@ class Divergence:
         answers = await asyncio.gather(*(self._ask(link, first, last) for link in links))
         return {link.peer_id: answer[1] for link, answer in zip(links, answers, strict=True) if answer is not None}
 
-    async def _ask(self, link: Any, first: int, last: int) -> tuple[int, list[int]] | None:
+    async def _ask(self, link: Link, first: int, last: int) -> tuple[int, list[int]] | None:
         request = peer_pb2.StateHashesRequest(first=first, last=last).SerializeToString()
         try:
             answer = peer_pb2.StateHashesResponse.FromString(await link.ask(STATE_HASHES, request, ASK_TIMEOUT_S))
@@ -153,10 +144,37 @@ class Divergence:
         return answer.first, list(answer.hashes)
 
     async def _tell(self, member_id: int, index: int) -> None:
-        """Tell all members that the state of `member_id` differs. See `Peering.on_diverged`."""
+        """Tell all members that the state of `member_id` differs. See `on_report`."""
         request = peer_pb2.DivergedRequest(member_id=member_id, index=index).SerializeToString()
         calls = (link.ask(DIVERGED, request, ASK_TIMEOUT_S) for link in self._links)
         await asyncio.gather(*calls, return_exceptions=True)
+
+    # --- calls of other members ---------------------------------------------------------------------------------------
+
+    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
+        begin, hashes = self._applier.hashes.between(first, last)
+        return peer_pb2.StateHashesResponse(first=begin, hashes=hashes)
+
+    def on_report(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
+        """A member reports that a state differs. If it means this member, find out whether it is right. If it means
+        itself, raise the alarm CORRUPT for it. Every member does that, because the leader may be the one that is wrong;
+        a second alarm changes nothing."""
+        if request.member_id == self._raft.member_id:
+            self.inquire(reporter, request.index)
+        elif request.member_id == reporter:
+            fields = {"member": f"{reporter:x}", "first_index": request.index}
+            _log.critical("a member's state differs from that of the others; raising CORRUPT", extra={"kv": fields})
+            self._raise_alarm(reporter)
+
+    def _raise_alarm(self, member_id: int) -> None:
+        if (member_id, CORRUPT) not in self._alarms.active():
+            request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
+            self._raft.propose(Kind.ALARM, request.SerializeToString(), self._on_alarm_result, member_id)
+
+    def _on_alarm_result(self, member_id: int, result: Result) -> None:
+        """The leader that stopped may have taken the proposal with it, so retry until the alarm is raised."""
+        if isinstance(result, NodeError) and not self._raft.life.stopped.done():
+            self._raft.loop.call_later(RAISE_AGAIN_S, self._raise_alarm, member_id)
 
 
 def _verdict(member_id: int, index: int) -> Diverged:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from raftkv.apply import Response, Result
 from raftkv.backend import BackendError
 from raftkv.lease import LeaseError, LeaseExpired, LeaseNotFound
 from raftkv.lease.lessor import LISTED_KEYS
@@ -27,6 +28,7 @@ from raftkv.server.errors import (
     RequestTimedOut,
     Stopped,
 )
+from raftkv.server.hooks import Hook
 from raftkv.server.peers import TEXT_NOT_LEADER, PeerCallError
 from raftkv.server.peers.protocol import FORWARD
 
@@ -34,11 +36,9 @@ if TYPE_CHECKING:
     from raftkv.apply import Applier
     from raftkv.backend import Backend, ReadPin
     from raftkv.lease import Lessor
-    from raftkv.raft import RawNode
     from raftkv.rpc.service import Call
-    from raftkv.server.callbacks import Linearizable
     from raftkv.server.cluster.promotions import Promotions
-    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.peers import Links
     from raftkv.server.upkeep.lease_keeper import LeaseKeeper
 
@@ -59,38 +59,33 @@ Status: TypeAlias = "tuple[Code, str]"
 class LeaderCalls:
     def __init__(
         self,
-        clock: Callable[[], float],
-        life: Lifecycle,
-        rawnode: RawNode,
+        raft: RaftNode,
         links: Links,
         leases: LeaseKeeper,
         lessor: Lessor,
         applier: Applier,
         backend: Backend,
         promotions: Promotions,
-        on_full_disk: Callable[[int], None],
-        linearizable: Linearizable,
-        confirm_leadership: Linearizable,
         status_of: Callable[[Exception], Status],
         *,
         timeout_s: float,
     ) -> None:
-        """`on_full_disk` is called with the id of a member that reports a full disk. `status_of`: what a client is told
-        of an error, for the member that forwards."""
-        self._clock = clock
-        self._life = life
-        self._rawnode = rawnode
+        """`status_of`: what a client is told of an error, for the member that forwards."""
+        self._clock = raft.loop.time
+        self._life = raft.life
+        self._rawnode = raft.core
+        self._linearizable = raft.linearizable
+        self._confirm_leadership = raft.confirm_leadership
         self._links = links
         self._leases = leases
         self._lessor = lessor
         self._applier = applier
         self._backend = backend
         self._promotions = promotions
-        self._on_full_disk = on_full_disk
-        self._linearizable = linearizable
-        self._confirm_leadership = confirm_leadership
         self._status_of = status_of
         self._timeout_s = timeout_s
+        self.full_disk_reported: Final[Hook[[int]]] = Hook()
+        """On the leader, with the id of the member whose disk is full."""
         self._handlers: dict[int, Handler] = {
             Method.PROMOTE: self._promote,
             Method.KEEP_ALIVE: self._keep_alive,
@@ -218,19 +213,19 @@ class LeaderCalls:
                 waiting.reschedule(0.0)
 
     def _note_full_disk(self, body: bytes, answer: Answer, context: Any, _until_s: float) -> None:
-        self._on_full_disk(peer_pb2.MemberRecord.FromString(body).ID)
+        self.full_disk_reported.emit(peer_pb2.MemberRecord.FromString(body).ID)
         answer(context, b"")
 
     def _promote(self, body: bytes, answer: Answer, context: Any, until_s: float) -> None:
         member_id = rpc_pb2.MemberPromoteRequest.FromString(body).ID
 
-        def finish(_context: None, result: Any) -> None:
+        def finish(_context: None, result: Result) -> None:
             if isinstance(result, NotLeader) and answer != self._answer_member:
                 # This member lost the leadership while the learner caught up. If another member forwarded the call,
                 # that member tries again.
                 self._life.spawn(self._forward(Method.PROMOTE, body, answer, context, until_s))
             else:
-                answer(context, result[1] if type(result) is tuple else result)
+                answer(context, result.body if isinstance(result, Response) else result)
 
         self._promotions.promote(member_id, until_s, finish, None)
 

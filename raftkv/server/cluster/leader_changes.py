@@ -9,12 +9,11 @@ from raftkv.raft import NOBODY, Role
 from raftkv.server.errors import LeaderChanged
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from raftkv.raft import RawNode, SoftState
+    from raftkv.apply import Applier
+    from raftkv.raft import SoftState
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.cluster.reconfiguration import Reconfiguration
-    from raftkv.server.consensus.reads import Reads
+    from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
     from raftkv.server.counters import Counters
     from raftkv.server.upkeep.lease_keeper import LeaseKeeper
@@ -25,20 +24,20 @@ _log = logging.getLogger(__name__)
 class LeaderChanges:
     def __init__(
         self,
-        clock: Callable[[], float],
-        rawnode: RawNode,
+        raft: RaftNode,
+        applier: Applier,
         timeout_errors: TimeoutErrors,
         leases: LeaseKeeper,
-        reads: Reads,
         leadership: Leadership,
         reconfiguration: Reconfiguration,
         counters: Counters,
     ) -> None:
-        self._clock = clock
-        self._rawnode = rawnode
+        self._clock = raft.loop.time
+        self._rawnode = raft.core
+        self._applier = applier
         self._timeout_errors = timeout_errors
         self._leases = leases
-        self._reads = reads
+        self._reads = raft.reads
         self._leadership = leadership
         self._reconfiguration = reconfiguration
         self._counters = counters
@@ -59,3 +58,8 @@ class LeaderChanges:
         self._reconfiguration.on_leader_changed()
         fields = {"role": soft_state.role.value, "leader": f"{soft_state.lead:x}", "term": self._rawnode.term}
         _log.info("leadership changed", extra={"kv": fields})
+
+    def on_applied(self, _index: int) -> None:
+        """A new leader knows all leases once it has applied the first entry of its term."""
+        if self._rawnode.is_leader and not self._leases.primary and self._applier.term == self._rawnode.term:
+            self._leases.promote(self._clock())

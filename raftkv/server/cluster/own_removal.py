@@ -21,7 +21,8 @@ from raftkv.server.peers.protocol import MEMBERS
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from raftkv.server.callbacks import Finish
+    from raftkv.apply import Result
+    from raftkv.server.callbacks import Context, Finish
     from raftkv.server.peers import Links
 
 _log = logging.getLogger(__name__)
@@ -56,7 +57,7 @@ class OwnRemoval:
         """Members that were asked and have not answered yet."""
         self._gone: set[int] = set()
         """Members that were removed as well; they need not be informed."""
-        self._answers: list[tuple[Finish, Any, Any]] = []
+        self._answers: list[tuple[Finish[Any], Any, Result]] = []
         """(callback, its context, result) for clients that wait until the others are informed."""
 
     @property
@@ -69,7 +70,7 @@ class OwnRemoval:
             self._began_s = now
             self._next_report_s = now + REPORT_EVERY_S
 
-    def answer(self, finish: Finish, context: Any, result: Any) -> None:
+    def answer(self, finish: Finish[Context], context: Context, result: Result) -> None:
         """Call `finish(context, result)`, for a request to remove this member, when the others are informed."""
         self._answers.append((finish, context, result))
         if self._began_s is None or self._are_informed:

@@ -1,30 +1,24 @@
-"""Connects the network between members with this member's Raft core, store and member list.
+"""Keeps the links to other members in line with the member list, and reports what happens on them to Raft's core.
 
-Messages of other members go to the core; offers of a snapshot go to the installer, reports of a different state to the
-comparison of states. Lost connections and refusals are reported to the core or the log. All on the event loop.
+What other members send is dispatched by `inbox`.
 """
 
 from __future__ import annotations
 
 import logging
-import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import CORRUPT, Kind
-from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import NOBODY, BadMessage, LogDamaged, MessageType
-from raftkv.rpc.codes import Code
-from raftkv.server.cluster.divergence import Divergence
-from raftkv.server.cluster.installer import Installer
-from raftkv.server.cluster.kept_proposals import KeptProposals
+from raftkv.pb import peer_pb2
+from raftkv.raft import NOBODY, MessageType
+from raftkv.server.cluster.first_election import FirstElection
 from raftkv.server.cluster.own_removal import OwnRemoval
-from raftkv.server.errors import DataForgotten, NodeError, Removed
+from raftkv.server.errors import DataForgotten, Removed
+from raftkv.server.hooks import Hook
 from raftkv.server.peers import (
     Copies,
     Identity,
     KnownDirectories,
     Links,
-    PeerService,
     Refused,
     RefusedAsRemoved,
     RefusedByCluster,
@@ -32,103 +26,59 @@ from raftkv.server.peers import (
 )
 from raftkv.server.peers.protocol import TEXT_REMOVED
 from raftkv.server.upkeep.log_readers import LogReaders
-from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 from raftkv.wire import encode_conf_state
 
 if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from raftkv.config import Config
     from raftkv.histogram import Histogram
     from raftkv.membership import Member
-    from raftkv.raft import Message, RawNode
-    from raftkv.rpc.service import Call
+    from raftkv.raft import Message
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.callbacks import Propose
-    from raftkv.server.cluster.first_election import FirstElection
-    from raftkv.server.consensus.ready_loop import ReadyLoop
-    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.peers.link import Link
     from raftkv.server.startup.bootstrap import Booted
-    from raftkv.server.upkeep.defragment import Pausable
 
 _log = logging.getLogger(__name__)
 
 REPORT_REFUSAL_EVERY_S: Final = 30.0
-RAISE_AGAIN_S: Final = 0.5
-KEEP_TIMEOUTS: Final = 2
-"""Election timeouts for which proposals are kept while the leadership is being moved. A move is given up after one."""
 
 
 class Peering:
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        config: Config,
-        booted: Booted,
-        life: Lifecycle,
-        rawnode: RawNode,
-        ready_loop: ReadyLoop,
-        first_election: FirstElection,
-        propose: Propose,
-        pausables: Sequence[Pausable],
-        exchange: asyncio.Lock,
-        sent_snapshots: Histogram,
-        tls: Tls | None,
-        *,
-        hold: Callable[[Message], bool],
-        before_proposals: Callable[[], None],
-        on_forwarded: Callable[[Call, peer_pb2.ForwardRequest], None],
-        on_store_replaced: Callable[[], None],
+        self, raft: RaftNode, config: Config, booted: Booted, sent_snapshots: Histogram, tls: Tls | None
     ) -> None:
-        """`pausables`, `exchange`: see `Installer`. `tls`: for calling members over https. `hold`: see
-        `Reconfiguration`. `before_proposals`: entries of another member are about to go into the log of this leader.
-        `on_forwarded`: see `LeaderCalls`. `on_store_replaced`: all state in memory must be loaded again."""
+        """`tls`: for calling members over https."""
+        loop, life = raft.loop, raft.life
+        self._raft = raft
+        self._loop = loop
+        self._life = life
+        self._rawnode = raft.core
+        self._config = config
+        self._applier = booted.applier
+        self._log_in_memory = booted.storage
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
         self.members = booted.members
         self.directories = KnownDirectories(config.data_dir / "member", booted.members)
         self.links = Links(loop, self.identity, self._own_urls, self, tls)
-        self._loop = loop
-        self._config = config
-        self._life = life
-        self._rawnode = rawnode
-        self._accepts_entries = ready_loop.accepts
-        self._schedule = ready_loop.schedule
-        self._first_election = first_election
-        self._propose = propose
-        self._hold = hold
-        self._before_proposals = before_proposals
-        self.on_forwarded = on_forwarded
-        self.on_inspected: Callable[[Call, peer_pb2.InspectRequest], None] = _inspect_later
-        """Set by the API."""
-        self.on_store_replaced = on_store_replaced
-        self._applier = booted.applier
-        self._alarms = booted.alarms
-        self._log_in_memory = booted.storage
         self.copies = Copies(loop, booted.backend, self._encoded_conf_state, self._on_copy_ended, sent_snapshots)
         self.log_readers = LogReaders()
-        self.service = PeerService(self, self.copies)
-        self.installer = Installer(
-            self.identity,
-            booted.backend,
-            config.data_dir / "member" / "snap",
-            pausables,
-            exchange,
-            self,
-            life.spawn,
-            life.fail,
-            tls,
+        self.first_election = FirstElection(
+            raft.core,
+            raft.is_only_member,
+            loop.time(),
+            config.election_ticks,
+            enabled=config.initial_election_tick_advance,
         )
-        self.divergence = Divergence(self.identity, self._applier, self.links, self._voters, life.spawn, life.end)
         self.own_removal = OwnRemoval(
-            self.identity.member_id,
-            self.links,
-            self._voters,
-            lambda: life.end(removed(self.identity.member_id)),
-            config.request_timeout_s,
+            raft.member_id, self.links, raft.voters, lambda: life.end(removed(raft.member_id)), config.request_timeout_s
         )
-        self._kept = KeptProposals(loop, self._is_proposed, KEEP_TIMEOUTS * config.election_timeout_ms / 1000)
+        self.members_updated: Final[Hook[[]]] = Hook()
+        self.link_closed: Final[Hook[[int]]] = Hook()
+        """With the id of a removed member."""
+        self.store_replaced: Final[Hook[[]]] = Hook()
+        """A snapshot was installed: all state in memory must be loaded again."""
         self._known: tuple[Member, ...] = ()
         """The members as of the last update of the links."""
         self._reported_s: dict[int, float] = {}
@@ -141,9 +91,6 @@ class Peering:
         listed = own.peer_urls if own is not None else ()
         return tuple(dict.fromkeys((*listed, *map(str, self._config.initial_advertise_peer_urls))))
 
-    def _voters(self) -> tuple[int, ...]:
-        return self._applier.conf_state.voters
-
     def _encoded_conf_state(self) -> bytes:
         return encode_conf_state(self._applier.conf_state)
 
@@ -154,6 +101,8 @@ class Peering:
         self.links.on_tick(now)
         self.own_removal.on_tick(now)
         self.copies.on_tick(now)
+        self.first_election.on_tick(now)
+        self.trim_log()
 
     def update_links(self) -> None:
         """Make the links follow the member list. Cheap if nothing has changed."""
@@ -165,7 +114,7 @@ class Peering:
 
     def _check_connected(self) -> None:
         """A member has perhaps published another data directory than that of the member that is connected."""
-        self.service.check_streams()
+        self.members_updated.emit()
         for link in self.links:
             link.check()
 
@@ -179,15 +128,11 @@ class Peering:
     def trim_log(self) -> None:
         """Forget entries of the log in memory that no other member will ask for. On disk the log reaches back to the
         last checkpoint, or as far as this."""
-        conf_state = self._applier.conf_state
-        is_only_member = conf_state.voters == (self.identity.member_id,) and not conf_state.learners
-        keep = 0 if is_only_member else self._config.snapshot_catchup_entries
+        keep = 0 if self._raft.is_only_member() else self._config.snapshot_catchup_entries
         keep = self.log_readers.entries_to_keep(keep, self._loop.time())
         self._log_in_memory.trim(keep, self.copies.oldest_index)
 
     async def stop(self) -> None:
-        self.installer.stop()
-        self.service.end_streams()
         await self.copies.stop()
         self.links.close()
 
@@ -205,12 +150,12 @@ class Peering:
         return recognised
 
     def on_link_up(self, peer_id: int) -> None:
-        self._first_election.on_peer_connected()
+        self.first_election.on_peer_connected()
 
     def on_link_down(self, peer_id: int) -> None:
         self._rawnode.report_unreachable(peer_id)
         self.copies.on_member_lost(peer_id)
-        self._schedule()
+        self._raft.wake()
 
     def on_refused(self, peer_id: int, refusal: Refused) -> None:
         if isinstance(refusal, RefusedAsRemoved) and self.own_removal.under_way:
@@ -249,7 +194,7 @@ class Peering:
     def on_link_closed(self, peer_id: int) -> None:
         """The link to a removed member has closed."""
         self._reported_s.pop(peer_id, None)
-        self.service.drop(peer_id)
+        self.link_closed.emit(peer_id)
 
     def on_message_lost(self, message: Message) -> None:
         if message.type is MessageType.SNAP:
@@ -262,59 +207,9 @@ class Peering:
 
     def _on_copy_ended(self, member_id: int, received: bool) -> None:
         self._rawnode.report_snapshot(member_id, received)
-        self._schedule()
+        self._raft.wake()
 
-    # --- requests of other members ------------------------------------------------------------------------------------
-
-    def on_peer_message(self, message: Message) -> None:
-        """Raises BadMessage."""
-        if self._life.stopped.done():
-            return
-        if message.state_index:
-            self.divergence.check(message.sender, message.state_index, message.state_hash)
-        if message.type is MessageType.SNAP:
-            self._on_snapshot_offer(message)
-        elif message.type is MessageType.PROP and message.entries:
-            if not self._is_proposed(message):
-                self._kept.add(message)
-        elif not message.entries or self._accepts_entries(message.entries):
-            self._step(message)
-
-    def _is_proposed(self, message: Message) -> bool:
-        """Give a proposal of another member to the core. False: the core has dropped it, but can use it soon (see
-        `KeptProposals`). Raises BadMessage."""
-        rawnode = self._rawnode
-        if self._life.stopped.done() or (rawnode.is_leader and not self._accepts_entries(message.entries)):
-            return True  # lost, as if the network had lost it
-        if self._hold(message):
-            return True
-        if rawnode.is_leader:
-            self._before_proposals()
-        last_index = rawnode.last_index
-        self._step(message)
-        return rawnode.last_index > last_index if rawnode.is_leader else rawnode.lead != NOBODY
-
-    def _step(self, message: Message) -> None:
-        try:
-            self._rawnode.step(message)
-        except LogDamaged as damage:
-            self._life.fail(damage)
-            return
-        self._schedule()
-
-    def _on_snapshot_offer(self, message: Message) -> None:
-        snapshot = message.snapshot
-        if snapshot is None or message.term < self._rawnode.term:
-            return
-        # It also shows that the leader is alive. The core must know, or it would campaign during the transfer.
-        self._step(_as_heartbeat(message))
-        if snapshot.index <= self._rawnode.committed:
-            self._step(message)  # the core answers that it is not needed
-            return
-        link = self.links.get(message.sender)
-        if link is None:
-            raise BadMessage(f"a snapshot is offered by {message.sender:x}, which is not a known member")
-        self.installer.on_offer(message, link.url)
+    # --- for the installer --------------------------------------------------------------------------------------------
 
     def on_snapshot_ready(self, message: Message) -> bool:
         rawnode = self._rawnode
@@ -325,21 +220,17 @@ class Peering:
         assert message.snapshot is not None
         # The copy may be newer than the offer, and have entries of a leader that this member has not heard of yet.
         message.term = max(message.term, message.snapshot.term)
-        self._step(message)
+        self._raft.step(message)
         return self._rawnode.pending_snapshot is message.snapshot
 
     @property
     def last_index(self) -> int:
         return self._rawnode.last_index
 
-    def probed(self) -> peer_pb2.ProbeResponse:
-        return peer_pb2.ProbeResponse(
-            version=RAFTKV_VERSION,
-            leader=self._rawnode.lead,
-            term=self._rawnode.term,
-            cluster_version=PROTOCOL_VERSION,
-            clock_ms=int(time.time() * 1000),
-        )
+    def on_store_replaced(self) -> None:
+        self.store_replaced.emit()
+
+    # --- what is known of the members ---------------------------------------------------------------------------------
 
     def cluster_versions(self) -> list[str | None]:
         """The highest version that each other member supports; None for one that has not answered yet."""
@@ -361,38 +252,6 @@ class Peering:
             committed=self._applier.index,  # the member list is as of this entry; the core may have committed more
         )
 
-    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
-        begin, hashes = self._applier.hashes.between(first, last)
-        return peer_pb2.StateHashesResponse(first=begin, hashes=hashes)
-
-    def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
-        """A member reports that a state differs. If it means this member, find out whether it is right. If it means
-        itself, raise the alarm CORRUPT for it. Every member does that, because the leader may be the one that is wrong;
-        a second alarm changes nothing."""
-        if request.member_id == self.identity.member_id:
-            self.divergence.inquire(reporter, request.index)
-        elif request.member_id == reporter:
-            message = rpc_pb2.AlarmRequest(
-                action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=request.member_id, alarm=CORRUPT
-            )
-            fields = {"member": f"{request.member_id:x}", "first_index": request.index}
-            _log.critical("a member's state differs from that of the others; raising CORRUPT", extra={"kv": fields})
-            self._raise_alarm(message)
-
-    def _raise_alarm(self, message: rpc_pb2.AlarmRequest) -> None:
-        if (message.memberID, message.alarm) not in self._alarms.active():
-            self._propose(Kind.ALARM, message.SerializeToString(), self._on_alarm_answered, message)
-
-    def _on_alarm_answered(self, message: rpc_pb2.AlarmRequest, result: object) -> None:
-        """The leader that stopped may have taken the proposal with it, so try until the alarm is raised."""
-        if isinstance(result, NodeError) and not self._life.stopped.done():
-            self._loop.call_later(RAISE_AGAIN_S, self._raise_alarm, message)
-
-
-def _as_heartbeat(message: Message) -> Message:
-    """A heartbeat with the sender and term of this message."""
-    return type(message)(MessageType.HEARTBEAT, message.to, sender=message.sender, term=message.term)
-
 
 def removed(member_id: int) -> Removed:
     return Removed(
@@ -409,7 +268,3 @@ def forgotten(member_id: int) -> DataForgotten:
         "start it with an empty data directory and --initial-cluster-state=existing. If the cluster has never served "
         "clients, you can also empty the data directories of all members and start them again"
     )
-
-
-def _inspect_later(call: Call, _request: peer_pb2.InspectRequest) -> None:
-    call.fail(Code.UNAVAILABLE, "that member is starting")

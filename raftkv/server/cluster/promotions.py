@@ -15,8 +15,9 @@ from raftkv.server.errors import NotLeader, TooManyRequests
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from raftkv.apply import Result
     from raftkv.membership import Members
-    from raftkv.server.callbacks import Finish
+    from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.reconfiguration import Reconfiguration
 
 _log = logging.getLogger(__name__)
@@ -46,7 +47,7 @@ class Promotions:
         self._clock = clock
         self._automatic = automatic
         self._next_look_s = 0.0
-        self._waiting: list[tuple[int, float, Finish, Any]] = []
+        self._waiting: list[tuple[int, float, Finish[Any], Any]] = []
         """(learner, deadline, callback, its context)."""
         self._promoting: set[int] = set()
         """Learners whose automatic promotion is under way."""
@@ -54,7 +55,7 @@ class Promotions:
         self.failed: dict[type[Exception], tuple[Exception, int]] = {}
         """Type of error -> the last one, and how many."""
 
-    def promote(self, member_id: int, until_s: float, finish: Finish, context: Any) -> None:
+    def promote(self, member_id: int, until_s: float, finish: Finish[Context], context: Context) -> None:
         """On the leader only: it knows how much of the log the learner has. `until_s`: the deadline of the request
         (loop time)."""
         if len(self._waiting) >= MAX_WAITING:
@@ -62,8 +63,8 @@ class Promotions:
         else:
             self._try(member_id, until_s - ANSWER_S, finish, context)
 
-    def _try(self, member_id: int, until_s: float, finish: Finish, context: Any) -> None:
-        def on_result(_context: None, result: Any) -> None:
+    def _try(self, member_id: int, until_s: float, finish: Finish[Context], context: Context) -> None:
+        def on_result(_context: None, result: Result) -> None:
             if isinstance(result, LearnerNotReady) and self._clock() < until_s:
                 self._waiting.append((member_id, until_s, finish, context))
                 return
@@ -72,7 +73,7 @@ class Promotions:
 
         self._reconfiguration.promote(member_id, on_result, None)
 
-    def _count(self, result: Any) -> None:
+    def _count(self, result: Result) -> None:
         if not isinstance(result, Exception):
             self.promoted += 1
         elif not isinstance(result, NotLeader):  # the next leader counts it
@@ -90,7 +91,7 @@ class Promotions:
                     self._promoting.add(member.id)
                     self._reconfiguration.promote(member.id, self._on_promoted, member.id)
 
-    def _on_promoted(self, member_id: int, result: Any) -> None:
+    def _on_promoted(self, member_id: int, result: Result) -> None:
         """The result of an automatic promotion."""
         self._promoting.discard(member_id)
         if isinstance(result, LearnerNotReady | NotLeader):

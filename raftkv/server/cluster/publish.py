@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response, Result
 from raftkv.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
@@ -22,20 +22,16 @@ if TYPE_CHECKING:
     from raftkv.apply import Applier
     from raftkv.membership import Members
     from raftkv.pb import peer_pb2
-    from raftkv.raft import RawNode
-    from raftkv.server.callbacks import Propose
-    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.consensus.raft_node import RaftNode
 
 
 class Publisher:
     def __init__(
         self,
         own: peer_pb2.MemberRecord,
-        life: Lifecycle,
-        rawnode: RawNode,
+        raft: RaftNode,
         applier: Applier,
         members: Members,
-        propose: Propose,
         cluster_versions: Callable[[], list[str | None]],
         lags_without_space: Callable[[], bool],
         *,
@@ -46,11 +42,11 @@ class Publisher:
         keep up because its disk is full. `retry_s`: the pause after a refusal. `repeat_s`: how long to wait for a
         result before the record is proposed again."""
         self._own = own
-        self._life = life
-        self._rawnode = rawnode
+        self._life = raft.life
+        self._rawnode = raft.core
         self._applier = applier
         self._members = members
-        self._propose = propose
+        self._propose = raft.propose
         self._cluster_versions = cluster_versions
         self._lags_without_space = lags_without_space
         self._retry_s = retry_s
@@ -71,7 +67,7 @@ class Publisher:
         """Propose until it is applied, or the member has ended."""
         own_id, stopped = self._own.ID, self._life.stopped
         while True:
-            applied: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+            applied: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
             while not (applied.done() or stopped.done()):
                 # More than once: a leader that fails may take a proposal with it, and only the request timeout would
                 # tell. It does no harm if several are applied.
@@ -80,7 +76,7 @@ class Publisher:
             if stopped.done():
                 raise stopped.result() or Stopped
             result = applied.result()
-            if type(result) is tuple:
+            if isinstance(result, Response):
                 return
             if isinstance(result, DataDirectoryChanged):
                 self._life.end(forgotten(own_id))

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from raftkv.apply import MemberChange, encode_member_change
 from raftkv.membership import Member, MembershipError, added_member_id, checks
@@ -27,10 +27,13 @@ from raftkv.raft import (
 from raftkv.server.errors import NotLeader, ProposalLost, TooManyRequests
 
 if TYPE_CHECKING:
+    from raftkv.config import Config
     from raftkv.membership import Members
-    from raftkv.raft import Message, RawNode
-    from raftkv.server.callbacks import Finish
-    from raftkv.server.consensus.proposals import Proposals
+    from raftkv.raft import Message
+    from raftkv.server.callbacks import Context, Finish
+    from raftkv.server.cluster.leadership import Leadership
+    from raftkv.server.cluster.own_removal import OwnRemoval
+    from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
     from raftkv.server.peers import Links
 
@@ -40,57 +43,54 @@ MAX_WAITING: Final = 64
 Operation: TypeAlias = "MemberChange.Operation.ValueType"
 
 
+class _Change(NamedTuple):
+    """A request of one of this member's clients."""
+
+    arrived_s: float
+    operation: Operation
+    member_id: int
+    peer_urls: Sequence[str]
+    finish: Finish[Any]
+    context: Any
+
+
 class Reconfiguration:
     def __init__(
         self,
-        own_id: int,
+        raft: RaftNode,
         members: Members,
-        rawnode: RawNode,
-        proposals: Proposals,
         links: Links,
         timeout_errors: TimeoutErrors,
-        schedule: Callable[[], None],
-        clock: Callable[[], float],
-        call_soon: Callable[..., object],
-        *,
-        hear: Callable[[Message], None],
-        answer_remover: Callable[[Finish, Any, Any], None],
-        hand_over: Callable[[], object],
-        timeout_s: float,
-        strict: bool,
-        max_learners: int,
+        leadership: Leadership,
+        own_removal: OwnRemoval,
+        config: Config,
     ) -> None:
-        """`hear`: see `Peering.on_peer_message`. `answer_remover`: see `OwnRemoval.answer`. `hand_over`: see
-        `Leadership.begin_hand_over`."""
-        self._own_id = own_id
+        self._raft = raft
+        self._own_id = raft.member_id
+        self._rawnode = raft.core
+        self._proposals = raft.proposals
+        self._clock = raft.loop.time
         self._members = members
-        self._rawnode = rawnode
-        self._proposals = proposals
         self._links = links
         self._timeout_errors = timeout_errors
-        self._schedule = schedule
-        self._clock = clock
-        self._call_soon = call_soon
-        self._hear = hear
-        self._answer_remover = answer_remover
-        self._hand_over = hand_over
+        self._leadership = leadership
+        self._own_removal = own_removal
         self._handed_over_in = 0
         """The last term in which this leader tried to hand over because it is to be removed."""
-        self._timeout_s = timeout_s
-        self._strict = strict
-        self._max_learners = max_learners
-        self._queue: deque[tuple[float, Operation, int, Sequence[str], Finish, Any]] = deque()
-        """(arrival in loop time, operation, member, peer URLs, callback, its context)."""
-        self._forwarded: deque[Message] = deque()
-        """Followers' proposals with a change. While another change is under way, the core would replace it by an empty
-        entry."""
+        self._timeout_s = config.request_timeout_s
+        self._strict = config.strict_reconfig_check
+        self._max_learners = config.max_learners
+        self._queue: deque[_Change] = deque()
+        self._forwarded: deque[Callable[[], None]] = deque()
+        """Each retries a follower's proposal with a change. While another change is in flight, the core would replace
+        it by an empty entry."""
         self._under_way = 0
         """Batch number of this member's change that is in the log; 0 for none."""
 
     # --- requests of clients ------------------------------------------------------------------------------------------
 
-    def add(self, peer_urls: Sequence[str], is_learner: bool, finish: Finish, context: Any) -> None:
-        """`finish(context, result)` is called once, as for `Node.propose`."""
+    def add(self, peer_urls: Sequence[str], is_learner: bool, finish: Finish[Context], context: Context) -> None:
+        """`finish(context, result)` is called once, as for `RaftNode.propose`."""
         added_s = int(time.time())
         while self._members.was_removed(member_id := added_member_id(peer_urls, added_s)):
             added_s += 1  # it was added and removed within this second
@@ -103,17 +103,17 @@ class Reconfiguration:
             return
         self._enqueue(operation, member.id, member.peer_urls, finish, context)
 
-    def remove(self, member_id: int, finish: Finish, context: Any) -> None:
+    def remove(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         try:
             checks.check_remove(self._members, member_id, self._reach(), strict=self._strict)
         except MembershipError as refusal:
             finish(context, refusal)
             return
         if member_id == self._own_id:
-            finish = partial(self._answer_remover, finish)
+            finish = partial(self._own_removal.answer, finish)
         self._enqueue(MemberChange.REMOVE, member_id, (), finish, context)
 
-    def promote(self, member_id: int, finish: Finish, context: Any) -> None:
+    def promote(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         """On the leader only: it knows how much of the log the learner has. A learner that is not ready is refused;
         `Promotions` waits for it."""
         status = self._rawnode.status()
@@ -140,33 +140,33 @@ class Reconfiguration:
     # --- one at a time ------------------------------------------------------------------------------------------------
 
     def _enqueue(
-        self, operation: Operation, member_id: int, peer_urls: Sequence[str], finish: Finish, context: Any
+        self, operation: Operation, member_id: int, peer_urls: Sequence[str], finish: Finish[Context], context: Context
     ) -> None:
         if len(self._queue) >= MAX_WAITING:
             finish(context, TooManyRequests())
             return
         now = self._clock()
-        self._queue.append((now, operation, member_id, peer_urls, finish, context))
+        self._queue.append(_Change(now, operation, member_id, peer_urls, finish, context))
         self.propose_next(now)
 
     def on_applied(self, _index: int) -> None:
         if self._queue or self._forwarded:  # later: the core has yet to hear that this batch is applied
-            self._call_soon(self.propose_next, self._clock())
+            self._raft.loop.call_soon(self.propose_next, self._clock())
 
     def propose_next(self, now: float) -> None:
         """Propose the next change if none is under way. Called after every applied batch and with every tick. Changes
         that have waited for the request timeout fail."""
-        while self._queue and now - self._queue[0][0] >= self._timeout_s:
-            started_s, *_, finish, context = self._queue.popleft()
-            finish(context, self._timeout_errors.proposal_error(started_s, proposed=False))
+        while self._queue and now - self._queue[0].arrived_s >= self._timeout_s:
+            late = self._queue.popleft()
+            late.finish(late.context, self._timeout_errors.proposal_error(late.arrived_s, proposed=False))
         if self._under_way and not self._proposals.is_waiting(self._under_way):
             self._under_way = 0  # applied, or timed out
         while self._forwarded and self._may_change:
-            self._hear(self._forwarded.popleft())
+            self._forwarded.popleft()()
         if self._queue and not self._under_way and self._reaches_leader and self._may_change:
-            _, operation, member_id, *_ = self._queue[0]
-            if operation != MemberChange.REMOVE or not self._hands_over_before_removing(member_id):
-                self._propose(*self._queue.popleft()[1:])
+            change = self._queue[0]
+            if change.operation != MemberChange.REMOVE or not self._hands_over_before_removing(change.member_id):
+                self._propose(self._queue.popleft())
 
     @property
     def _reaches_leader(self) -> bool:
@@ -186,24 +186,24 @@ class Reconfiguration:
             return False
         if self._handed_over_in != rawnode.term:  # only once: perhaps no other member can lead now
             self._handed_over_in = rawnode.term
-            self._hand_over()
+            self._leadership.begin_hand_over()
         return rawnode.status().lead_transferee != NOBODY
 
-    def _propose(
-        self, operation: Operation, member_id: int, peer_urls: Sequence[str], finish: Finish, context: Any
-    ) -> None:
-        number = self._under_way = self._proposals.register(finish, context)
-        change = encode_member_change(self._own_id, number, operation, member_id, peer_urls, self._max_learners)
+    def _propose(self, change: _Change) -> None:
+        number = self._under_way = self._proposals.register(change.finish, change.context)
+        encoded = encode_member_change(
+            self._own_id, number, change.operation, change.member_id, change.peer_urls, self._max_learners
+        )
         try:
-            self._rawnode.propose_conf_change(change)
+            self._rawnode.propose_conf_change(encoded)
         except ProposalDropped:
             self._under_way = 0
             self._proposals.fail_batch(number, ProposalLost())
-        self._schedule()
+        self._raft.wake()
 
-    def hold(self, message: Message) -> bool:
+    def hold(self, message: Message, retry: Callable[[Message], None]) -> bool:
         """On the leader: whether this message of a follower contains a change that cannot be proposed yet. It is then
-        kept for later, or dropped if the queue is full, as if the network had lost it."""
+        passed to `retry` later, or dropped if the queue is full, as if the network had lost it."""
         if message.type is not MessageType.PROP:
             return False
         changes = [each.data for each in message.entries if each.type is EntryType.CONF_CHANGE]
@@ -214,7 +214,7 @@ class Reconfiguration:
                 self._hands_over_before_removing(_removed_by(each))  # the core then refuses it: see `KeptProposals`
             return False
         if len(self._forwarded) < MAX_WAITING:
-            self._forwarded.append(message)
+            self._forwarded.append(partial(retry, message))
         return True
 
     def on_leader_changed(self) -> None:
@@ -224,8 +224,8 @@ class Reconfiguration:
 
     def fail_all(self, error: Exception) -> None:
         queue, self._queue = self._queue, deque()
-        for *_, finish, context in queue:
-            finish(context, error)
+        for change in queue:
+            change.finish(change.context, error)
 
 
 def _removed_by(change: bytes) -> int:

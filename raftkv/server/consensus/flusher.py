@@ -1,13 +1,12 @@
 """Writes the log to disk without blocking the event loop.
 
 At most one flush is under way; what is staged meanwhile goes with the next one: group commit without a timer. There are
-three ways to flush:
+two ways to flush:
 
 - usually the loop writes into the page cache, and the kernel syncs in a thread of its own and makes a descriptor
   readable when it is done. No Python thread takes part, so none competes with the loop for the interpreter;
 - in a Python thread: large flushes, those that end a segment, housekeeping, and everything where the kernel has no
-  asynchronous fdatasync;
-- on the loop itself, if there is little else to do meanwhile (docs/design.md).
+  asynchronous fdatasync.
 
 The loop and the thread never use the log at the same time: the loop writes only while the thread has no job. After a
 failure, which is reported once, nothing more is flushed.
@@ -53,7 +52,6 @@ class Flusher:
         "_wal",
         "busy",
         "failed",
-        "waits_for_sync",
     )
 
     def __init__(
@@ -76,8 +74,6 @@ class Flusher:
         """A flush is under way. Set by `kick`, cleared before `on_flushed`; stays set after a failure."""
         self.failed = False
         """A flush has failed. What is on disk is unknown until it is read again."""
-        self.waits_for_sync = False
-        """Everything is written, and `sync` must be called."""
         self._stopped = False
         self._syncing: tuple[int, float] | None = None
         """(descriptor, start time) of a sync under way outside the thread."""
@@ -90,11 +86,11 @@ class Flusher:
         self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
         self._thread.start()
 
-    def kick(self, *, on_loop: bool = False) -> None:
-        """Flush everything staged so far. `on_loop`: if `waits_for_sync` is set afterwards, `sync` must be called."""
+    def kick(self) -> None:
+        """Flush everything staged so far."""
         assert not self.busy, "one flush at a time"
         self.busy = True
-        if (on_loop or self._kernel is not None) and not self._thread_jobs:
+        if self._kernel is not None and not self._thread_jobs:
             try:
                 descriptor = self._wal.begin_flush()
             except Exception as failure:
@@ -102,17 +98,9 @@ class Flusher:
                 return
             if descriptor is not None:
                 self._syncing = (descriptor, perf_counter())
-                if on_loop:
-                    self.waits_for_sync = True
-                else:
-                    self._sync(descriptor)
+                self._sync(descriptor)
                 return
         self._give(self._flush)
-
-    def sync(self) -> None:
-        """Sync what `kick` has written, and report. Blocks for as long as the disk takes."""
-        self.waits_for_sync = False
-        self._end(self._fdatasync())
 
     def stop(self) -> bool:
         """Finish the flush under way, then end the thread. Blocks. Afterwards only a failure is reported.
@@ -121,9 +109,7 @@ class Flusher:
         """
         self._stopped = True
         # The result has to be collected: after a sync that failed, another one would succeed and prove nothing.
-        if self.waits_for_sync:
-            self.sync()
-        elif self._syncing is not None and self._kernel is not None:
+        if self._syncing is not None and self._kernel is not None:
             self._on_synced()
         self._jobs.put(None)
         self._thread.join()
@@ -176,16 +162,12 @@ class Flusher:
         self._give(self._sync_in_thread)
 
     def _sync_in_thread(self) -> Callable[[], None]:
-        return partial(self._end, self._fdatasync())
-
-    def _fdatasync(self) -> OSError | None:
-        """Returns why it failed, if it did."""
         assert self._syncing is not None
         try:
             os.fdatasync(self._syncing[0])
         except OSError as error:
-            return error
-        return None
+            return partial(self._end, error)
+        return partial(self._end, None)
 
     # --- in the thread ------------------------------------------------------------------------------------------------
 

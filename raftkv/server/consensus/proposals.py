@@ -9,14 +9,15 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
 from raftkv.metrics import new_histogram
 from raftkv.server.errors import RequestTimedOut
 
 if TYPE_CHECKING:
-    from raftkv.server.callbacks import Finish
+    from raftkv.apply import Result
+    from raftkv.server.callbacks import Context, Finish
     from raftkv.server.slow_requests import SlowRequests
 
 
@@ -32,8 +33,9 @@ MAX_QUEUED_BYTES: Final = 64 << 20
 """Requests that wait to be proposed. When the queue is full, new ones are refused, so memory does not grow."""
 MAX_QUEUED: Final = 50_000
 """The same, for very small requests."""
-LARGE_BYTES: Final = 2048
-"""A request of this size takes its time for its bytes."""
+
+Waiter: TypeAlias = "tuple[Finish[Any], Any]"
+"""A callback and its context."""
 
 
 class Proposals:
@@ -71,12 +73,12 @@ class Proposals:
         self._batch_format = batch_format
         self._next_number = first_number
         self._requests: list[tuple[int, bytes]] = []
-        self._waiters: list[tuple[Finish, Any]] = []
+        self._waiters: list[Waiter] = []
         """Parallel to `_requests`."""
         self._since: list[float] = []
         """Parallel to `_requests`: when each came. Each has its own timeout for finding a leader."""
         self._bytes = 0
-        self._in_flight: dict[int, tuple[float, list[tuple[Finish, Any]]]] = {}
+        self._in_flight: dict[int, tuple[float, list[Waiter]]] = {}
         """Batch number -> (when proposed, waiters), ascending. `expire` removes those that wait too long."""
         self.batch_requests = new_histogram("raftkv_batch_requests")
         self.failed = 0
@@ -87,16 +89,11 @@ class Proposals:
         return len(self._requests)
 
     @property
-    def are_large(self) -> bool:
-        """The queued requests, on average."""
-        return self._bytes >= LARGE_BYTES * len(self._requests)
-
-    @property
     def pending(self) -> int:
         """Requests that clients wait for (etcd_server_proposals_pending)."""
         return len(self._requests) + sum(len(waiters) for _, waiters in self._in_flight.values())
 
-    def add(self, kind: int, message: bytes, finish: Finish, context: Any) -> bool:
+    def add(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> bool:
         """False: the queue is full and nothing was taken."""
         requests = self._requests
         size = self._bytes + len(message)
@@ -108,23 +105,23 @@ class Proposals:
         self._bytes = size
         return True
 
-    def add_first(self, kind: int, message: bytes, finish: Finish, context: Any) -> None:
+    def add_first(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
         """Add a small request before the others. Something must be `queued`."""
         self._requests.insert(0, (kind, message))
         self._since.insert(0, self._since[0])
         self._waiters.insert(0, (finish, context))
         self._bytes += len(message)
 
-    def take_batch(self, most_requests: int = MAX_QUEUED, most_bytes: int = MAX_QUEUED_BYTES) -> tuple[int, bytes]:
+    def take_batch(self) -> tuple[int, bytes]:
         """Number and data of the next log entry. Something must be `queued`."""
-        requests, waiters = self._cut(most_requests, min(most_bytes, MAX_ENTRY_BYTES))
+        requests, waiters = self._cut()
         number = self._next_number
         self._next_number += 1
         self._in_flight[number] = (self._clock(), waiters)
         self.batch_requests.observe(len(requests))
         return number, encode_batch(self._member_id, number, requests, self._batch_format())
 
-    def register(self, finish: Finish, context: Any) -> int:
+    def register(self, finish: Finish[Context], context: Context) -> int:
         """A batch number for a request that gets a log entry of its own."""
         number = self._next_number
         self._next_number += 1
@@ -135,15 +132,15 @@ class Proposals:
         """Whether the batch has neither been applied nor timed out."""
         return number in self._in_flight
 
-    def _cut(self, most_requests: int, most_bytes: int) -> tuple[Sequence[tuple[int, bytes]], list[tuple[Finish, Any]]]:
+    def _cut(self) -> tuple[Sequence[tuple[int, bytes]], list[Waiter]]:
         requests, waiters = self._requests, self._waiters
-        if len(requests) <= most_requests and self._bytes + ITEM_BYTES * len(requests) <= most_bytes:
+        if self._bytes + ITEM_BYTES * len(requests) <= MAX_ENTRY_BYTES:
             self._requests, self._waiters, self._since, self._bytes = [], [], [], 0
             return requests, waiters
         size, count = 0, 0
-        for _, message in requests[:most_requests]:
+        for _, message in requests:
             size += len(message) + ITEM_BYTES
-            if count and size > most_bytes:
+            if count and size > MAX_ENTRY_BYTES:
                 break
             count += 1
         self._drop_first(count)
@@ -157,7 +154,7 @@ class Proposals:
         )
         self._bytes = sum(len(message) for _, message in self._requests)
 
-    def complete(self, proposer: int, number: int, results: Sequence[Any]) -> None:
+    def complete(self, proposer: int, number: int, results: Sequence[Result]) -> None:
         """Deliver the results of one applied batch. Batches of other members, and from before a restart, have no
         waiters."""
         if proposer != self._member_id:
@@ -219,7 +216,7 @@ class Proposals:
         self.fail_in_flight(error)
         self.fail_queued(error)
 
-    def _fail(self, waiters: Sequence[tuple[Finish, Any]], error: Exception) -> None:
+    def _fail(self, waiters: Sequence[Waiter], error: Exception) -> None:
         self.failed += len(waiters)
         for finish, context in waiters:
             finish(context, error)

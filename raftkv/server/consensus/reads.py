@@ -6,19 +6,22 @@ round is ignored. The only voter of a cluster needs no round at all: no other me
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.server.errors import NodeError, RequestTimedOut
 
 if TYPE_CHECKING:
     from raftkv.raft import RawNode, ReadState
-    from raftkv.server.callbacks import Read
+    from raftkv.server.callbacks import Context, Read
     from raftkv.server.slow_requests import SlowRequests
 
 RETRY_S: Final = 0.5
 """A round without an answer is asked for again: the request or its answer may have been lost."""
 LOOK_S: Final = 1.0
 """How often to look for reads whose clients are gone."""
+
+Waiter: TypeAlias = "tuple[Read[Any], Any]"
+"""A callback and its context."""
 
 
 class Reads:
@@ -43,17 +46,17 @@ class Reads:
         to a round from before the restart may still arrive, and it does not cover what was written since."""
         self._rawnode = rawnode
         self._slow_requests = slow_requests
-        self._gathering: list[tuple[Read, Any]] = []
+        self._gathering: list[Waiter] = []
         """Reads for the next round. Bounded by the open requests of the clients."""
-        self._sent: list[tuple[Read, Any]] = []
+        self._sent: list[Waiter] = []
         """Reads of the round under way."""
-        self._questions: list[tuple[Read, Any]] = []
+        self._questions: list[Waiter] = []
         """For the next round, too: see `add_question`."""
-        self._sent_questions: list[tuple[Read, Any]] = []
+        self._sent_questions: list[Waiter] = []
         self._round = first_round
         self._started_at = 0.0
         self._asked_at = 0.0
-        self._ready_at: list[tuple[int, list[tuple[Read, Any]]]] = []
+        self._ready_at: list[tuple[int, list[Waiter]]] = []
         """(read index, its reads): confirmed, but not applied that far yet; ascending."""
         self._looked_at = 0.0
         """When `_ready_at` was last searched for reads whose clients are gone."""
@@ -62,11 +65,11 @@ class Reads:
         self.failed = 0
         """etcd_server_read_indexes_failed_total"""
 
-    def add(self, read: Read, context: Any) -> None:
-        """`read` is called later. The caller schedules a turn of the ready loop afterwards."""
+    def add(self, read: Read[Context], context: Context) -> None:
+        """`read` is called later. The caller wakes the Ready loop afterwards."""
         self._gathering.append((read, context))
 
-    def add_question(self, read: Read, context: Any) -> None:
+    def add_question(self, read: Read[Context], context: Context) -> None:
         """Like `add`, but `read` does not wait until anything is applied. It only learns that this leader leads."""
         self._questions.append((read, context))
 
@@ -132,8 +135,8 @@ class Reads:
     def _drop_abandoned(self) -> None:
         """A member with a full disk, or one that fetches another one's store, may apply nothing for hours. Its clients
         give up and ask again, so without this the reads would only become more."""
-        gone: list[tuple[Read, Any]] = []
-        left: list[tuple[int, list[tuple[Read, Any]]]] = []
+        gone: list[Waiter] = []
+        left: list[tuple[int, list[Waiter]]] = []
         for index, reads in self._ready_at:
             gone += [each for each in reads if _is_abandoned(each[1])]
             waiting = [each for each in reads if not _is_abandoned(each[1])]
@@ -151,12 +154,12 @@ class Reads:
         self._fail(waiting, error)
 
     @staticmethod
-    def _fail(reads: list[tuple[Read, Any]], error: NodeError) -> None:
+    def _fail(reads: list[Waiter], error: NodeError) -> None:
         for read, context in reads:
             read(context, error)
 
 
-def _is_abandoned(context: Any) -> bool:
+def _is_abandoned(context: object) -> bool:
     """Whether the client is gone, or its deadline has passed. `context` is its call, or a tuple that begins with it."""
-    call = context[0] if type(context) is tuple else context
+    call = context[0] if isinstance(context, tuple) else context
     return getattr(call, "cancelled", None) is True

@@ -7,7 +7,7 @@ their probes. Nothing here can refuse or delay a request: without a mark, revisi
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.apply import Kind, encode_batch
 from raftkv.pb import peer_pb2
@@ -16,6 +16,7 @@ from raftkv.raft import ProposalDropped
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from raftkv.apply import Result
     from raftkv.raft import RawNode
     from raftkv.server.consensus.proposals import Proposals
 
@@ -59,7 +60,7 @@ class TimeMarks:
             except ProposalDropped:
                 self._due_s = 0.0
 
-    def _on_result(self, _context: None, result: Any) -> None:
+    def _on_result(self, _context: None, result: Result) -> None:
         if isinstance(result, Exception):
             self._due_s = 0.0  # it may not have reached the log, so the next batch tries again
 

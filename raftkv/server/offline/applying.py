@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.apply import Alarms, Applier
+from raftkv.apply import Alarms, Applier, batch_growth, reserve_record
 from raftkv.auth import AuthStore
 from raftkv.lease import Lessor
 from raftkv.membership import Members
@@ -20,7 +21,8 @@ if TYPE_CHECKING:
 
 def load_applier(backend: Backend, store: Store) -> Applier:
     tables = backend.tables
-    applier = Applier(backend, store, Lessor(tables), Members(tables), Alarms(tables), AuthStore(tables))
+    auth = AuthStore(tables, partial(reserve_record, backend))
+    applier = Applier(backend, store, Lessor(tables), Members(tables), Alarms(tables), auth)
     applier.load()
     return applier
 
@@ -29,6 +31,5 @@ def apply_offline(applier: Applier, backend: Backend, entries: Sequence[Entry]) 
     """Nothing of these entries is committed yet, so the caller can still abort. Raises NoSpaceError."""
     if backend.commit_due:
         backend.commit()
-    backend.reserve_batch(*applier.growth(entries))
-    applied, _ = applier.apply(entries)
-    return applied
+    backend.reserve_batch(*batch_growth(entries))
+    return applier.apply(entries).applied

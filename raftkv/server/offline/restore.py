@@ -22,6 +22,7 @@ import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.apply import Response
 from raftkv.apply.state_hash import NO_EVENTS, mix
 from raftkv.backend import Backend, DamagedError, Expected, Meta, ReceivedStore, forget_commits, install, store_facts
 from raftkv.backend.copies.saved_store import check_by_reading
@@ -303,7 +304,7 @@ def _replace_members(txn: WriteTxn, backend: Backend, founding: Founding, revisi
     old_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), tables.meta))
     conf_state = encode_conf_state(write_founding(txn, tables, founding, GENESIS))
     # Not zero as in a new cluster: members that were restored from different snapshots must detect the difference.
-    results = ((revision, old_index + conf_state),)
+    results = (Response(revision, old_index + conf_state),)
     state_hash = mix(old_hash, GENESIS.index, GENESIS.term, revision, NO_EVENTS, results)
     txn.put(Meta.STATE_HASH, pack_u64(state_hash), db=tables.meta)
     # The log is made next. Until then a start must be refused.

@@ -1,6 +1,6 @@
 """The gRPC service on the peer URLs.
 
-It checks the identity of every caller, and passes messages and requests to the host. A malformed message ends its
+It checks the identity of every caller, and passes messages and requests to the inbox. A malformed message ends its
 stream and changes nothing.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, MessageType
@@ -43,7 +43,7 @@ it, in a configuration that this member has not applied yet (thesis §4.1). Its 
 
 
 class Host(Protocol):
-    """What the service needs from the rest of the member."""
+    """Knows the members, and keeps the links to them."""
 
     identity: protocol.Identity
     members: Members
@@ -60,12 +60,16 @@ class Host(Protocol):
     def on_unknown_member_gone(self, member_id: int) -> None:
         """That member has disconnected."""
 
+    def known_members(self) -> peer_pb2.MembersResponse: ...
+
+
+class Inbox(Protocol):
+    """Takes what accepted members send."""
+
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage if it contradicts itself."""
 
     def probed(self) -> peer_pb2.ProbeResponse: ...
-
-    def known_members(self) -> peer_pb2.MembersResponse: ...
 
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
         """Answer as leader. A failure carries the status for the client."""
@@ -74,14 +78,11 @@ class Host(Protocol):
 
     def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None: ...
 
-    @property
-    def on_inspected(self) -> Callable[[Call, peer_pb2.InspectRequest], None]:
-        """Answers what an operator asks of this member through another one."""
-
 
 class PeerService:
-    def __init__(self, host: Host, copies: Copies) -> None:
+    def __init__(self, host: Host, inbox: Inbox, copies: Copies) -> None:
         self._host = host
+        self._inbox = inbox
         self._copies = copies
         self._streams: dict[MessageReceiver, None] = {}
         self.received_bytes = 0
@@ -90,7 +91,8 @@ class PeerService:
         self.malformed_from: dict[int, int] = {}
         """Member -> malformed messages; bounded likewise."""
 
-    def service(self) -> Service:
+    def service(self, inspect: Callable[[Call, peer_pb2.InspectRequest], None]) -> Service:
+        """`inspect` responds to what an operator asks of this member through another one."""
         copies = self._copies
         open_copy = peer_pb2.OpenCopyRequest.FromString
         return (
@@ -98,13 +100,13 @@ class PeerService:
             .bidi("Messages", self._open)
             .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
             .unary("Members", self._members)
-            .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._host.on_forwarded))
+            .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
             .unary("OpenCopy", self._checked(open_copy, lambda call, ask: copies.open(call, caller_of(call), ask)))
             .unary("ReadCopy", self._checked(peer_pb2.ReadCopyRequest.FromString, copies.read))
             .unary("CloseCopy", self._checked(peer_pb2.CloseCopyRequest.FromString, copies.close))
             .unary("StateHashes", self._checked(peer_pb2.StateHashesRequest.FromString, self._state_hashes))
             .unary("Diverged", self._checked(peer_pb2.DivergedRequest.FromString, self._diverged))
-            .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, self._inspect))
+            .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, inspect))
         )
 
     def end_streams(self) -> None:
@@ -197,24 +199,21 @@ class PeerService:
             # A leader hands over before it is removed, and passes on what others still send it.
             or (message.type is MessageType.PROP and members.was_removed(sender))
         ):
-            self._host.on_peer_message(message)
+            self._inbox.on_peer_message(message)
 
-    def _probe(self, call: Call, _request: Any) -> None:
-        call.reply(self._host.probed().SerializeToString())
+    def _probe(self, call: Call, _request: peer_pb2.ProbeRequest) -> None:
+        call.reply(self._inbox.probed().SerializeToString())
 
     def _members(self, call: Call, _message: bytes) -> None:
         """Without a check of the caller: a member that joins does not know the cluster's id yet."""
         call.reply(self._host.known_members().SerializeToString())
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
-        call.reply(self._host.state_hashes(request.first, request.last).SerializeToString())
+        call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())
 
     def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
-        self._host.on_diverged(caller_of(call), request)
+        self._inbox.on_diverged(caller_of(call), request)
         call.reply(peer_pb2.DivergedResponse().SerializeToString())
-
-    def _inspect(self, call: Call, request: peer_pb2.InspectRequest) -> None:
-        self._host.on_inspected(call, request)
 
 
 class MessageReceiver:

@@ -34,7 +34,7 @@ from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, RequestTimedOut, Stopped, TooManyRequests
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
+    from raftkv.apply import Applier, Result
     from raftkv.auth import AuthStore
     from raftkv.config import Config
     from raftkv.server.callbacks import Linearizable, Propose
@@ -64,7 +64,7 @@ _BCRYPT: Final = re.compile(rb"\$2[abxy]\$([0-9]{2})\$[./A-Za-z0-9]{53}")
 Found: TypeAlias = Callable[[Any, "Identity | Exception"], None]
 """found(context, identity) or found(context, why not)."""
 
-Result = TypeVar("Result")
+T = TypeVar("T")
 
 
 class PasswordTooLong(NodeError):
@@ -246,10 +246,10 @@ class Authenticator:
         signed = self._signed
         nonce = "" if signed is not None else _make_nonce()
         request = peer_pb2.Authentication(name=name, auth_revision=auth_revision, nonce=nonce)
-        applied: asyncio.Future[Any] = self._loop.create_future()
+        applied: asyncio.Future[Result] = self._loop.create_future()
         self._propose(Kind.AUTHENTICATE, request.SerializeToString(), settle, applied)
         result = await applied
-        if type(result) is not tuple:
+        if isinstance(result, Exception):
             raise result
         revision, body = result
         if signed is None:
@@ -257,13 +257,13 @@ class Authenticator:
         return revision, await self._in_thread(lambda: signed.sign(name, auth_revision))
 
     async def _confirm_read_index(self, call: Any) -> None:
-        read: asyncio.Future[Any] = self._loop.create_future()
+        read: asyncio.Future[Exception | None] = self._loop.create_future()
         self._linearizable(lambda _asked, error: settle(read, error), call)
         error = await read
         if error is not None:
             raise error
 
-    async def _in_thread(self, work: Callable[[], Result]) -> Result:
+    async def _in_thread(self, work: Callable[[], T]) -> T:
         if self._closed:
             raise Stopped
         if self._in_threads >= THREADS + MAX_WAITING:

@@ -14,11 +14,12 @@ import os
 import secrets
 import shutil
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.apply import Alarms, Applier
+from raftkv.apply import Alarms, Applier, reserve_record
 from raftkv.auth import AuthStore
 from raftkv.backend import Backend, BackendError, DamagedError, LimitError, Meta, last_applied, settle_received
 from raftkv.backend.durability.datadir import make_directory
@@ -199,8 +200,9 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     tables = backend.tables
     compress = config.value_compression == "zstd"
     store = Store(tables, compress=compress, cache_bytes=config.list_cache_bytes)
-    lessor, members, alarms = Lessor(tables), Members(tables), Alarms(tables)
-    auth = AuthStore(tables)
+    lessor = Lessor(tables, new_histogram("etcd_debugging_lease_ttl_total"))
+    members, alarms = Members(tables), Alarms(tables)
+    auth = AuthStore(tables, partial(reserve_record, backend))
     applier = Applier(backend, store, lessor, members, alarms, auth)
     applier.load()
     _refuse_other_owner(config, store_dir, backend, ids)

@@ -10,9 +10,9 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response, Result
 from raftkv.mvcc import CompactedError
 from raftkv.pb import rpc_pb2
 
@@ -132,11 +132,11 @@ class AutoCompactor:
         message = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
         self._propose(Kind.COMPACT, message, self._on_result, revision)
 
-    def _on_result(self, revision: int, result: Any) -> None:
+    def _on_result(self, revision: int, result: Result) -> None:
         self._in_flight = False
         fields = {"mode": self._plan.mode, "revision": revision}
         # CompactedError: a client has compacted further meanwhile, which is just as good.
-        if type(result) is tuple or isinstance(result, CompactedError):
+        if isinstance(result, Response | CompactedError):
             self._compacted = revision
             self._plan.on_compacted()
             _log.info("compacted automatically", extra={"kv": fields})

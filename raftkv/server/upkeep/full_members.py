@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY
@@ -151,7 +151,7 @@ class FullMembers:
             until_s = self._clock() + REPORT_WITHIN_S
             self._call_leader(peer_pb2.ForwardRequest.DISK_FULL, body, self._on_told, None, until_s)
 
-    def _on_told(self, _context: None, _answer: Any) -> None:
+    def _on_told(self, _context: None, _answer: bytes | Exception) -> None:
         """The result does not matter: the report is repeated. A leader of an older version refuses it."""
         self._telling = False
 

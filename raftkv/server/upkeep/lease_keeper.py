@@ -9,10 +9,11 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response, Result
 from raftkv.pb import peer_pb2
+from raftkv.server.callbacks import Context
 
 if TYPE_CHECKING:
     from raftkv.lease import Lessor
@@ -22,6 +23,9 @@ SCAN_INTERVAL_S: Final = 0.5
 MAX_IN_FLIGHT: Final = 500
 """Revokes that are proposed and not applied yet. With two scans a second this limits expiry to 1000 leases a second, as
 in etcd (L-51). etcd has at most 16 on the way because each needs a log entry; here they share one."""
+
+Renewed: TypeAlias = Callable[[Context, int | Exception], None]
+"""Gets the TTL in seconds."""
 
 
 class LeaseKeeper:
@@ -55,7 +59,7 @@ class LeaseKeeper:
         checkpoints: bool = False,
     ) -> None:
         """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
-        `has_room_for`: see `SpaceWatch`. `checkpoints`: the feature gate LeaseCheckpoint."""
+        `has_room_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
         self._checkpoints = checkpoints
         self._has_room_for = has_room_for
         self._lessor = lessor
@@ -125,7 +129,7 @@ class LeaseKeeper:
             pass
         return lease_id
 
-    def renew(self, lease_id: int, now: float, finish: Finish, context: Any) -> None:
+    def renew(self, lease_id: int, now: float, finish: Renewed[Context], context: Context) -> None:
         """Raises as `Lessor.renew`. `finish(context, ttl_s)` is called, perhaps at once, when every later leader will
         give the lease its whole time too; or with an error if that is not certain.
 
@@ -139,7 +143,7 @@ class LeaseKeeper:
         else:
             finish(context, ttl_s)
 
-    def _on_reset(self, renewal: tuple[int, int | None, Finish, Any, int], result: Any) -> None:
+    def _on_reset(self, renewal: tuple[int, int | None, Renewed[Context], Context, int], result: Result) -> None:
         lease_id, number, finish, context, ttl_s = renewal
         if isinstance(result, Exception):
             finish(context, result)
@@ -154,7 +158,7 @@ class LeaseKeeper:
         self._saving.update(dict.fromkeys(ids, self._saves))
         self._save(leases, self._on_saved, (ids, self._saves))
 
-    def _on_saved(self, save: tuple[Sequence[int], int], result: Any) -> None:
+    def _on_saved(self, save: tuple[Sequence[int], int], result: Result) -> None:
         if not isinstance(result, Exception):  # else it may still be applied
             self._forget_save(*save)
 
@@ -163,14 +167,14 @@ class LeaseKeeper:
             if self._saving.get(lease_id) == number:
                 self._saving.pop(lease_id, None)
 
-    def _save(self, leases: Iterable[tuple[int, int]], finish: Finish, context: Any) -> None:
+    def _save(self, leases: Iterable[tuple[int, int]], finish: Finish[Context], context: Context) -> None:
         """(lease id, seconds)."""
         message = peer_pb2.LeaseCheckpoints(term=self._led_term)
         for lease_id, remaining_s in leases:
             message.leases.add(ID=lease_id, remaining_s=remaining_s)
         self._propose(Kind.LEASE_CHECKPOINT, message.SerializeToString(), finish, context)
 
-    def _on_revoked(self, _context: None, result: Any) -> None:
+    def _on_revoked(self, _context: None, result: Result) -> None:
         self._in_flight -= 1
-        if type(result) is tuple:
+        if isinstance(result, Response):
             self.expired += 1

@@ -10,22 +10,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.apply import NOSPACE, Kind
 from raftkv.apply.quota import highest_cost
-from raftkv.backend import NoSpaceError
 from raftkv.pb import peer_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.apply import Alarms, Applier
+    from raftkv.apply import Alarms, Result
     from raftkv.backend import Backend
     from raftkv.raft import Entry
     from raftkv.server.callbacks import Propose
     from raftkv.server.upkeep.full_members import FullMembers
     from raftkv.server.upkeep.quota import Quota
+    from raftkv.server.upkeep.store_space import StoreSpace
 
 _log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ class SpaceWatch:
         backend: Backend,
         quota: Quota,
         alarms: Alarms,
-        applier: Applier,
+        store_space: StoreSpace,
         log_is_full: LogIsFull,
         propose: Propose,
         others: FullMembers,
@@ -60,7 +60,7 @@ class SpaceWatch:
         self._backend = backend
         self._quota = quota
         self._alarms = alarms
-        self._applier = applier
+        self._store_space = store_space
         self._log_is_full = log_is_full
         self._propose = propose
         self._others = others
@@ -115,7 +115,7 @@ class SpaceWatch:
         if not self._quota.allows(highest_cost(entries)):
             self.raise_alarm()
 
-    def after_apply(self) -> None:
+    def after_apply(self, _index: int) -> None:
         """After the alarm was disarmed there is probably space, so check at once. Otherwise the first write would be
         refused and raise the alarm again."""
         if self._raised and not self._is_active():
@@ -156,19 +156,9 @@ class SpaceWatch:
         origin = peer_pb2.AlarmOrigin(by_member=True)
         self._propose(Kind.ALARM, message.SerializeToString() + origin.SerializeToString(), self._on_applied, None)
 
-    def _on_applied(self, _context: None, _result: Any) -> None:
+    def _on_applied(self, _context: None, _result: Result) -> None:
         self._proposed = False
         self._raised = self._is_active()
 
     def has_room_for(self, kind: int, message: bytes) -> bool:
-        """Whether the disk has blocks for a request that may delete many keys, which needs some for copies of pages. If
-        not, it must be refused before it is in the log: everything behind it would wait until there is room."""
-        if kind in (Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE) and not self._quota.is_tight:
-            return True  # counting the keys of a lease may take long
-        try:
-            self._backend.check_batch(0, self._applier.pages_of_request(kind, message))
-        except NoSpaceError:
-            return False
-        except OSError:
-            return True  # the disk has failed. Writing the log ends this member, and says why
-        return True
+        return self._store_space.fits_request(kind, message)

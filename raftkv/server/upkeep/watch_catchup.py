@@ -1,12 +1,15 @@
-"""Serves watchers that are behind: reads their history from the store, in slices between other work."""
+"""Gives new events to watchers, and serves those that are behind from the store, in steps between other work."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from raftkv.backend import Backend
-    from raftkv.mvcc.watch import WatchHub
+    from raftkv.mvcc import Span
+    from raftkv.mvcc.watch import RevisionEvents, WatchHub
     from raftkv.server.scheduler import Scheduler
     from raftkv.steps import Steps
 
@@ -22,6 +25,15 @@ class WatchCatchUp:
         self._backend = backend
         self._scheduler = scheduler
         self._running = False
+
+    def publish(self, events: Sequence[RevisionEvents]) -> None:
+        if self._hub.publish(events, self._backend.read()):
+            self.wake()
+
+    def pass_over(self, revision: int, spans: Sequence[Span]) -> None:
+        """A long entry has changed keys in these intervals. Their watchers read its events from the store."""
+        self._hub.pass_over(revision, spans)
+        self.wake()
 
     def wake(self) -> None:
         """A watcher has history to read."""

@@ -11,7 +11,7 @@ from raftkv.raft import raft as raft_module
 from raftkv.raft.log import RaftLog
 from raftkv.raft.quorum import VoteResult
 from raftkv.raft.raft import Raft
-from raftkv.server.cluster.peering import Peering
+from raftkv.server.cluster.inbox import Inbox
 from raftkv.server.peers import KnownDirectories
 from raftkv.server.startup import bootstrap, joining
 from raftkv.wal import Wal
@@ -161,13 +161,13 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
         raft.log.restore(snapshot)
         raft.tracker.switch(snapshot.conf_state, raft.log.last_index + 1)
 
-    def on_offer(peering: Peering, message: Message) -> None:
-        link = peering.links.get(message.sender)
-        if message.term >= peering._rawnode.term and link is not None:
-            peering.installer.on_offer(message, link.url)
+    def on_offer(inbox: Inbox, message: Message) -> None:
+        link = inbox._peering.links.get(message.sender)
+        if message.term >= inbox._raft.core.term and link is not None:
+            inbox._installer.on_offer(message, link.url)
 
     yield Raft, "_restore", restore
-    yield Peering, "_on_snapshot_offer", on_offer
+    yield Inbox, "_on_snapshot_offer", on_offer
 
 
 @bug("a member that has lost its disk takes part again under its old id", upkeep="lose_disk", faults="kill partition")

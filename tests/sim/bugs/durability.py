@@ -16,8 +16,8 @@ from raftkv.backend.space import reservation
 from raftkv.mvcc.compaction import Compaction
 from raftkv.mvcc.frames import event_key
 from raftkv.mvcc.userkeys import delete_record, get_record
+from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.consensus.flusher import Flusher
-from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.wal import Wal, files, reader, wal
 from sim.bugs import Replacement, bug
 
@@ -145,7 +145,7 @@ def live_key_compacted() -> Iterator[Replacement]:
 
 @bug("writes go on while the store is defragmented", work="register or append", upkeep="defragment")
 def writes_during_defragmentation() -> Iterator[Replacement]:
-    yield ReadyLoop, "pause", lambda _loop: None
+    yield ApplyQueue, "pause", lambda _queue: None
 
 
 @bug(

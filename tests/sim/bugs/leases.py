@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.apply.applier import Applier
+from raftkv.apply import handlers
 from raftkv.lease.expiry import ExpiryClock
-from raftkv.pb import peer_pb2
 from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from sim.bugs import Replacement, bug
@@ -36,7 +35,7 @@ def lease_alive_after_expiry() -> Iterator[Replacement]:
 @bug("a leader that was suspended ends leases that its successor has renewed", work="short-lease", faults="freeze")
 def expiry_of_old_leader() -> Iterator[Replacement]:
     yield node, "LATE_TICKS", 1 << 30
-    yield Applier, "_expired_lease", lambda _applier, message: peer_pb2.LeaseExpiry.FromString(message).ID
+    yield handlers, "_check_term", lambda _entry, _term: None
 
 
 @bug("a leader renews leases without making sure that it still leads", work="short-lease", faults="suspend_leader")

@@ -10,27 +10,27 @@ from raftkv.auth import AuthStore, Identity, PermissionDenied
 from raftkv.raft import Message, MessageType, RawNode
 from raftkv.raft.raft import Raft
 from raftkv.server.consensus.proposals import Proposals
+from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
-from raftkv.server.node import Node
 from sim.bugs import Replacement, bug
 
 
 @bug("a leader answers reads without asking whether it still leads", work="register", faults="partition freeze suspend")
 def read_after_losing_leadership() -> Iterator[Replacement]:
-    linearizable = Node.linearizable
+    linearizable = RaftNode.linearizable
 
-    def read_as_leader(node: Node, read: Any, context: Any) -> None:
-        if node.leads:
+    def read_as_leader(node: RaftNode, read: Any, context: Any) -> None:
+        if node.core.is_leader and node._applier.term == node.core.term:
             read(context, None)
         else:
             linearizable(node, read, context)
 
-    yield Node, "linearizable", read_as_leader
+    yield RaftNode, "linearizable", read_as_leader
 
 
 @bug("every member answers reads from its own store", work="register")
 def read_from_any_member() -> Iterator[Replacement]:
-    yield Node, "linearizable", lambda _node, read, context: read(context, None)
+    yield RaftNode, "linearizable", lambda _node, read, context: read(context, None)
 
 
 @bug("a confirmed read does not wait until its index is applied", work="register", faults="slow_down freeze")

@@ -1,0 +1,127 @@
+"""Dispatches what other members send: Raft messages to the core, snapshot offers to the installer, and calls to the
+parts that respond to them."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import NOBODY, BadMessage, Message, MessageType
+from raftkv.server.cluster.kept_proposals import KeptProposals
+from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
+
+if TYPE_CHECKING:
+    from raftkv.rpc.service import Call
+    from raftkv.server.cluster.divergence import Divergence
+    from raftkv.server.cluster.installer import Installer
+    from raftkv.server.cluster.leader_calls import LeaderCalls
+    from raftkv.server.cluster.peering import Peering
+    from raftkv.server.cluster.reconfiguration import Reconfiguration
+    from raftkv.server.consensus.log_writer import LogWriter
+    from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.consensus.time_marks import TimeMarks
+
+KEEP_TIMEOUTS: Final = 2
+"""Election timeouts for which proposals are kept during a leadership transfer, which is abandoned after one."""
+
+
+class ForwardedProposals:
+    """Gives the core the proposals of other members, or keeps them until it can use them."""
+
+    def __init__(
+        self,
+        raft: RaftNode,
+        log: LogWriter,
+        reconfiguration: Reconfiguration,
+        time_marks: TimeMarks,
+        election_timeout_s: float,
+    ) -> None:
+        self._raft = raft
+        self._log = log
+        self._reconfiguration = reconfiguration
+        self._time_marks = time_marks
+        self._kept = KeptProposals(raft.loop, self._is_proposed, KEEP_TIMEOUTS * election_timeout_s)
+
+    def add(self, message: Message) -> None:
+        """Raises BadMessage."""
+        if not self._is_proposed(message):
+            self._kept.add(message)
+
+    def _is_proposed(self, message: Message) -> bool:
+        """False: the core has dropped it, but can use it soon."""
+        core = self._raft.core
+        if self._raft.life.stopped.done() or (core.is_leader and not self._log.accepts(message.entries)):
+            return True  # dropped, as if the network had lost it
+        if self._reconfiguration.hold(message, self.add):
+            return True
+        if core.is_leader:
+            self._time_marks.before_forwarded()
+        last_index = core.last_index
+        self._raft.step(message)
+        return core.last_index > last_index if core.is_leader else core.lead != NOBODY
+
+
+class Inbox:
+    def __init__(
+        self,
+        raft: RaftNode,
+        log: LogWriter,
+        peering: Peering,
+        proposals: ForwardedProposals,
+        installer: Installer,
+        divergence: Divergence,
+        leader_calls: LeaderCalls,
+    ) -> None:
+        self._raft = raft
+        self._log = log
+        self._peering = peering
+        self._proposals = proposals
+        self._installer = installer
+        self._divergence = divergence
+        self._leader_calls = leader_calls
+
+    def on_peer_message(self, message: Message) -> None:
+        """Raises BadMessage."""
+        if self._raft.life.stopped.done():
+            return
+        if message.state_index:
+            self._divergence.check(message.sender, message.state_index, message.state_hash)
+        if message.type is MessageType.SNAP:
+            self._on_snapshot_offer(message)
+        elif message.type is MessageType.PROP and message.entries:
+            self._proposals.add(message)
+        elif not message.entries or self._log.accepts(message.entries):
+            self._raft.step(message)
+
+    def _on_snapshot_offer(self, message: Message) -> None:
+        raft, snapshot = self._raft, message.snapshot
+        if snapshot is None or message.term < raft.core.term:
+            return
+        # It also shows that the leader is alive. The core must know, or it would campaign during the transfer.
+        raft.step(Message(MessageType.HEARTBEAT, message.to, sender=message.sender, term=message.term))
+        if snapshot.index <= raft.core.committed:
+            raft.step(message)  # the core responds that it is not needed
+            return
+        link = self._peering.links.get(message.sender)
+        if link is None:
+            raise BadMessage(f"a snapshot is offered by {message.sender:x}, which is not a known member")
+        self._installer.on_offer(message, link.url)
+
+    def probed(self) -> peer_pb2.ProbeResponse:
+        return peer_pb2.ProbeResponse(
+            version=RAFTKV_VERSION,
+            leader=self._raft.core.lead,
+            term=self._raft.core.term,
+            cluster_version=PROTOCOL_VERSION,
+            clock_ms=int(time.time() * 1000),
+        )
+
+    def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
+        self._leader_calls.on_forwarded(call, request)
+
+    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
+        return self._divergence.state_hashes(first, last)
+
+    def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
+        self._divergence.on_report(reporter, request)

@@ -1,0 +1,119 @@
+"""Holds committed entries until they may be applied, and limits how much is applied per loop iteration.
+
+Entries wait while the store is replaced or defragmented, while the disk is full, and behind a long entry. Heartbeats,
+votes and the WAL continue meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from raftkv.apply import count_requests
+from raftkv.raft import Entry, EntryType
+from raftkv.steps import Steps
+
+if TYPE_CHECKING:
+    from raftkv.raft import Ready
+    from raftkv.server.consensus.applying import Applying
+    from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.scheduler import Scheduler
+    from raftkv.server.upkeep.store_space import StoreSpace
+
+MAX_WORK: int = 5000
+"""Keys and requests that are applied in one loop iteration: some 20 ms, or 50 if they are all puts."""
+MAX_BYTES: Final = 4 << 20
+"""The same for the size of the entries."""
+SETTLE_POLL_S: Final = 0.005
+
+
+class ApplyQueue:
+    def __init__(self, raft: RaftNode, applying: Applying, space: StoreSpace, scheduler: Scheduler) -> None:
+        self._raft = raft
+        self._applying = applying
+        self._space = space
+        self._scheduler = scheduler
+        self._entries: deque[Entry] = deque()
+        """Bounded by the core's `Config.max_committed_size_per_ready`."""
+        self._unsaved: Ready | None = None
+        """Nothing is applied until this is saved: see `Ready.apply_after_save`."""
+        self._in_long_entry = False
+        self.is_paused = False
+        """Nothing is applied or proposed."""
+
+    @property
+    def applied(self) -> int:
+        """The index of the last applied entry, or of the snapshot that replaced the store."""
+        return self._applying.index
+
+    @property
+    def lags(self) -> bool:
+        return bool(self._entries)
+
+    def add(self, ready: Ready) -> None:
+        self._entries.extend(ready.committed_entries)
+        if ready.apply_after_save:
+            self._unsaved = ready
+
+    def on_saved(self, ready: Ready) -> None:
+        if ready is self._unsaved:
+            self._unsaved = None
+
+    def clear(self) -> None:
+        self._entries.clear()
+
+    def apply_next(self) -> bool:
+        """Apply the first entries, if that is possible now. Raises disk errors."""
+        if not self._entries or self.is_paused or self._in_long_entry or self._unsaved is not None:
+            return False
+        entries = self._first_entries()
+        if not self._space.fits_entries(entries):
+            return False  # the next tick tries again
+        long_entry = self._applying.apply(entries)
+        if self._applying.index >= entries[0].index:
+            self._advance()
+        if long_entry is not None:
+            self._in_long_entry = True
+            self._scheduler.add(self._finish(long_entry))
+        return True
+
+    def _first_entries(self) -> list[Entry]:
+        entries: list[Entry] = []
+        requests = size_bytes = 0
+        for entry in self._entries:
+            requests += count_requests(entry.data) if entry.type is EntryType.NORMAL else 1
+            size_bytes += len(entry.data)
+            if entries and (requests > MAX_WORK or size_bytes > MAX_BYTES):
+                break
+            entries.append(entry)
+        return entries
+
+    def _finish(self, long_entry: Steps[None]) -> Steps[None]:
+        yield from long_entry
+        self._in_long_entry = False
+        self._advance()
+        self._raft.wake()
+
+    def _advance(self) -> None:
+        index = self._applying.index
+        while self._entries and self._entries[0].index <= index:
+            self._entries.popleft()
+        self._raft.core.advance_apply(index)
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    async def settled(self) -> None:
+        """Wait for the end of a long entry."""
+        while self._in_long_entry:
+            await asyncio.sleep(SETTLE_POLL_S)
+
+    def resume(self) -> None:
+        self.is_paused = False
+        self._raft.wake()
+
+    def stop(self) -> None:
+        """After the scheduler has dropped its work. The next start applies an unfinished entry again."""
+        self.is_paused = True
+        self._in_long_entry = False

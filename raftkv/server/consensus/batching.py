@@ -1,0 +1,106 @@
+"""Decides when queued requests become log entries (docs/design.md).
+
+A batch costs every member a message, a WAL record and an fsync, so larger batches are cheaper. There is no timer: the
+leader's requests gather while its last batch is in flight, that is, until that batch is applied.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftkv.raft import NOBODY, ProposalDropped
+from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES
+from raftkv.server.errors import ProposalLost
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from raftkv.server.consensus.apply_queue import ApplyQueue
+    from raftkv.server.consensus.log_writer import LogWriter
+    from raftkv.server.consensus.raft_node import RaftNode
+
+MAX_PROPOSED_BYTES: int = 8 << 20
+"""The most that is taken from the queue at once, so that its fsync and its apply stay short."""
+RTT_PER_BATCH_S: Final = 0.002
+"""One more batch may be in flight for each 2 ms of round trip to a quorum. With distant members the network takes most
+of the time, so it is kept busy."""
+MAX_BATCHES_IN_FLIGHT: Final = 16
+
+
+class Network(Protocol):
+    def reaches(self, member_id: int) -> bool:
+        """Whether a message to that member has a chance to arrive."""
+
+    def quorum_rtt_s(self, voters: Collection[int]) -> float:
+        """The round trip to the nearest quorum, without load."""
+
+
+class Batcher:
+    def __init__(
+        self, raft: RaftNode, log: LogWriter, applies: ApplyQueue, network: Network, before_batch: Callable[[], None]
+    ) -> None:
+        """`before_batch` is called before this leader makes log entries of the queue. It may add to the queue."""
+        self._raft = raft
+        self._core = raft.core
+        self._proposals = raft.proposals
+        self._log = log
+        self._applies = applies
+        self._network = network
+        self._before_batch = before_batch
+        self._in_flight: deque[int] = deque()
+        """As leader: the last index of each batch in flight."""
+        self._max_in_flight = 1
+        self._waited_for_leader = False
+        """The clients of some queued requests may have given up."""
+
+    def propose(self) -> None:
+        """As leader, append the queued requests to the log if it is time for a batch. As follower, forward them."""
+        core, proposals = self._core, self._proposals
+        if not proposals.queued or self._applies.is_paused:
+            return
+        if core.is_leader:
+            if self._log.is_syncing or self._is_window_full():
+                return
+        elif core.lead == NOBODY or not self._network.reaches(core.lead):
+            self._waited_for_leader = True
+            return
+        if self._waited_for_leader:
+            self._waited_for_leader = False
+            proposals.drop_abandoned()
+        if proposals.queued and core.is_leader:
+            self._before_batch()
+            self._propose_entries()
+            self._in_flight.append(core.last_index)
+        else:
+            self._propose_entries()
+
+    def _is_window_full(self) -> bool:
+        """While apply lags, a batch counts only until it is committed. Catching up may take minutes after a pause, and
+        the other members need to hear of expired leases and of alarms meanwhile."""
+        done = self._core.committed if self._applies.lags else self._core.applied
+        while self._in_flight and self._in_flight[0] <= done:
+            self._in_flight.popleft()
+        return len(self._in_flight) >= self._max_in_flight
+
+    def _propose_entries(self) -> None:
+        size_bytes = 0
+        while self._proposals.queued and size_bytes < MAX_PROPOSED_BYTES and not self._leaves_to_successor(size_bytes):
+            number, data = self._proposals.take_batch()
+            size_bytes += len(data)
+            try:
+                self._core.propose([data])
+            except ProposalDropped:
+                self._proposals.fail_batch(number, ProposalLost())
+
+    def _leaves_to_successor(self, size_bytes: int) -> bool:
+        """This leader's disk is nearly full. Another member will lead soon, and get what is queued."""
+        core = self._core
+        return core.is_leader and not core.is_quorum and not self._log.has_space_for(size_bytes + MAX_ENTRY_BYTES)
+
+    def on_leader_changed(self) -> None:
+        self._in_flight.clear()
+
+    def on_tick(self, _now: float) -> None:
+        rtt_s = self._network.quorum_rtt_s(self._raft.voters())
+        self._max_in_flight = min(1 + int(rtt_s / RTT_PER_BATCH_S), MAX_BATCHES_IN_FLIGHT)

@@ -1,0 +1,124 @@
+"""Persists what each Ready has to save, in order, and knows whether the WAL has disk space for more."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from raftkv.server.consensus.flusher import Flusher
+from raftkv.server.hooks import Hook
+from raftkv.wal import FlushResult, KernelSync, LogPosition, WalError
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from raftkv.raft import Entry, MemoryStorage, Ready
+    from raftkv.wal import Wal
+
+_log = logging.getLogger(__name__)
+
+FRAME_BYTES: Final = 64
+"""More than what the WAL adds to an entry."""
+
+
+class LogWriter:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, wal: Wal, storage: MemoryStorage, on_failed: Callable[[Exception], None]
+    ) -> None:
+        self._wal = wal
+        self._storage = storage
+        self._on_failed = on_failed
+        self._flusher = Flusher(loop, wal, self._on_flushed, on_failed, KernelSync.open())
+        self._staged: list[Ready] = []
+        """Waiting for the next fsync, in order."""
+        self._syncing: list[Ready] = []
+        """Covered by the fsync in flight. They all come before `_staged`."""
+        self._accepted_bytes = 0
+        """Entries from other members that are not staged yet. Only counted on a full disk."""
+        self.lacks_space = False
+        """The last entries from another member were dropped."""
+        self.staged: Final[Hook[[Sequence[Entry]]]] = Hook()
+        """These entries may be committed later, or be replaced by others."""
+        self.flushed: Final[Hook[[FlushResult]]] = Hook()
+        self.saved: Final[Hook[[Sequence[Ready]]]] = Hook()
+        """These are durable, and in the log in memory."""
+
+    @property
+    def is_syncing(self) -> bool:
+        return self._flusher.busy
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Nothing more may be staged until the fsync in flight has ended."""
+        return self._wal.backlogged
+
+    def stage(self, ready: Ready) -> None:
+        snapshot = ready.snapshot
+        position = None if snapshot is None else LogPosition(snapshot.index, snapshot.term)
+        self._wal.stage(ready.hard_state, ready.entries, position, must_sync=ready.must_sync)
+        self._staged.append(ready)
+        self._accepted_bytes = 0
+        self.staged.emit(ready.entries)
+
+    def flush(self) -> None:
+        """Write what is staged and begin an fsync, unless one is in flight. Call this after taking all Readys."""
+        if not self._wal.backlogged:
+            self._accepted_bytes = 0  # entries that were not staged were duplicates
+        if self._staged and not self._flusher.busy:
+            self._syncing, self._staged = self._staged, []
+            self._flusher.kick()
+
+    def _on_flushed(self, result: FlushResult) -> None:
+        saved, self._syncing = self._syncing, []
+        try:
+            for ready in saved:  # before the core is told, which then forgets its own copy of the entries
+                if ready.hard_state is not None:
+                    self._storage.set_hard_state(ready.hard_state)
+                if ready.snapshot is not None:
+                    self._storage.apply_snapshot(ready.snapshot)
+                self._storage.append(ready.entries)
+            self.flushed.emit(result)
+            self.saved.emit(saved)
+        except Exception as failure:
+            self._on_failed(failure)
+
+    def stop(self, *, flush: bool) -> None:
+        """Wait for the fsync in flight. `flush`: then write what is staged, so that the next start has it. Blocks."""
+        if self._flusher.stop() and self._staged and flush:
+            try:
+                self._wal.flush()
+            except WalError as failure:
+                self._on_failed(failure)
+
+    # --- disk space ---------------------------------------------------------------------------------------------------
+
+    def has_space_for(self, size_bytes: int) -> bool:
+        return not self._wal.preallocate_failed or size_bytes <= self._wal.room_bytes
+
+    def accepts(self, entries: Sequence[Entry]) -> bool:
+        """Whether there is space for entries from another member. If not, the caller drops the message as if the
+        network had lost it, and it is sent again."""
+        if not self._wal.preallocate_failed:
+            self.lacks_space = False
+            return True
+        size_bytes = self._accepted_bytes + sum(each.size_bytes() + FRAME_BYTES for each in entries)
+        lacked_space, self.lacks_space = self.lacks_space, not self.has_space_for(size_bytes)
+        if not self.lacks_space:
+            self._accepted_bytes = size_bytes
+        elif not lacked_space:
+            _log.error("disk full: this member accepts no more log entries until there is space")
+        return not self.lacks_space
+
+    def is_full(self, *, room_was_made: bool = False) -> bool:
+        """Whether the disk is too full for the next WAL segment. If so, try to allocate it again.
+
+        Returns the result of the last attempt. With `room_was_made` the file system is asked instead.
+        """
+        was_full = self._wal.preallocate_failed
+        if was_full:
+            self._wal.retry_preallocation()
+        # This usually follows a flush. A member that started without a spare segment may accept nothing to flush.
+        self._flusher.maintain_log()
+        return was_full and not (room_was_made and self._wal.disk_has_room())

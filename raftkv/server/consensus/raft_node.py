@@ -1,0 +1,112 @@
+"""Raft as the rest of a member uses it: proposals, linearizable reads, and messages of other members.
+
+Every input wakes the Ready loop, which does the resulting work. So the parts that call this need not know that loop.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.raft import LogDamaged
+from raftkv.server.errors import Stopped, TooManyRequests
+from raftkv.server.hooks import Hook
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from raftkv.apply import Applier
+    from raftkv.raft import Message, RawNode
+    from raftkv.server.callbacks import Context, Finish, Read
+    from raftkv.server.consensus.proposals import Proposals
+    from raftkv.server.consensus.reads import Reads
+    from raftkv.server.lifecycle import Lifecycle
+
+
+class RaftNode:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        life: Lifecycle,
+        core: RawNode,
+        proposals: Proposals,
+        reads: Reads,
+        applier: Applier,
+    ) -> None:
+        self.loop: Final = loop
+        self.life: Final = life
+        self.core: Final = core
+        self.proposals: Final = proposals
+        self.reads: Final = reads
+        self.member_id: Final = core.status().id
+        self._applier = applier
+        self.is_awake = False
+        """The Ready loop will run in this iteration of the event loop."""
+        self.woken: Final[Hook[[]]] = Hook()
+
+    def propose(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
+        """Have a request applied by all members; `finish(context, result)` is called later, exactly once. A proposal
+        made without a leader waits for one."""
+        if self.life.stopped.done():
+            finish(context, Stopped())
+        elif self.proposals.add(kind, message, finish, context):
+            self.wake()
+        else:
+            finish(context, TooManyRequests())
+
+    def linearizable(self, read: Read[Context], context: Context) -> None:
+        """Call `read(context, None)` when a read of the local store is linearizable, or `read(context, error)`."""
+        if self.life.stopped.done():
+            read(context, Stopped())
+        elif self.core.is_quorum and self._has_applied_all_acknowledged:
+            read(context, None)
+        else:
+            self.reads.add(read, context)
+            self._start_reads()
+
+    @property
+    def _has_applied_all_acknowledged(self) -> bool:
+        """The only member acknowledges a write after applying it, and what others acknowledged lies before the first
+        entry of its term. So its reads need not wait for a defragmentation, a full disk or a long entry."""
+        return self.core.has_applied_all or (self.is_only_member() and self._applier.term == self.core.term)
+
+    def confirm_leadership(self, read: Read[Context], context: Context) -> None:
+        """Call `read(context, None)` when a majority has said that this member still leads, or `read(context, error)`.
+        Unlike `linearizable` it does not wait until anything is applied, which a defragmentation may delay for long."""
+        if self.life.stopped.done():
+            read(context, Stopped())
+        elif self.core.is_quorum:
+            read(context, None)
+        else:
+            self.reads.add_question(read, context)
+            self._start_reads()
+
+    def _start_reads(self) -> None:
+        self.reads.maybe_start(self.loop.time())
+        self.wake()
+
+    def step(self, message: Message) -> None:
+        """Give the core a message of another member. Raises BadMessage."""
+        try:
+            self.core.step(message)
+        except LogDamaged as damage:
+            self.life.fail(damage)
+        else:
+            self.wake()
+
+    def wake(self) -> None:
+        """Run the Ready loop soon. Call this after changing the core directly; several calls result in one run."""
+        if not self.is_awake:
+            self.is_awake = True
+            self.loop.call_soon(self._on_woken)
+
+    def _on_woken(self) -> None:
+        self.is_awake = False
+        self.woken.emit()
+
+    def voters(self) -> tuple[int, ...]:
+        """As of the last applied entry."""
+        return self._applier.conf_state.voters
+
+    def is_only_member(self) -> bool:
+        conf_state = self._applier.conf_state
+        return conf_state.voters == (self.member_id,) and not conf_state.learners
