@@ -1,6 +1,6 @@
 """A Range in small steps, on one snapshot.
 
-A scan has phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
+A scan has two phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
 remaining keys are only *counted*: with the block counters where a block is completely inside the interval, one by one
 at its edges, and for a past revision also with the events since then, each of which changed the number of live keys by
 a known amount.

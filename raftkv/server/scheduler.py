@@ -15,15 +15,10 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 MAX_SKIPPED: Final = 4
 """Iterations in a row without a step because of urgent work. It slows long work down, but never starves it."""
-
-
-def _repeat(task: Any) -> Job:
-    while task.step():
-        yield None
 
 
 class Signal:
@@ -88,10 +83,10 @@ class Scheduler:
         """Number of jobs that are queued for a step."""
         return len(self._ready)
 
-    def add(self, job: Job | Any) -> None:
+    def add(self, job: Job) -> None:
         """Queue the first step. A generator that is closed before it runs no `finally`, so it must not own anything
         yet."""
-        task = Task(self, _repeat(job) if hasattr(job, "step") else job)
+        task = Task(self, job)
         self._tasks[task] = None
         self.enqueue(task)
 
