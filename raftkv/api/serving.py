@@ -236,7 +236,6 @@ class Serving:
         self._tls = tls
         self._limits = _limits(config)
         self._servers: list[_Server] = []
-        self._talking: list[Listener] = []
         self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
         """Of all client connections, through any URL."""
         self.peer_stats = Stats()
@@ -275,11 +274,6 @@ class Serving:
         fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
         _log.info("ready to serve client requests", extra={"kv": fields})
 
-    def leave(self) -> None:
-        """Send clients their answers now, not at the end of this turn of the loop. Has no effect on grpcio."""
-        for server in self._talking:
-            server.flush()
-
     async def drain(self) -> None:
         """Stop accepting, wait for the calls under way, then close."""
         await asyncio.gather(*(server.drain() for server in self._servers))
@@ -292,8 +286,6 @@ class Serving:
         scheduler = self._scheduler if purpose is Purpose.CLIENT else None
         listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler)
         self._servers.append(listener)
-        if purpose in (Purpose.CLIENT, Purpose.HTTP):
-            self._talking.append(listener)
         for bound in self._bound_urls:
             if bound.purpose is not purpose:
                 continue

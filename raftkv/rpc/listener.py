@@ -154,16 +154,6 @@ class Listener:
             self._handshakes.end("the server is leaving")
         self._check_drained()
 
-    def flush(self) -> None:
-        """Write all output. Runs at the end of each turn of the loop that has any; call it to write earlier."""
-        waiting = self._with_output
-        try:
-            for _ in range(len(waiting)):  # output that appears meanwhile is written in the next turn
-                waiting.popleft().flush()
-        finally:
-            if waiting:
-                self._plan_flush()
-
     # --- what protocols call
 
     def on_output(self, protocol: _ServerProtocol) -> None:
@@ -198,11 +188,18 @@ class Listener:
         """Only one: each would write another part of a long answer in the same turn, and plan the next."""
         if not self._is_flush_planned:
             self._is_flush_planned = True
-            self._loop.call_soon(self._on_flush_due)
+            self._loop.call_soon(self._flush)
 
-    def _on_flush_due(self) -> None:
+    def _flush(self) -> None:
+        """Runs at the end of each loop iteration that has output."""
         self._is_flush_planned = False
-        self.flush()
+        waiting = self._with_output
+        try:
+            for _ in range(len(waiting)):  # output that appears meanwhile is written in the next iteration
+                waiting.popleft().flush()
+        finally:
+            if waiting:
+                self._plan_flush()
 
     def _make_protocol(self) -> _ServerProtocol:
         return _ServerProtocol(self, self._loop, self._context)

@@ -1,4 +1,4 @@
-"""`Listener.flush` writes answers before the current turn of the event loop ends."""
+"""The listener writes the output of all connections once per loop iteration."""
 
 from __future__ import annotations
 
@@ -6,64 +6,23 @@ import asyncio
 import select
 import socket
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any
 
 import pytest
 from helpers.async_waiting import until
 from rpc_kit import LOOPS, EchoService, bound_socket, message, plain_block, request, run_on
-from tls_kit import authority_in, context_of, settings
 
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, frame
 from raftkv.rpc.http2.outbox import TAKE_BYTES
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener
-from raftkv.rpc.tls.contexts import server_tls
 
 CLIENTS = 3
 
 
 def readable(socks: list[socket.socket]) -> int:
     return len(select.select(socks, [], [], 0)[0])
-
-
-@LOOPS
-@pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS"])
-def test_flush_writes_at_once(tmp_path: Path, new_loop: Callable[[], asyncio.AbstractEventLoop], secure: bool) -> None:
-    authority, pair = authority_in(tmp_path)
-
-    def ask(port: int) -> socket.socket:
-        sock = socket.create_connection(("127.0.0.1", port), timeout=10)
-        if secure:
-            sock = context_of(authority).wrap_socket(sock, server_hostname="127.0.0.1")
-        sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        return sock
-
-    async def main() -> None:
-        asked: list[HttpExchange] = []
-        listener = Listener(asyncio.get_running_loop(), {}, asked.append)
-        sock, port = bound_socket()
-        await listener.start(sock, server_tls(settings(authority, pair, wants_client_cert=False)) if secure else None)
-        clients = await asyncio.gather(*(asyncio.to_thread(ask, port) for _ in range(CLIENTS)))
-        await until(lambda: len(asked) == CLIENTS)
-        for client in clients:
-            client.setblocking(False)
-            while secure and readable([client]):  # session tickets
-                with pytest.raises(OSError, match="did not complete"):
-                    client.recv(1)
-        for exchange in asked:
-            exchange.respond(200, (), b"answer")
-        assert readable(clients) == 0, "answers wait for the end of the turn"
-        listener.flush()
-        assert readable(clients) == CLIENTS, "written although the loop has not run"
-        listener.flush()  # without output
-        for client in clients:
-            assert client.recv(1000).endswith(b"answer")
-            client.close()
-        await listener.drain()
-
-    run_on(new_loop, main())
 
 
 def test_an_error_on_one_connection_does_not_delay_the_answers_on_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,9 +39,10 @@ def test_an_error_on_one_connection_does_not_delay_the_answers_on_others(monkeyp
         for exchange in asked:
             exchange.respond(200, (), b"answer")
         monkeypatch.setattr(listener._with_output[0], "_transport", None)
-        with pytest.raises(AttributeError):
-            listener.flush()
-        await asyncio.sleep(0.01)
+        errors: list[BaseException] = []
+        loop.set_exception_handler(lambda _loop, context: errors.append(context["exception"]))
+        await until(lambda: readable(clients) >= CLIENTS - 1)
+        assert [type(error) for error in errors] == [AttributeError]
         assert readable(clients) == CLIENTS - 1
         for client in clients:
             client.close()
