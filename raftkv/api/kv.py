@@ -13,18 +13,11 @@ from raftkv.api.long_call import start_unary
 from raftkv.api.long_read import LongRead
 from raftkv.api.range_stream import RangeStream
 from raftkv.api.registry_counts import ROOT
-from raftkv.api.txn_check import (
-    check_put,
-    check_range,
-    check_txn,
-    deletes_interval,
-    is_guarded_put,
-    is_read_only,
-    is_serializable,
-)
-from raftkv.apply import PUT_OVERHEAD_BYTES, Kind, ReadOnlyTxn, Response, Result, txn_cost
+from raftkv.api.txn_check import TxnSummary, check_put, check_range, is_serializable
+from raftkv.apply import Kind, ReadOnlyTxn, Response, Result, txn_cost
 from raftkv.apply.access import check_range as check_range_access
 from raftkv.apply.access import check_txn as check_txn_access
+from raftkv.apply.quota import put_cost
 from raftkv.apply.work import scans_too_much
 from raftkv.mvcc import MvccError, RangeQuery
 from raftkv.pb import rpc_pb2
@@ -98,19 +91,12 @@ class KV:
         key = request.key
         if key.startswith(ROOT):
             self._puts.note(key, len(message))
-        # The message is a little longer than key and value, and `request.value` would copy the value.
-        if PUT_OVERHEAD_BYTES + len(message) >= self._quota.headroom_bytes and not self._quota.allows(
-            PUT_OVERHEAD_BYTES + len(key) + len(request.value)
-        ):
+        if not self._quota.allows(put_cost(request)):
             self._context.refuse_no_space(call)
-            return
-        # A put with a key and without these flags is valid: most are, and save the call of `check_put`.
-        if not key or request.ignore_value or request.ignore_lease:
-            refused = check_put(request)
-            if refused is not None:
-                refuse(call, refused)
-                return
-        self._context.propose(call, Kind.PUT, message)
+        elif (error := check_put(request)) is not None:
+            refuse(call, error)
+        else:
+            self._context.propose(call, Kind.PUT, message)
 
     def delete_range(self, call: Call, request: rpc_pb2.DeleteRangeRequest, message: bytes) -> None:
         if request.key.startswith(ROOT):
@@ -124,27 +110,24 @@ class KV:
         # A Kubernetes API server writes the one key that it compares, so that key says which resource is meant.
         if request.compare and request.compare[0].key.startswith(ROOT):
             self._txns.note(request.compare[0].key, len(message))
-        if PUT_OVERHEAD_BYTES + len(message) < self._quota.headroom_bytes and is_guarded_put(request):
-            self._context.propose(call, Kind.TXN, message)
-            return
         # etcd asks for space before it validates the request (AL-23).
         if not self._quota.allows(txn_cost(request)):
             self._context.refuse_no_space(call)
             return
-        refused = check_txn(request, self._max_txn_ops)
-        if refused is not None:
-            refuse(call, refused)
-        elif not is_read_only(request):
-            self._propose_txn(call, request, message)
+        summary = TxnSummary(request, self._max_txn_ops)
+        if summary.error is not None:
+            refuse(call, summary.error)
+        elif not summary.is_read_only:
+            self._propose_txn(call, request, message, summary)
         elif is_serializable(request):
             self._on_txn_confirmed((call, request), None)
         else:
             self._linearizable(self._on_txn_confirmed, (call, request))
 
-    def _propose_txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
-        if scans_too_much(self._store, self._backend.read(), request):
+    def _propose_txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes, summary: TxnSummary) -> None:
+        if summary.scans and scans_too_much(self._store, self._backend.read(), request):
             refuse(call, TXN_SCANS_TOO_MUCH)
-        elif deletes_interval(request):
+        elif summary.deletes_interval:
             self._context.propose_deletion(call, Kind.TXN, message)
         else:
             self._context.propose(call, Kind.TXN, message)

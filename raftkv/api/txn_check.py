@@ -8,11 +8,12 @@ counts and fields of the whole tree, then doubled keys in the success branch, th
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from raftkv.api import errors
 from raftkv.api.errors import Status
+from raftkv.apply.txn import needs_value
 from raftkv.pb import rpc_pb2
 
 _Range = rpc_pb2.RangeRequest
@@ -47,77 +48,70 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> Status | None:
 
 
 def check_txn(txn: rpc_pb2.TxnRequest, max_ops: int) -> Status | None:
-    """`max_ops`: of each branch, and of the compares."""
-    return _check_tree(txn, max_ops) or _check_overlap(txn)
+    return TxnSummary(txn, max_ops).error
 
 
-def is_guarded_put(txn: rpc_pb2.TxnRequest) -> bool:
-    """One put behind one compare, and perhaps a range in the other branch: how Kubernetes writes. `check_txn` has
-    nothing to find in it, and takes five times as long."""
-    compares, success, failure = txn.compare, txn.success, txn.failure
-    if len(compares) != 1 or len(success) != 1 or len(failure) > 1 or not compares[0].key:
-        return False
-    operation = success[0]
-    if not operation.HasField("request_put"):
-        return False
-    put = operation.request_put
-    if not put.key or put.ignore_value or put.ignore_lease:
-        return False
-    return not failure or (failure[0].HasField("request_range") and check_range(failure[0].request_range) is None)
+class TxnSummary:
+    """Validates a transaction, and notes in the same pass what it may do in either branch.
 
+    `max_ops`: of each branch, and of the compares. If there is an `error`, the other attributes are incomplete."""
 
-def is_read_only(txn: rpc_pb2.TxnRequest) -> bool:
-    """Whether both branches hold nothing but ranges."""
-    return all(op.HasField("request_range") for branch in (txn.success, txn.failure) for op in branch)
+    __slots__ = ("_writes", "deletes_interval", "error", "scans")
 
+    def __init__(self, txn: rpc_pb2.TxnRequest, max_ops: int) -> None:
+        self._writes = 0
+        """Puts, deletes and nested transactions."""
+        self.deletes_interval = False
+        self.scans = False
+        """It may read far more than its own size: an interval, or values to compare."""
+        self.error = self._check_tree(txn, max_ops)
+        if self.error is None and self._writes > 1:
+            self.error = _check_overlap(txn)
 
-def deletes_interval(txn: rpc_pb2.TxnRequest) -> bool:
-    """Whether it may delete more keys than it names."""
-    return any(_deletes_interval(op) for branch in (txn.success, txn.failure) for op in branch)
+    @property
+    def is_read_only(self) -> bool:
+        return not self._writes
 
+    def _check_tree(self, txn: rpc_pb2.TxnRequest, max_ops: int) -> Status | None:
+        compares, success, failure = txn.compare, txn.success, txn.failure
+        count = max(len(compares), len(success), len(failure))
+        if count > max_ops:
+            return errors.TOO_MANY_OPS
+        for compare in compares:
+            if not compare.key:
+                return errors.EMPTY_KEY
+            if compare.range_end or needs_value(compare):
+                self.scans = True
+        for branch in (success, failure):
+            for op in branch:
+                error = self._check_op(op, max_ops - count)
+                if error is not None:
+                    return error
+        return None
 
-def _deletes_interval(op: rpc_pb2.RequestOp) -> bool:
-    if op.HasField("request_delete_range"):
-        return bool(op.request_delete_range.range_end)
-    return op.HasField("request_txn") and deletes_interval(op.request_txn)
+    def _check_op(self, op: rpc_pb2.RequestOp, ops_left: int) -> Status | None:
+        """`ops_left`: how many operations a nested transaction may have."""
+        field = op.WhichOneof("request")
+        if field is None:
+            return errors.KEY_NOT_FOUND
+        if field == "request_range":
+            if op.request_range.range_end:
+                self.scans = True
+            return check_range(op.request_range)
+        self._writes += 1
+        if field == "request_put":
+            return check_put(op.request_put)
+        if field == "request_txn":
+            return self._check_tree(op.request_txn, ops_left)
+        if op.request_delete_range.range_end:
+            self.scans = self.deletes_interval = True
+        return check_delete_range(op.request_delete_range)
 
 
 def is_serializable(txn: rpc_pb2.TxnRequest) -> bool:
     """Whether all its ranges are. Without any, it is read linearizably; etcd does not do so (TXN-62)."""
     ranges = [op.request_range for branch in (txn.success, txn.failure) for op in branch]
     return bool(ranges) and all(each.serializable for each in ranges)
-
-
-def _check_tree(txn: rpc_pb2.TxnRequest, max_ops: int) -> Status | None:
-    count = max(len(txn.compare), len(txn.success), len(txn.failure))
-    if count > max_ops:
-        return errors.TOO_MANY_OPS
-    for compare in txn.compare:
-        if not compare.key:
-            return errors.EMPTY_KEY
-    for branch in (txn.success, txn.failure):
-        for op in branch:
-            refused = _check_op(op, max_ops - count)
-            if refused is not None:
-                return refused
-    return None
-
-
-def _check_op(op: rpc_pb2.RequestOp, ops_left: int) -> Status | None:
-    """`ops_left`: how many operations a nested transaction may have."""
-    field = op.WhichOneof("request")
-    if field is None:
-        return errors.KEY_NOT_FOUND
-    if field == "request_txn":
-        return _check_tree(op.request_txn, ops_left)
-    return _CHECKS[field](getattr(op, field))
-
-
-_CHECKS: Final[dict[str, Callable[[Any], Status | None]]] = {
-    "request_range": check_range,
-    "request_put": check_put,
-    "request_delete_range": check_delete_range,
-}
 
 
 # --- the same key written twice ---------------------------------------------------------------------------------------

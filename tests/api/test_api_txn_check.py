@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.api import errors
 from raftkv.api.errors import Status
-from raftkv.api.txn_check import _check_overlap, _Intervals, check_txn, is_guarded_put, is_read_only, is_serializable
-from raftkv.apply import PUT_OVERHEAD_BYTES, txn_cost
+from raftkv.api.txn_check import TxnSummary, _check_overlap, _Intervals, check_txn, is_serializable
 from raftkv.pb import rpc_pb2
 
 Op = rpc_pb2.RequestOp
@@ -234,7 +231,7 @@ def test_a_compare_needs_a_key() -> None:
 )
 def test_read_only_is_plain_ranges_in_both_branches(txn: Txn, read_only: bool) -> None:
     """TXN-60: a nested transaction goes through the log even if it only reads."""
-    assert is_read_only(txn) is read_only
+    assert TxnSummary(txn, 128).is_read_only is read_only
 
 
 def test_serializable_only_if_every_range_is_and_there_is_one() -> None:
@@ -245,34 +242,16 @@ def test_serializable_only_if_every_range_is_and_there_is_one() -> None:
     assert not is_serializable(Txn())
 
 
-def test_a_guarded_put_passes_all_checks() -> None:
-    """`is_guarded_put` takes the place of the other checks, so it must never be true where one of them refuses."""
-    rng = random.Random(5)
-    guarded = 0
-    for _ in range(5000):
-        txn = rpc_pb2.TxnRequest()
-        for _ in range(rng.choice([0, 1, 1, 1, 2])):
-            txn.compare.add(key=rng.choice([b"", b"k", b"k"]), mod_revision=3)
-        for branch in (txn.success, txn.failure):
-            for _ in range(rng.choice([0, 1, 1, 2])):
-                branch.append(some_operation(rng))
-        if is_guarded_put(txn):
-            guarded += 1
-            assert check_txn(txn, 1) is None
-            assert not is_read_only(txn)
-            assert txn_cost(txn) <= PUT_OVERHEAD_BYTES + len(txn.SerializeToString())
-    assert guarded > 50
-
-
-def some_operation(rng: random.Random) -> rpc_pb2.RequestOp:
-    key = rng.choice([b"", b"k", b"k", b"l"])
-    return rng.choice(
-        [
-            rpc_pb2.RequestOp(),
-            rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, sort_order=rng.choice([0, 1, 9]))),
-            rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v")),
-            rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v", ignore_value=True)),
-            rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v", lease=7)),
-            rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key)),
-        ]
-    )
+@pytest.mark.parametrize(
+    ("txn", "scans", "deletes_interval"),
+    [
+        (Txn(compare=[rpc_pb2.Compare(key=b"a")], success=[put(b"a"), delete(b"b")], failure=[read()]), False, False),
+        (Txn(compare=[rpc_pb2.Compare(key=b"a", range_end=b"b")]), True, False),
+        (Txn(compare=[rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VALUE)]), True, False),
+        (Txn(failure=[nested([read(range_end=b"b")])]), True, False),
+        (Txn(success=[put(b"x")], failure=[nested([], [delete(b"a", b"b")])]), True, True),
+    ],
+)
+def test_the_summary_finds_scans_in_every_branch(txn, scans, deletes_interval):
+    summary = TxnSummary(txn, 128)
+    assert (summary.error, summary.scans, summary.deletes_interval) == (None, scans, deletes_interval)

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from txn_model import Model
 
-from raftkv.api.txn_check import check_txn, is_read_only
+from raftkv.api.txn_check import TxnSummary, check_txn
 from raftkv.apply import ReadOnlyTxn, in_slices
 from raftkv.apply import read_only_txn as module
 from raftkv.mvcc import MvccError
@@ -148,7 +148,7 @@ def test_read_only_transaction_gives_the_same_answer_as_through_the_log(
 ) -> None:
     """TXN-60: on a snapshot, without an entry."""
     machine, model = shared_machine, prepare(shared_machine)
-    assert is_read_only(request)
+    assert TxnSummary(request, 128).is_read_only
     index = machine.applier.index
     expected = model.txn(request)
     if isinstance(expected, type):
