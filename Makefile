@@ -76,8 +76,8 @@ format: setup   ## Format the sources
 proto: setup    ## Generate raftkv/pb from protos/
 	@$(BIN)/python protos/generate.py
 
-bench: setup    ## Measure raftkv and the real etcd, and print the ratios (BENCH="--help" for more)
-	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench $(BENCH)
+bench: setup    ## Run the reference benchmark beside etcd: up to 20 minutes (needs Go; BENCH="--help" for more)
+	@$(BIN)/python -m bench $(BENCH)
 
 kubernetes: setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/kubernetes.md)
 	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench.kubernetes $(KUBERNETES)

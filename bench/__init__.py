@@ -1,5 +1,5 @@
-"""Benchmarks of raftkv and the real etcd side by side: load generators, suites, and a page of results.
+"""Benchmarks of raftkv beside etcd: see docs/benchmarks.md.
 
-Uses only gRPC and /proc, so it can measure every server with etcd's v3 API. From raftkv it imports the gRPC client, the
-listener (for the null server) and the messages.
+`reference` is the suite behind all published figures, and `scenarios` has the optional ones. Both start their clusters
+with `harness`. `kubernetes` runs a real control plane.
 """

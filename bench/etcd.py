@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import importlib.util
 import os
 import subprocess
@@ -10,10 +11,13 @@ from pathlib import Path
 from typing import Final
 
 from bench.gomodule import BuildError, Module
-from bench.servers import Program, ServerError
+from bench.harness.errors import ServerError
+from bench.harness.servers import Program
 
 VERSION: Final = "3.7.4"
 """Must equal the version in go.mod."""
+BENCHMARK_VERSION: Final = "3.7.3"
+"""Of etcd's `benchmark` tool, which has a module of its own in go.mod. It is linked with the client of VERSION."""
 PACKAGES: Final = {
     "etcd": "go.etcd.io/etcd/server/v3",
     "etcdctl": "go.etcd.io/etcd/etcdctl/v3",
@@ -38,7 +42,7 @@ def etcd_program(path: Path | None = None) -> Program:
     except (OSError, subprocess.SubprocessError) as error:
         raise ServerError(f"cannot run {path}: {error}") from error
     version = said.stdout.partition("\n")[0].rpartition(" ")[2]
-    return Program("etcd", version, (str(path),), "member/snap/db", remark)
+    return Program("etcd", version, (str(path),), remark, is_etcd=True)
 
 
 def etcd_tool(etcd: Program, name: str) -> Path:
@@ -72,3 +76,14 @@ def cache() -> Path:
 def build(name: str) -> Path:
     """Builds one of PACKAGES, or takes it from the cache. Raises BuildError."""
     return _MODULE.build(name, PACKAGES[name])
+
+
+def build_benchmark() -> Path:
+    """Builds etcd's `benchmark` tool, or takes it from the cache. Raises BuildError."""
+    return _MODULE._replace(version=BENCHMARK_VERSION).build("benchmark", "go.etcd.io/etcd/v3/tools/benchmark")
+
+
+def build_load() -> Path:
+    """Builds our load generator, unless the cache has a build of the same sources. Raises BuildError."""
+    sources = b"".join(path.read_bytes() for path in sorted(_MODULE.sources.glob("load/*.go")))
+    return _MODULE.build(f"load-{hashlib.sha256(sources).hexdigest()[:12]}", "./load")

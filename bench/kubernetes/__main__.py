@@ -12,18 +12,18 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.arguments import positive_int
-from bench.comparing import DEFAULT_ROOT
 from bench.etcd import etcd_program
 from bench.gomodule import BuildError
+from bench.harness.arguments import positive_int
+from bench.harness.disk import DEFAULT_ROOT
+from bench.harness.errors import LoadError, ServerError
+from bench.harness.servers import Program, raftkv_program, running
+from bench.harness.status import wait_leader
 from bench.kubernetes import programs
 from bench.kubernetes.check import Check, CheckError
 from bench.kubernetes.client import ApiError
 from bench.kubernetes.controlplane import running_on
 from bench.kubernetes.kubelets import Kubelets
-from bench.load import LoadError
-from bench.servers import Program, ServerError, raftkv_program, running
-from bench.status import wait_leader
 
 NODES = 10
 MOST_PODS = 1000
@@ -71,7 +71,7 @@ def main() -> int:
 
 
 def _survive(built: programs.Programs, directory: Path, replicas: int) -> None:
-    with running((raftkv_program(),), directory / "store", 3) as [cluster]:
+    with running(raftkv_program(), directory / "store", 3) as cluster:
         wait_leader(cluster)
         _say("three members of raftkv serve")
         with running_on(built, cluster, directory / "control-plane") as plane:
@@ -91,7 +91,7 @@ def _create(built: programs.Programs, directory: Path, count: int, rounds: int) 
 
 
 def _create_on(program: Program, built: programs.Programs, directory: Path, count: int) -> tuple[float, float]:
-    with running((program,), directory / "store", 1) as [cluster]:
+    with running(program, directory / "store", 1) as cluster:
         wait_leader(cluster)
         with (
             running_on(built, cluster, directory / "control-plane") as plane,

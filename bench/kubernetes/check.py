@@ -8,11 +8,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from bench.harness.servers import HOST, Cluster, Server
+from bench.harness.status import wait_caught_up, wait_leader
 from bench.kubernetes.client import ApiError, Json
 from bench.kubernetes.controlplane import ControlPlane, wait_for
-from bench.load import close, connect
-from bench.servers import HOST, Cluster, Server
-from bench.status import wait_caught_up, wait_leader
+from bench.load.meter import close, connect
 from raftkv.pb import rpc_pb2
 
 NAMESPACE: Final = "default"
@@ -58,7 +58,7 @@ class Check:
 
         leader.start()
         successor = wait_leader(self._cluster).server
-        wait_caught_up(successor, leader)
+        wait_caught_up(self._cluster, successor, leader)
         self._say(f"{leader.name} is back, and has caught up")
 
         self._must(lambda: self._client.delete(f"{DEPLOYMENTS}/web", {"propagationPolicy": "Foreground"}))

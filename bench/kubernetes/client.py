@@ -11,7 +11,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
-from bench.servers import HOST
+from bench.harness.servers import HOST
 
 Json = dict[str, Any]
 MERGE: Final = "application/merge-patch+json"

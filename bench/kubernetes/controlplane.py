@@ -11,10 +11,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from bench import certificate
+from bench.harness import certificate
+from bench.harness.errors import ServerError
+from bench.harness.servers import ERROR_LOG_BYTES, HOST, STOP_TIMEOUT_S, Cluster, clean_environment, free_ports
 from bench.kubernetes.client import ApiClient, ApiError
 from bench.kubernetes.programs import Programs
-from bench.servers import ERROR_LOG_BYTES, HOST, STOP_TIMEOUT_S, Cluster, ServerError, clean_environment, free_ports
 
 START_TIMEOUT_S: Final = 180.0
 """On two busy cores the first start takes a minute."""

@@ -53,8 +53,8 @@ COST = """
 ## What counting costs
 
 Requests and bytes below `/registry/` are counted by resource, which is the most expensive part: 0.07 µs of CPU to look
-at the key, and 0.3 µs more if it is below `/registry/`. A put takes 25 µs or more ([benchmarks.md](benchmarks.md)), so
-that is at most 0.3 % of the throughput of puts, and at most 1.5 % below `/registry/`. Measured with:
+at the key, and 0.3 µs more if it is below `/registry/`. [benchmarks.md](benchmarks.md) has the CPU time of whole
+requests. Measured with:
 
 ```console
 $ setup='from raftkv.api.registry_counts import MethodCounts, ROOT; count = MethodCounts(); message = bytes(300)'
@@ -64,11 +64,6 @@ $ python3 -m timeit -p -r 15 -s "$setup; key = b'/registry/pods/default/web'" \\
     'if key.startswith(ROOT): count.note(key, len(message))'
 500000 loops, best of 15: 376 nsec per loop
 ```
-
-The difference does not show in a benchmark. In seven alternating rounds of `python -m bench load --workload put
---connections 64 --clients 64 --seconds 4 --server-pid PID` against one member on a busy machine, a put took 51 µs of
-CPU (median), 48 µs with `--prefix /registry/pods/`, and 52 µs with a scrape every second. Rounds of the same kind
-differ by 12 to 18 %.
 """
 
 ABSENT_HEAD = """

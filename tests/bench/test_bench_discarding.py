@@ -5,8 +5,8 @@ from typing import Any
 import hpack
 import pytest
 
-from bench import discarding
-from bench.discarding import DiscardingChannel
+from bench.load import discarding
+from bench.load.discarding import DiscardingChannel
 from raftkv.rpc.codes import Code
 from raftkv.rpc.http2 import frames
 

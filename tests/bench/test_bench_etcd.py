@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench import etcd
-from bench.servers import ServerError
+from bench.harness.errors import ServerError
 
 PROGRAMS = [name for name, package in etcd.PACKAGES.items() if package.startswith("go.etcd.io/etcd/")]
 """Those of etcd itself. bbolt has versions of its own."""
@@ -44,6 +44,8 @@ def test_the_version_is_that_of_the_module() -> None:
     module = (Path(etcd.__file__).parent / "etcd_module" / "go.mod").read_text()
     for name in PROGRAMS:
         assert f"{etcd.PACKAGES[name]} v{etcd.VERSION}" in module
+    assert f"go.etcd.io/etcd/client/v3 v{etcd.VERSION}" in module
+    assert f"go.etcd.io/etcd/v3 v{etcd.BENCHMARK_VERSION}" in module
 
 
 def test_it_is_built_once(go: Path, empty_cache: Path, capsys: pytest.CaptureFixture[str]) -> None:

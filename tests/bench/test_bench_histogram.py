@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.histogram import COARSE_BUCKETS, FINE_BUCKETS, Histogram
+from bench.load.histogram import COARSE_BUCKETS, FINE_BUCKETS, Histogram
 
 
 @given(

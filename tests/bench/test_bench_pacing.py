@@ -1,17 +1,11 @@
-"""Calls by the clock: on a clock that the test turns, and against a server."""
+"""Calls at a fixed rate, on a clock that the test advances."""
 
-import asyncio
-import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 
 import pytest
-from bench_support import null_servers
 
-from bench import pacing
-from bench.load import LoadError, LoadOptions, LoadResult
-from bench.pacing import MAX_BURST_S, Pacer
-from bench.steady import drive_steady
-from raftkv.rpc.codes import Code
+from bench.load import pacing
+from bench.load.pacing import MAX_BURST_S, Pacer
 
 
 class _Clock:
@@ -69,66 +63,3 @@ def test_nothing_is_sent_after_the_stop(monkeypatch: pytest.MonkeyPatch) -> None
     pacer.stop()
     with pytest.raises(AssertionError):
         clock.wake()
-
-
-# --- the steady load
-
-
-def _steady(script: list[str | float], per_s: float = 500) -> list[LoadResult]:
-    """Drive a null server by a script of lines and of seconds to wait."""
-
-    async def lines() -> AsyncIterator[str]:
-        for step in script:
-            if isinstance(step, str):
-                yield step
-            else:
-                await asyncio.sleep(step)
-
-    async def run() -> list[LoadResult]:
-        async with null_servers(1) as (server,):
-            options = LoadOptions("127.0.0.1", server.port, "put", connections=2)
-            return [result async for result in drive_steady(options, per_s, lines())]
-
-    return asyncio.run(run())
-
-
-def test_each_window_counts_only_what_was_answered_in_it() -> None:
-    first, second = _steady(["begin", 0.3, "end", 0.3, f"begin {os.getpid()}", 0.1, "end"])
-    for result, seconds in ((first, 0.3), (second, 0.1)):
-        assert result.errors == {}
-        # Of a noisy machine only the upper bound is sure: what a late generator missed it does not make up for.
-        assert 5 < result.operations <= 500 * result.seconds + 10
-        assert result.seconds >= seconds
-        assert 0 < result.p50_ms <= result.p99_ms
-        assert result.clients == 0
-    assert first.server_cpu is None
-    assert second.server_cpu is not None
-
-
-def test_a_window_that_nobody_asked_for_is_no_result() -> None:
-    assert _steady(["begin", 0.05]) == []
-
-
-def test_failed_puts_of_the_steady_load_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "bench.nullserver.NullServer._put", lambda server, call, message: call.fail(Code.UNAVAILABLE, "no leader")
-    )
-    (result,) = _steady(["begin", 0.1, "end"])
-    assert result.operations == 0
-    assert result.errors["UNAVAILABLE: no leader"] > 0
-
-
-def test_a_steady_load_on_nobody_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def run() -> None:
-        async def none() -> AsyncIterator[str]:
-            return
-            yield
-
-        async with null_servers(1) as (server,):
-            port = server.port
-        async for _ in drive_steady(LoadOptions("127.0.0.1", port, "put"), 10, none()):
-            pass
-
-    monkeypatch.setattr("bench.load.connect.__defaults__", (0.2,))
-    with pytest.raises(LoadError, match="does not serve"):
-        asyncio.run(run())

@@ -5,14 +5,12 @@ from typing import Any
 import pytest
 from bench_support import result
 
-from bench.cases import QUICK
-from bench.registry import messages, scale, sequences
-from bench.registry.driver import Figures
-from bench.registry.messages import ConflictError
-from bench.registry.scale import CALL_BOUND_MS, Scale
-from bench.registry.sequences import EventLeases, Nodes, Pods, Sequence
-from bench.registry.stage import LISTS, ROLLOUT, WRITES, Registry, best_of, rows_of
-from bench.workloads import RANGE_PATH, TXN_PATH
+from bench.load.requests import RANGE_PATH, TXN_PATH
+from bench.scenarios.registry import messages, scale, sequences
+from bench.scenarios.registry.driver import ROLLOUT, WRITES, Attempt, best_of
+from bench.scenarios.registry.messages import ConflictError
+from bench.scenarios.registry.scale import CALL_BOUND_MS, Scale
+from bench.scenarios.registry.sequences import EventLeases, Nodes, Pods, Sequence
 from raftkv.pb import rpc_pb2
 
 KEY = b"/registry/pods/default/web"
@@ -129,8 +127,8 @@ def test_pages_are_of_one_revision_and_leave_nothing_out() -> None:
 # --- what counts
 
 
-def _figures(writes_per_s: float = 100.0, p99_ms: float = 1.0, list_max_ms: float = 1.0, **calls: Any) -> Figures:
-    return Figures(result(p99_ms=p99_ms, **calls), writes_per_s, writes_per_s / 100, list_max_ms / 2, list_max_ms)
+def _figures(writes_per_s: float = 100.0, p99_ms: float = 1.0, list_max_ms: float = 1.0, **calls: Any) -> Attempt:
+    return Attempt(result(p99_ms=p99_ms, **calls), writes_per_s, writes_per_s / 100, list_max_ms)
 
 
 def test_the_highest_rate_within_the_bounds_counts() -> None:
@@ -145,22 +143,7 @@ def test_the_highest_rate_within_the_bounds_counts() -> None:
 def test_a_fixed_rate_is_judged_by_its_times() -> None:
     late = _figures(p99_ms=CALL_BOUND_MS + 1)
     assert best_of(ROLLOUT, [late], SIZE) == late
-    calls, lists, _, writes = rows_of(ROLLOUT, {"etcd": [_figures()], "raftkv": [late]}, SIZE)
-    assert (calls.met, lists.met) == (False, True)
-    assert writes.raftkv == "100/s"  # whether the rate was kept
-
-
-@pytest.mark.parametrize("part", [WRITES, LISTS])
-def test_rates_are_compared_with_etcd(part: Any) -> None:
-    rate, _ = rows_of(part, {"etcd": [_figures(100)], "raftkv": [_figures(210)]}, SIZE)
-    assert rate.ratio == pytest.approx(2.1)
-    assert rate.met
-
-
-def test_the_method_names_the_bounds_and_the_size() -> None:
-    told = Registry().method(QUICK)
-    for words in ("100 nodes and 3,000 pods", "125 ms", "300 ms for a list of all pods"):
-        assert words in told
+    assert not late.is_in_time(SIZE)
 
 
 def test_the_bounds_are_a_part_of_what_kubernetes_promises() -> None:

@@ -21,8 +21,8 @@ from helpers.member_client import MemberClient
 from helpers.processes import RAFTKV, Server
 from helpers.waiting import wait_until
 
-from bench.listing import ListingResult, list_at_once
-from bench.procfs import memory
+from bench.harness.procfs import memory
+from bench.load.listing import ListingResult, list_at_once
 from raftkv.pb import rpc_pb2
 
 pytestmark = pytest.mark.slow

@@ -1,0 +1,1 @@
+"""What all benchmarks share: subjects, clusters, readings from /proc, progress and tables."""

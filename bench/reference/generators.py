@@ -1,0 +1,154 @@
+"""Runs the two Go load generators against a cluster, and reads the servers' CPU time around the measured load."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import resource
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from time import perf_counter
+from typing import Final, NamedTuple
+
+from bench.harness import procfs
+from bench.harness.errors import LoadError
+from bench.harness.servers import Cluster, Server, clean_environment
+from bench.reference.results import Values
+from bench.reference.rows import Plan
+
+ERROR_CHARACTERS: Final = 500
+TOOL_TIMEOUT_S: Final = 120.0
+"""Added to a multiple of the measured time. The tool has no timeouts of its own."""
+MIN_TOOL_OPERATIONS: Final = 1000
+"""With fewer, some clients would have no request."""
+_MARGIN: Final = 1.25
+
+
+class Clocks(NamedTuple):
+    """Seconds of wall-clock and CPU time."""
+
+    wall: float
+    machine: float
+    generator: float
+    members: list[float]
+    loops: list[float]
+
+    @classmethod
+    def read(cls, pids: Sequence[int], generator_s: float) -> Clocks:
+        members, loops = [procfs.cpu_s(pid) for pid in pids], [procfs.main_thread_cpu_s(pid) for pid in pids]
+        return cls(perf_counter(), procfs.machine_cpu_s(), generator_s, members, loops)
+
+    def since(self, began: Clocks) -> Values:
+        members = [now - then for now, then in zip(self.members, began.members, strict=True)]
+        loops = [now - then for now, then in zip(self.loops, began.loops, strict=True)]
+        wall_s, generator_s = self.wall - began.wall, self.generator - began.generator
+        return {
+            "cpu_s": sum(members),
+            "busiest_cpu_s": max(members),
+            "loop_cpu_s": sum(loops),
+            "busiest_loop_cpu_s": max(loops),
+            "generator_cores": generator_s / wall_s,
+            "other_cores": max(self.machine - began.machine - generator_s - sum(members), 0.0) / wall_s,
+        }
+
+
+def run_go_client(binary: Path, cluster: Cluster, leader: Server, plan: Plan, workload: str) -> Values:
+    """Raises LoadError, and OSError if a member has exited."""
+    servers = sorted(cluster.servers, key=lambda server: server is not leader)
+    command = [
+        str(binary),
+        f"-endpoints={','.join(server.url for server in servers)}",
+        *(f"-objects={plan.objects}", f"-duration={plan.seconds:f}s", f"-warmup={plan.warmup_s:f}s"),
+        f"-leader-pid={leader.pid}",
+    ]
+    if cluster.certificate:
+        command += [f"-cert={cluster.certificate.cert}", f"-key={cluster.certificate.key}"]
+    pids = cluster.pids
+    values: Values = {}
+    with (
+        tempfile.TemporaryFile("w+") as errors,
+        subprocess.Popen(
+            [*command, workload], stdout=subprocess.PIPE, stderr=errors, text=True, env=clean_environment()
+        ) as process,
+    ):
+        assert process.stdout is not None
+        try:
+            for line in process.stdout:
+                if line == "begin\n":
+                    began = Clocks.read(pids, procfs.cpu_s(process.pid))
+                elif line == "end\n":
+                    values |= Clocks.read(pids, procfs.cpu_s(process.pid)).since(began)
+                else:
+                    values |= json.loads(line)
+        except BaseException:
+            process.kill()
+            raise
+        if process.wait() != 0:
+            errors.seek(0)
+            raise LoadError(errors.read(ERROR_CHARACTERS).strip() or f"exit code {process.returncode}")
+    return values
+
+
+def run_tool(binary: Path, cluster: Cluster, plan: Plan, arguments: str) -> Values:
+    """One run of etcd's `benchmark` that lasts at least `plan.seconds`. Raises LoadError, OSError.
+
+    The tool takes a number of operations and no duration, so short runs estimate the rate first. They also warm up.
+    """
+    operations = MIN_TOOL_OPERATIONS
+    while (values := _run_tool_once(binary, cluster, plan, arguments, operations))["seconds"] < plan.seconds:
+        # A very short run says little about the rate.
+        next_s = plan.seconds * _MARGIN if values["seconds"] >= plan.warmup_s else plan.warmup_s * 2
+        operations = math.ceil(operations / values["seconds"] * next_s)
+    return values
+
+
+def _run_tool_once(binary: Path, cluster: Cluster, plan: Plan, arguments: str, operations: int) -> Values:
+    endpoints = ",".join(server.url for server in cluster.servers)
+    command = [str(binary), *arguments.split(), f"--total={operations}", f"--endpoints={endpoints}", "--precise"]
+    command.append("--dial-timeout=30s")  # with it, the tool connects before it starts its clock
+    if cluster.certificate:
+        cert, key = cluster.certificate
+        command += [f"--cacert={cert}", f"--cert={cert}", f"--key={key}"]
+    pids, timeout_s = cluster.pids, TOOL_TIMEOUT_S + 10 * plan.seconds
+    began = Clocks.read(pids, _children_cpu_s())
+    try:
+        done = subprocess.run(
+            command, capture_output=True, text=True, env=clean_environment(), timeout=timeout_s, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise LoadError(f"benchmark did not finish within {timeout_s:g} s") from None
+    cpu = Clocks.read(pids, _children_cpu_s()).since(began)
+    if done.returncode != 0:
+        raise LoadError(f"benchmark exited with {done.returncode}: {done.stderr[-ERROR_CHARACTERS:].strip()}")
+    return parse_tool_output(done.stdout, operations) | cpu
+
+
+def parse_tool_output(output: str, operations: int) -> Values:
+    """Raises LoadError unless all operations succeeded. The tool's exit code does not tell."""
+    _, failed, errors = output.partition("Error distribution:")
+    if failed:
+        raise LoadError(f"requests failed: {' '.join(errors.split())[:ERROR_CHARACTERS]}")
+
+    def find(label: str) -> float:
+        found = re.search(rf"^\s*{label}\s+(\d[\d.e+-]*)", output, re.MULTILINE)
+        if found is None:
+            raise LoadError(f"benchmark did not print {label!r}")
+        return float(found[1])
+
+    seconds = find("Total:")
+    if (succeeded := round(find("Requests/sec:") * seconds)) != operations:
+        raise LoadError(f"{succeeded} of {operations} requests succeeded")
+    return {
+        "operations": operations,
+        "seconds": seconds,
+        "p50_ms": find("50% in") * 1000,
+        "p99_ms": find("99% in") * 1000,
+    }
+
+
+def _children_cpu_s() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime

@@ -1,0 +1,121 @@
+"""Presents a run: the full table, the README's summary, and the files that publish them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from bench.harness.errors import BenchError
+from bench.harness.subjects import BUILT_IN
+from bench.harness.table import Figure, comparison, markdown
+from bench.reference.chart import chart
+from bench.reference.figures import BREAK_EVEN, advantage, caveats, figures_of
+from bench.reference.results import Results
+from bench.reference.rows import Plan
+
+RESULTS: Final = Path("bench/results")
+PUBLISHED: Final = RESULTS / "reference.json"
+PAGE: Final = Path("docs/benchmarks.md")
+README: Final = Path("README.md")
+CHART: Final = Path("docs/images/benchmark.svg")
+BEGIN: Final = "<!-- bench:begin -->"
+END: Final = "<!-- bench:end -->"
+SUMMARY_ROWS: Final = ("put", "get", "pages", "update", "memory", "failover")
+"""Fixed, so that a run's results do not choose them. The worst of all other figures is added."""
+
+
+def full_report(results: Results) -> str:
+    plan, machine = results.plan, results.machine
+    figures = [figure for row in plan.chosen_rows for figure in figures_of(results, row)]
+    subjects = (
+        f"{each.name}: {each.version}{f', `{each.remark}`' if each.remark else ''}" for each in results.subjects
+    )
+    generators = ", ".join(f"{name} {version}" for name, version in results.generators.items())
+    notes = [
+        (
+            f"Commit {results.commit}, {results.date}; the run took {results.seconds / 60:.0f} min. {_cluster(plan)},"
+            f" {plan.objects:,} objects; rounds: {plan.rounds} of {plan.seconds:g} s."
+        ),
+        f"{'; '.join(subjects)}; load: {generators}.",
+        (
+            f"{machine.cores} cores of {machine.cpu_model}, {machine.memory_bytes / 2**30:.0f} GiB,"
+            f" Linux {machine.kernel}, {machine.filesystem} (fdatasync: {machine.sync_ms:.2f} ms),"
+            f" Python {machine.python}."
+        ),
+        *caveats(results),
+    ]
+    return comparison(figures, results.names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
+
+
+def summary(results: Results) -> str:
+    """The conditions in one sentence, and seven rows."""
+    plan, (etcd, *ours) = results.plan, results.names
+    by_row = {row.name: figures_of(results, row) for row in plan.chosen_rows}
+    shown = [by_row[name][0] for name in SUMMARY_ROWS]
+
+    def lowest_advantage(figure: Figure) -> float:
+        return min(advantage(figure, subject, etcd) or float("inf") for subject in ours)
+
+    others = (figure for figures in by_row.values() for figure in figures if figure not in shown)
+    shown.append(min(others, key=lowest_advantage))
+    worst = min(shown, key=lowest_advantage)
+    cores = {figures[0].workload: figures[-1] for figures in by_row.values() if figures[-1].metric == BREAK_EVEN}
+    lines = [["", etcd, *(f"raftkv, {subject}" for subject in ours), BREAK_EVEN]]
+    for figure in shown:
+        label = f"{figure.workload}: {figure.metric}{' (our worst figure)' if figure is worst else ''}"
+        own = cores.get(figure.workload)
+        break_even = " / ".join(f"{own.median(subject):.1f}" for subject in ours) if own else ""
+        lines.append([label, *(figure.cell(subject, etcd, spread=False) for subject in results.names), break_even])
+    conditions = (
+        f"{_cluster(plan)} and {plan.objects:,} objects of 10 KB, beside etcd {results.subjects[0].version}, driven by"
+        f" etcd's Go client and `benchmark` tool,\nwith all members and the load sharing {results.machine.cores} cores"
+        f" and one disk (commit {results.commit}; [method and all figures]({PAGE}))."
+    )
+    return f"{conditions}\n\n{markdown(lines, labels=1)}"
+
+
+def generated_files(results: Results, repository: Path) -> dict[Path, str]:
+    """The text that each published file must have. Raises BenchError, OSError."""
+    page = f"![How many times better than etcd each row is]({CHART.relative_to(PAGE.parent)})\n\n{full_report(results)}"
+    return {
+        repository / PAGE: _between_markers(repository / PAGE, page),
+        repository / README: _between_markers(repository / README, summary(results)),
+        repository / CHART: chart(results),
+    }
+
+
+def publish(results: Results, repository: Path) -> list[Path]:
+    """Makes this the reference run. Returns the files that it wrote. Raises BenchError, OSError."""
+    check_publishable(results.plan, results.names, results.commit)
+    if not results.complete or any(each.error for each in results.measurements):
+        raise BenchError("cannot publish a run that is unfinished or has failed measurements")
+    files = generated_files(results, repository)
+    results.save(repository / PUBLISHED)
+    for path, text in files.items():
+        path.write_text(text)
+    return [repository / PUBLISHED, *files]
+
+
+def check_publishable(plan: Plan, subjects: list[str], commit: str) -> None:
+    """Raises BenchError unless this is the reference benchmark, or a longer run of it, on committed sources."""
+    default = Plan()
+    shorter = plan.rounds < default.rounds or plan.seconds < default.seconds or plan.kills < default.kills
+    if shorter or plan._replace(rounds=default.rounds, seconds=default.seconds, kills=default.kills) != default:
+        raise BenchError("cannot publish a run with fewer rows, shorter rounds or another cluster than the default")
+    if tuple(subjects) != BUILT_IN:
+        raise BenchError(f"cannot publish a run of other subjects than {','.join(BUILT_IN)}")
+    if not commit or commit.endswith(".dirty"):
+        raise BenchError("cannot publish a run of uncommitted sources")
+
+
+def _cluster(plan: Plan) -> str:
+    members = {1: "One member", 3: "Three members"}.get(plan.members, f"{plan.members} members")
+    return f"{members} {'with' if plan.tls else 'without'} TLS"
+
+
+def _between_markers(path: Path, text: str) -> str:
+    head, begin, rest = path.read_text().partition(BEGIN)
+    _, end, tail = rest.partition(END)
+    if not (begin and end):
+        raise BenchError(f"{path} lacks the markers {BEGIN} and {END}")
+    return f"{head}{BEGIN}\n{text}\n{END}{tail}"

@@ -1,0 +1,1 @@
+"""Optional benchmarks on one member, which print their results and publish nothing."""

@@ -1,0 +1,172 @@
+"""Scenario: the life of a large store. Fill it, list it in pages, compact it, save it, restart it, and restore it.
+
+Measures one subject after the other, and deletes the data in between. So the disk must hold only one store, and the
+subjects do not share the page cache.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import shutil
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from time import perf_counter
+from typing import Final, NamedTuple, TypeVar
+
+from bench import pods
+from bench.harness import subjects
+from bench.harness.arguments import Commands, positive
+from bench.harness.disk import check_free, scratch
+from bench.harness.errors import LoadError
+from bench.harness.peaks import Peaks, Sampler
+from bench.harness.progress import Steps, progress
+from bench.harness.servers import HOST, NO_QUOTA, Server, running
+from bench.harness.status import wait_leader
+from bench.harness.table import Figure, comparison
+from bench.load.filling import MIXED_BYTES, Mixture, put_objects
+from bench.load.steady import steady_puts
+from bench.scenarios.whole_store import Tool, backup_tool, compact, count_objects, list_pages, start_and_read
+
+T = TypeVar("T")
+
+UPDATED: Final = 10
+"""One in this many objects is written twice, so that the compaction has something to delete."""
+FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START = STEPS = (
+    "fill",
+    "update a tenth",
+    "list in pages",
+    "compact",
+    "snapshot save",
+    "restart",
+    "restart after kill -9",
+    "snapshot restore",
+    "start restored",
+)
+STOP_LIMIT_S: Final = 600.0
+"""Long, because a large store may have much to write. A kill after the timeout would be no normal stop."""
+_LOAD_BEFORE_KILL_S: Final = 5.0
+_DISK_FACTOR: Final = 3
+"""A store of etcd needs about 1.3 times the size of its objects, and a backup needs the same again."""
+_WAL_BYTES: Final = 1_000_000_000
+
+
+class Step(NamedTuple):
+    seconds: float
+    peaks: Peaks
+
+
+def add_commands(commands: Commands) -> None:
+    about = f"a large store on one member: {', '.join(STEPS)}"
+    parser = commands.add_parser("large", help=about, description=f"Measures {about}.")
+    parser.add_argument("--size-gb", type=positive, default=10.0, metavar="GB", help="default %(default)g")
+    subjects.add_options(parser)
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    size_bytes = int(arguments.size_gb * 1e9)
+    print(check_free("large", arguments.data_root, size_bytes * _DISK_FACTOR + _WAL_BYTES), file=sys.stderr)
+    stock = Mixture(max(size_bytes * len(MIXED_BYTES) // sum(MIXED_BYTES), UPDATED))
+    programs = subjects.chosen(arguments)
+    findings: dict[str, dict[str, Step]] = {}
+    try:
+        with progress(len(programs) * len(STEPS)) as steps:
+            for program in programs:
+                with (
+                    scratch(arguments.data_root) as directory,
+                    running(program, directory / "cluster", 1, NO_QUOTA) as cluster,
+                ):
+                    findings[program.name] = _Trial(wait_leader(cluster).server, stock, steps).run()
+    finally:
+        if findings:
+            print(comparison(figures_of(findings), list(findings)))
+    return 0
+
+
+class _Trial:
+    """Runs all steps with one subject."""
+
+    def __init__(self, server: Server, stock: Mixture, steps: Steps) -> None:
+        self._server: Final = server
+        self._stock: Final = stock
+        self._progress: Final = steps
+        self._directory: Final = server.data_dir.parent
+        self._steps: Final[dict[str, Step]] = {}
+        self._activity = ""
+
+    def run(self) -> dict[str, Step]:
+        """Raises LoadError, and ServerError if the server has exited."""
+        server, stock, tool = self._server, self._stock, backup_tool(self._server.program)
+        backup, log = str(self._directory / "backup.db"), self._directory / "tool.log"
+        self._do(FILL, self._putting(stock.pairs()))
+        self._do(UPDATE, self._putting(stock.pairs(version=1, every=UPDATED)))
+        listing = self._do(LIST, lambda: list_pages(server, self._show_count))
+        self._check_whole(listing.number)
+        self._do(COMPACT, lambda: compact(server, listing.revision))
+        self._do(SAVE, Tool((*tool.save, backup, f"--endpoints={server.url}"), server.program, log).run)
+        self._stop()
+        self._do(RESTART, lambda: start_and_read(server))
+        asyncio.run(self._kill_under_load())
+        self._do(RECOVER, lambda: start_and_read(server))
+        self._stop()
+        shutil.rmtree(server.data_dir)
+        restoring = Tool((*tool.restore, backup, *server.founding_flags), server.program, log)
+        self._do(RESTORE, restoring.run, restoring)
+        self._do(START, lambda: start_and_read(server))
+        self._check_whole(count_objects(server))
+        return self._steps
+
+    def _do(self, title: str, work: Callable[[], T], tool: Tool | None = None) -> T:
+        """`tool`: the process whose memory is measured, if it is not the server."""
+        self._activity = f"{self._server.program.name}: {title}"
+        self._progress.working(self._activity)
+        process = tool or self._server
+        with Sampler(lambda: [process.pid] if process.pid else [], self._directory) as sampler:
+            began_s = perf_counter()
+            try:
+                done = work()
+            except LoadError as error:
+                self._server.check_running()
+                raise LoadError(f"{self._activity}: {error}") from None
+            seconds = perf_counter() - began_s
+        self._steps[title] = Step(seconds, sampler.peaks)
+        self._progress.done(f"{self._activity} {seconds:,.1f} s, {sampler.peaks.disk_bytes / 1e9:,.2f} GB on disk")
+        return done
+
+    async def _kill_under_load(self) -> None:
+        """The rate is fixed, so that all subjects have the same amount to recover."""
+        async with steady_puts(HOST, self._server.port, per_s=1000, keys=1000, values=pods.stock(10_000)):
+            await asyncio.sleep(_LOAD_BEFORE_KILL_S)
+            self._server.check_running()
+            self._server.kill()
+
+    def _putting(self, pairs: Iterable[tuple[bytes, bytes]]) -> Callable[[], None]:
+        return lambda: asyncio.run(put_objects(HOST, self._server.port, pairs, self._show_count))
+
+    def _show_count(self, count: int) -> None:
+        self._progress.working(f"{self._activity}, {count:,} objects")
+
+    def _stop(self) -> None:
+        self._server.check_running()
+        self._server.stop(STOP_LIMIT_S)
+
+    def _check_whole(self, number: int) -> None:
+        if number != self._stock.number:
+            raise LoadError(f"{self._server.program.name} has {number:,} of {self._stock.number:,} objects")
+
+
+_METRICS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
+    ("time", " s", lambda step: step.seconds),
+    ("peak disk", " MB", lambda step: step.peaks.disk_bytes / 1e6),
+    ("peak anonymous memory", " MB", lambda step: step.peaks.anon_bytes / 1e6),
+    ("peak resident memory", " MB", lambda step: step.peaks.rss_bytes / 1e6),
+)
+
+
+def figures_of(findings: Mapping[str, Mapping[str, Step]]) -> list[Figure]:
+    return [
+        Figure(title, metric, unit, {subject: [read(steps[title])] for subject, steps in findings.items()})
+        for title in STEPS
+        for metric, unit, read in _METRICS
+    ]

@@ -1,0 +1,186 @@
+"""One API server as its store sees it: a connection for each resource, watches, and calls in sequences."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from time import perf_counter
+from typing import Final, Protocol
+
+from bench.harness.errors import LoadError
+from bench.load.meter import close, connect
+from bench.load.requests import RANGE_PATH, TXN_PATH, WATCH_PATH
+from bench.scenarios.registry import messages
+from bench.scenarios.registry.sequences import PREFIXES, WATCHED, Call, EventLeases, Resource, Sequence
+from raftkv.pb import rpc_pb2
+from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
+from raftkv.rpc.codes import Code, RpcError
+
+CALL_TIMEOUT_S: Final = 60.0
+_LIMITS: Final = CHANNEL_LIMITS._replace(recv_window_bytes=16 << 20)
+"""The window of Go's gRPC client grows to this size during a list."""
+CONFLICT: Final = "an object was not as its last writer had left it"
+_NUMBERS: Final[dict[bytes, Callable[[bytes], int]]] = {
+    TXN_PATH: messages.written_revision,
+    RANGE_PATH: messages.read_revision,
+    messages.GRANT_PATH: messages.granted_lease,
+    messages.REVOKE_PATH: lambda _answer: 0,
+}
+"""Method -> what a sequence wants to know of its answer."""
+
+
+class Listener(Protocol):
+    """Counts what happens."""
+
+    def on_answer(self, call: Call, took_s: float, size_bytes: int) -> None: ...
+
+    def on_error(self, code: Code, text: str) -> None: ...
+
+
+OnEnd = Callable[[bool], None]
+"""Called with False if a call has failed."""
+
+
+class ApiServer:
+    def __init__(self, channels: Iterable[Channel], listener: Listener) -> None:
+        """`channels`: one for each resource."""
+        self.leases: Final = EventLeases()
+        self._channels: Final = list(channels)
+        self._listener: Final = listener
+        self._watches: Final[dict[Resource, _Watch]] = {}
+
+    @classmethod
+    async def connect(cls, host: str, port: int, listener: Listener) -> ApiServer:
+        """Raises LoadError if the server does not answer."""
+        return cls(await connect(host, port, len(Resource), limits=_LIMITS), listener)
+
+    def close(self) -> None:
+        close(self._channels)
+
+    def run(self, sequence: Sequence, on_end: OnEnd) -> None:
+        """Makes the calls of the sequence."""
+        _Running(self._channels, self._listener, sequence, on_end)
+
+    def stream_list(self, resource: Resource, on_end: OnEnd) -> None:
+        """Reads all objects in one stream, as an API server does when it starts."""
+        _StreamedList(self._channels[resource], resource, self._listener, on_end)
+
+    async def watch(self, revision: int) -> None:
+        """Watches all changes from this revision on. Raises LoadError."""
+        for resource in WATCHED:
+            self._watches[resource] = _Watch(self._channels[resource], resource, revision, self._listener)
+        await asyncio.gather(*(watch.created for watch in self._watches.values()))
+
+    def ask_progress(self) -> None:
+        """Asks how far the watch of pods is, as for a list from memory that must not be old."""
+        self._watches[Resource.PODS].ask_progress()
+
+    def watched(self, resource: Resource) -> int:
+        """Number of events that have come."""
+        return self._watches[resource].events
+
+    async def revoke_leases(self) -> None:
+        """Removes the events that have not run out, so that they do not disturb the next measurement."""
+        for lease in self.leases.forget():
+            try:
+                await self._channels[Resource.EVENTS].unary_future(messages.REVOKE_PATH, messages.revoke(lease))
+            except RpcError as error:
+                if error.code is not Code.NOT_FOUND:
+                    raise LoadError(f"a lease could not be revoked: {error}") from None
+
+    async def call(self, path: bytes, message: bytes) -> bytes:
+        """One call that is not measured. Raises LoadError."""
+        try:
+            return await self._channels[Resource.NODES].unary_future(path, message, CALL_TIMEOUT_S)
+        except RpcError as error:
+            raise LoadError(f"{path.decode()} failed: {error}") from None
+
+
+class _Running:
+    """A sequence whose calls are made, each after the answer to the one before."""
+
+    __slots__ = ("_call", "_channels", "_listener", "_on_end", "_sent_s", "_sequence")
+
+    def __init__(self, channels: list[Channel], listener: Listener, sequence: Sequence, on_end: OnEnd) -> None:
+        self._channels = channels
+        self._listener = listener
+        self._sequence = sequence
+        self._on_end = on_end
+        self._make(next(sequence))
+
+    def _make(self, call: Call) -> None:
+        self._call = call
+        self._sent_s = perf_counter()
+        self._channels[call.resource].unary(call.path, call.message, self._on_done, None, CALL_TIMEOUT_S)
+
+    def _on_done(self, _ctx: object, code: Code, text: str, answer: bytes) -> None:
+        took_s = perf_counter() - self._sent_s
+        if code is not Code.OK:
+            self._fail(code, text)
+            return
+        call = self._call
+        try:
+            number = _NUMBERS[call.path](answer)
+        except messages.ConflictError:
+            self._fail(Code.FAILED_PRECONDITION, CONFLICT)
+            return
+        self._listener.on_answer(call, took_s, len(answer))
+        try:
+            following = self._sequence.send(number)
+        except StopIteration:
+            self._on_end(True)
+        else:
+            self._make(following)
+
+    def _fail(self, code: Code, text: str) -> None:
+        self._listener.on_error(code, text)
+        self._on_end(False)
+
+
+class _StreamedList:
+    def __init__(self, channel: Channel, resource: Resource, listener: Listener, on_end: OnEnd) -> None:
+        self._listener: Final = listener
+        self._on_end: Final = on_end
+        call = channel.stream(messages.STREAM_PATH, self, timeout_s=CALL_TIMEOUT_S)
+        call.send(messages.whole_list(PREFIXES[resource]))
+        call.half_close()
+
+    def on_message(self, message: bytes) -> None:
+        """Only the time of the whole list counts."""
+
+    def on_writable(self) -> None:
+        """Nothing to do: only one request is sent."""
+
+    def on_closed(self, code: Code, text: str) -> None:
+        if code is not Code.OK:
+            self._listener.on_error(code, text)
+        self._on_end(code is Code.OK)
+
+
+class _Watch:
+    def __init__(self, channel: Channel, resource: Resource, revision: int, listener: Listener) -> None:
+        self.events = 0
+        self.created: Final[asyncio.Future[None]] = asyncio.get_running_loop().create_future()
+        self._listener: Final = listener
+        self._call: Final = channel.stream(WATCH_PATH, self, (("hasleader", "true"),))
+        self._call.send(messages.watch(PREFIXES[resource], revision))
+
+    def ask_progress(self) -> None:
+        self._call.send(messages.ASK_PROGRESS)
+
+    def on_message(self, message: bytes) -> None:
+        response = rpc_pb2.WatchResponse.FromString(message)
+        self.events += len(response.events)
+        if response.canceled:
+            self.on_closed(Code.CANCELLED, response.cancel_reason)
+        elif response.created:
+            self.created.set_result(None)
+
+    def on_writable(self) -> None:
+        """Nothing to do: only small requests are sent."""
+
+    def on_closed(self, code: Code, text: str) -> None:
+        if self.created.done():
+            self._listener.on_error(code, f"a watch ended: {text}")
+        else:
+            self.created.set_exception(LoadError(f"a watch could not be created: {code.name}: {text}"))

@@ -1,0 +1,137 @@
+"""Operations on a whole store: list it in pages, compact it, start it, save and restore it with its own tools."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench import pods
+from bench.etcd import etcd_tool
+from bench.harness.errors import LoadError
+from bench.harness.servers import REPOSITORY, Program, Server, clean_environment
+from bench.load.requests import prefix_end
+from raftkv.client import Client, EtcdError
+from raftkv.pb import rpc_pb2
+
+PAGE_KEYS: Final = 500
+"""The page size of Kubernetes clients."""
+CALL_LIMIT_S: Final = 3600.0
+ERROR_BYTES: Final = 1000
+START_LIMIT_S: Final = 1200.0
+READ_LIMIT_S: Final = 10.0
+RETRY_S: Final = 0.002
+"""The resolution of the measured start time."""
+
+
+class Listing(NamedTuple):
+    number: int
+    """Number of received keys."""
+    revision: int
+    """The revision of all pages."""
+
+
+def list_pages(server: Server, on_progress: Callable[[int], None]) -> Listing:
+    """Reads all objects with their values. Raises LoadError."""
+    number = revision = 0
+    request = rpc_pb2.RangeRequest(key=pods.PREFIX, range_end=prefix_end(pods.PREFIX), limit=PAGE_KEYS)
+    with _connect(server) as client:
+        while True:
+            # `client.pages` would make Python objects of all keys, and this time is measured.
+            page = client.call("etcdserverpb.KV/Range", request, rpc_pb2.RangeResponse, repeatable=True)
+            revision = request.revision = revision or page.header.revision
+            number += len(page.kvs)
+            on_progress(number)
+            if not page.more:
+                return Listing(number, revision)
+            request.key = page.kvs[-1].key + b"\0"
+
+
+def count_objects(server: Server) -> int:
+    """Raises LoadError."""
+    with _connect(server) as client:
+        return client.count(prefix=pods.PREFIX)
+
+
+def compact(server: Server, revision: int) -> None:
+    """Returns when the old revisions are deleted. Raises LoadError."""
+    with _connect(server) as client:
+        client.compact(revision, physical=True)
+
+
+def start_and_read(server: Server) -> None:
+    """Starts the member, and returns when it serves a linearizable read. Raises LoadError, ServerError."""
+    # Without `require_leader`, a member that has no leader yet responds as soon as it has one.
+    with Client(server.url, timeout=READ_LIMIT_S, require_leader=False) as client:
+        give_up_s = time.monotonic() + START_LIMIT_S
+        server.start()
+        while time.monotonic() < give_up_s:
+            try:
+                found = client.range(pods.key(0), keys_only=True)
+            except EtcdError:
+                server.check_running()
+                time.sleep(RETRY_S)
+                continue
+            if not found:
+                raise LoadError("an acknowledged key is missing")
+            return
+    raise LoadError(f"the server does not serve after {START_LIMIT_S:g} s")
+
+
+@contextmanager
+def _connect(server: Server) -> Iterator[Client]:
+    try:
+        with Client(server.url, timeout=CALL_LIMIT_S) as client:
+            yield client
+    except EtcdError as failure:
+        raise LoadError(str(failure)) from None
+
+
+class BackupTool(NamedTuple):
+    """The beginnings of the commands to save and restore. Then come the file and the flags, which are the same in both
+    programs."""
+
+    save: tuple[str, ...]
+    restore: tuple[str, ...]
+
+
+def backup_tool(program: Program) -> BackupTool:
+    """May build the tools of etcd first. Raises ServerError if there are none."""
+    if program.is_etcd:
+        save, restore = (str(etcd_tool(program, name)) for name in ("etcdctl", "etcdutl"))
+        return BackupTool((save, "snapshot", "save"), (restore, "snapshot", "restore"))
+    if "serve" not in program.command:
+        raise LoadError(f"cannot derive the snapshot commands of {program.name}: its command has no `serve`")
+    own = (*program.command[: program.command.index("serve")], "snapshot")
+    return BackupTool((*own, "save"), (*own, "restore"))
+
+
+class Tool:
+    """A command that runs once."""
+
+    def __init__(self, words: Sequence[str], program: Program, log: Path) -> None:
+        """`program`: whose environment it gets. `log`: file for its output."""
+        self.pid: int | None = None
+        """None before the start."""
+        self._words: Final = words
+        self._environment: Final = {**clean_environment(), **program.environment}
+        self._log: Final = log
+
+    def run(self) -> None:
+        """Returns when it has ended. Raises LoadError if it fails."""
+        with self._log.open("wb") as log:
+            process = subprocess.Popen(
+                self._words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, cwd=REPOSITORY
+            )
+        self.pid = process.pid
+        try:
+            code = process.wait()
+        finally:
+            process.kill()
+            process.wait()
+        if code != 0:
+            said = self._log.read_bytes()[-ERROR_BYTES:].decode("utf-8", "replace").strip()
+            raise LoadError(f"exit code {code}: {said}")

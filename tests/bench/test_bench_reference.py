@@ -1,0 +1,216 @@
+"""The reference benchmark: its arithmetic, its parsing, what it publishes, and one short run."""
+
+import argparse
+import shutil
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from bench.cli import main
+from bench.harness import subjects
+from bench.harness.errors import BenchError, LoadError
+from bench.harness.machine import Machine
+from bench.harness.servers import REPOSITORY
+from bench.reference import report
+from bench.reference.figures import figures_of
+from bench.reference.generators import parse_tool_output
+from bench.reference.results import Measurement, Results, Subject, load
+from bench.reference.rows import ROWS, Plan
+
+ROW = {row.name: row for row in ROWS}
+READINGS = {
+    "operations": 1000,
+    "seconds": 10,
+    "p50_ms": 1,
+    "p99_ms": 5,
+    "pages": 50,
+    "outage_s": 1,
+    "bytes": 5e8,
+    "cpu_s": 6,
+    "busiest_cpu_s": 3,
+    "loop_cpu_s": 4,
+    "busiest_loop_cpu_s": 2,
+    "peak_anonymous_bytes": 1e8,
+    "anonymous_bytes": 1e8,
+    "peak_resident_bytes": 1e9,
+}
+
+
+def run_with(*changes: Measurement) -> Results:
+    """A complete run in which all subjects are equal, except for `changes`."""
+    measurements = {
+        (row.name, subject, number): Measurement(row.name, subject, number, READINGS)
+        for number in (1, 2)
+        for subject in subjects.BUILT_IN
+        for row in ROWS
+    }
+    for change in changes:
+        measurements[change[:3]] = change if change.error else change._replace(values=READINGS | change.values)
+    return Results(
+        commit="abc1234",
+        date="2026-01-01",
+        machine=Machine(2, "a CPU", 2**34, "6.1", "3.11.7", "ext4", 0.2, 0.0),
+        generators={"benchmark": "3.7.3"},
+        plan=Plan(),
+        subjects=[Subject(name, "3.7.4", name == "etcd") for name in subjects.BUILT_IN],
+        measurements=list(measurements.values()),
+        complete=True,
+    )
+
+
+def cells(results: Results, row: str, subject: str) -> dict[str, str]:
+    return {figure.metric: figure.cell(subject, "etcd") for figure in figures_of(results, ROW[row])}
+
+
+def test_figures_are_medians_with_spread_and_ratio() -> None:
+    results = run_with(
+        Measurement("put", "pure", 1, {"operations": 2000, "p99_ms": 2}),
+        Measurement("put", "pure", 2, {"operations": 3000, "p99_ms": 2}),
+    )
+    assert cells(results, "put", "pure") == {
+        "rate": "250/s ±20% (2.50x)",
+        "p99": "2.00 ms ±0% (0.40x)",
+        "CPU per operation": "2,500 µs ±20% (0.42x)",
+        # etcd's busiest member takes 3 ms for an operation, our busiest event loop 1 ms and 2/3 ms.
+        "break-even cores": "3.75 ±20%",
+    }
+    assert cells(results, "put", "etcd")["break-even cores"] == ""
+
+
+def test_one_failed_round_fails_the_row() -> None:
+    results = run_with(Measurement("update", "pure", 2, {}, "a watch was closed"))
+    assert set(cells(results, "update", "pure").values()) == {"failed"}
+    assert "Failed: update, pure, round 2: a watch was closed" in report.full_report(results)
+
+
+def test_an_unfinished_run_can_be_read_and_reported(tmp_path: Path) -> None:
+    results = run_with()
+    for count in (0, 3, len(ROWS) + 1, 4 * len(ROWS)):
+        unfinished = results._replace(measurements=results.measurements[:count], complete=False)
+        unfinished.save(tmp_path / "run.json")
+        assert load(tmp_path / "run.json") == unfinished
+        assert "did not finish" in report.full_report(unfinished)
+
+
+@pytest.mark.parametrize(
+    ("row", "readings", "label"),
+    [
+        ("lease", {"p99_ms": 50}, "lease grant + put: p99"),
+        ("fill", {"seconds": 20}, "fill with 10 KB objects: rate"),
+        ("failover", {"outage_s": 2}, "kill -9 of the leader: time without writes"),
+    ],
+)
+def test_the_summary_has_seven_rows_including_the_worst(row: str, readings: dict[str, float], label: str) -> None:
+    results = run_with(*(Measurement(row, "pure", number, readings) for number in (1, 2)))
+    _header, _rule, *rows = (line for line in report.summary(results).splitlines() if line.startswith("|"))
+    assert len(rows) == 7
+    [worst] = [line for line in rows if "worst" in line]
+    assert label in worst
+
+
+def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:
+    (tmp_path / report.CHART).parent.mkdir(parents=True)
+    for page in (report.PAGE, report.README):
+        (tmp_path / page).write_text(f"before\n{report.BEGIN}\nstale\n{report.END}\nafter\n")
+    report.publish(run_with(), tmp_path)
+    for page in (report.PAGE, report.README):
+        text = (tmp_path / page).read_text()
+        assert (text[:7], text[-6:], "stale" in text, "abc1234" in text) == ("before\n", "after\n", False, True)
+    assert ElementTree.parse(tmp_path / report.CHART).getroot().tag.endswith("svg")
+    assert load(tmp_path / report.PUBLISHED) == run_with()
+
+
+@pytest.mark.parametrize(
+    "results",
+    [
+        run_with(Measurement("put", "etcd", 1, {}, "timed out")),
+        run_with()._replace(complete=False),
+        run_with()._replace(commit="abc1234.dirty"),
+        run_with()._replace(plan=Plan(seconds=2)),
+        run_with()._replace(plan=Plan(tls=False)),
+        run_with()._replace(subjects=run_with().subjects[:2]),
+    ],
+)
+def test_only_the_whole_reference_benchmark_is_published(results: Results, tmp_path: Path) -> None:
+    with pytest.raises(BenchError, match="cannot publish"):
+        report.publish(results, tmp_path)
+
+
+def test_the_docs_match_the_recorded_run() -> None:
+    recorded = REPOSITORY / report.PUBLISHED
+    assert recorded.exists(), "record a run: make bench BENCH=--publish"
+    for path, text in report.generated_files(load(recorded), REPOSITORY).items():
+        assert path.read_text() == text, f'{path} is outdated: make bench BENCH="report --publish"'
+
+
+TOOL_OUTPUT = """
+Summary:
+  Total:\t2.5 secs.
+  Requests/sec:\t400
+
+Latency distribution:
+  50% in 9.5e-05 secs.
+  99% in 0.25 secs.
+  99.9% in 0.5 secs.
+"""
+
+
+def test_the_output_of_the_benchmark_tool_is_parsed() -> None:
+    expected = {"operations": 1000, "seconds": 2.5, "p50_ms": 0.095, "p99_ms": 250}
+    assert parse_tool_output(TOOL_OUTPUT, 1000) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(
+    ("output", "operations", "message"),
+    [
+        (TOOL_OUTPUT + "\nError distribution:\n  [3]\tetcdserver: too many requests\n", 1003, "too many requests"),
+        (TOOL_OUTPUT, 1001, "1000 of 1001"),
+        ("", 1000, "did not print"),
+    ],
+)
+def test_a_run_of_the_tool_with_errors_fails(output: str, operations: int, message: str) -> None:
+    with pytest.raises(LoadError, match=message):
+        parse_tool_output(output, operations)
+
+
+def choose(*words: str) -> list[subjects.Program]:
+    parser = argparse.ArgumentParser()
+    subjects.add_options(parser)
+    return subjects.chosen(parser.parse_args(words))
+
+
+def test_subjects_are_directories_or_commands() -> None:
+    other, tuned = choose(
+        "--subjects=other", f"--subject=tuned=A=1 {REPOSITORY} --list-cache-bytes=0", "--subject=other=B='x y' srv -v"
+    )
+    assert (other.name, other.command, other.environment) == ("other", ("srv", "-v"), {"B": "x y"})
+    assert tuned.command == (sys.executable, "-m", "raftkv", "serve", "--list-cache-bytes=0")
+    assert (tuned.environment["A"], tuned.environment["PYTHONPATH"]) == ("1", str(REPOSITORY))
+
+
+def test_a_directory_without_raftkv_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(BenchError, match="does not contain the package"):
+        choose("--subjects=", f"--subject=old={tmp_path}")
+
+
+def test_each_round_begins_with_the_next_subject() -> None:
+    assert ["".join(subjects.rotated("abc", number)) for number in range(4)] == ["abc", "bca", "cab", "abc"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1500)  # the first run builds etcd and the generators
+@pytest.mark.skipif(shutil.which("go") is None, reason="the reference benchmark needs Go")
+def test_a_short_run_measures_every_row_and_survives_a_broken_subject(tmp_path: Path) -> None:
+    output = tmp_path / "run.json"
+    sizes = ["--rounds=1", "--seconds=0.2", "--objects=600", "--kills=1"]
+    chosen = ["--subjects=etcd,broken,pure", "--subject=broken=false"]
+    assert main([*sizes, *chosen, f"--data-root={tmp_path}", f"--output={output}"]) == 1
+    results = load(output)
+    assert results.complete
+    assert [each.row for each in results.measurements if each.error] == list(ROW)
+    assert {each.subject for each in results.measurements if each.error} == {"broken"}
+    for row in ROWS:
+        assert figures_of(results, row)[0].ratio("pure", "etcd")
+    assert list(tmp_path.iterdir()) == [output]
