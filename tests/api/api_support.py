@@ -251,7 +251,7 @@ class FakeNode:
     def apply(self, *requests: tuple[int, bytes]) -> list[Any]:
         """One entry; its events go to the watchers."""
         index = self.applier.index + 1
-        applied, events = self.applier.apply([Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests))])
+        applied, events, _ = self.applier.apply([Entry(TERM, index, data=encode_batch(MEMBER_ID, index, requests))])
         self.hub.publish(events, self.backend.read())
         return applied[0].results
 

@@ -115,7 +115,7 @@ class ClaimNode(FakeNode):
         batch, self.waiting = self.waiting, []
         index = self.applier.index + 1
         data = encode_batch(MEMBER_ID, index, [(kind, message) for kind, message, _, _ in batch])
-        applied, events = self.applier.apply([Entry(TERM, index, data=data)])
+        applied, events, _ = self.applier.apply([Entry(TERM, index, data=data)])
         for (_, _, finish, context), result in zip(batch, applied[0].results, strict=True):
             finish(context, result)
         if published:

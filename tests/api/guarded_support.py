@@ -19,7 +19,7 @@ from raftkv.api.snapshot import Snapshots
 from raftkv.api.snapshot_sender import SnapshotSender
 from raftkv.api.status import Status
 from raftkv.api.watch import WatchService
-from raftkv.apply import Kind, encode_as_user
+from raftkv.apply import Kind, Response, encode_as_user
 from raftkv.auth import Identity, InvalidAuthToken
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
@@ -111,7 +111,7 @@ class Guarded:
             (result,) = self.node.apply((Kind.AS_USER, request))
         else:
             (result,) = self.node.apply((kind, raw(request)))
-        assert type(result) is tuple, result
+        assert type(result) is Response, result
 
     def grant(self, kind: Any, key: bytes, range_end: bytes = b"") -> None:
         permission = auth_pb2.Permission(permType=kind, key=key, range_end=range_end)

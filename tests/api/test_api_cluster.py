@@ -9,7 +9,7 @@ import pytest
 from api_support import CLUSTER_ID, MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 
 from raftkv.api.cluster import Cluster, are_peer_urls
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response
 from raftkv.membership import Member, MemberNotFound, NotEnoughStarted, PeerURLExists, UnhealthyCluster
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
@@ -147,7 +147,7 @@ def test_an_addition_is_asked_of_the_node_and_answered_with_what_applying_gave(s
     name, asked_urls, is_learner, _, asker = scene.asked[0]
     assert (name, list(asked_urls), is_learner, asker) == ("add", urls, True, call)
     body = raw(rpc_pb2.MemberAddResponse(member=rpc_pb2.Member(ID=5), members=[rpc_pb2.Member(ID=3)]))
-    scene.answer((0, body))
+    scene.answer(Response(0, body))
     response = rpc_pb2.MemberAddResponse.FromString(call.replies[0])
     assert (response.header.member_id, response.header.revision) == (MEMBER_ID, 0)
     assert (response.member.ID, [each.ID for each in response.members]) == (5, [3])
@@ -156,7 +156,7 @@ def test_an_addition_is_asked_of_the_node_and_answered_with_what_applying_gave(s
 def test_a_removal_is_asked_of_the_node(scene: Scene) -> None:
     call = scene.call("member_remove", rpc_pb2.MemberRemoveRequest(ID=9))
     assert scene.asked[0][:2] == ("remove", 9)
-    scene.answer((0, raw(rpc_pb2.MemberRemoveResponse(members=[rpc_pb2.Member(ID=3)]))))
+    scene.answer(Response(0, raw(rpc_pb2.MemberRemoveResponse(members=[rpc_pb2.Member(ID=3)]))))
     assert [each.ID for each in rpc_pb2.MemberRemoveResponse.FromString(call.replies[0]).members] == [3]
 
 

@@ -19,7 +19,7 @@ TARGET = (Code.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
 
 @pytest.fixture(autouse=True)
 def known_version(fake_node: FakeNode) -> None:
-    fake_node.applier.cluster_version = "3.6.0"
+    fake_node.applier.versions.cluster = "3.6.0"
 
 
 def ask(node: FakeNode, action: int, version: str = "") -> Any:
@@ -77,7 +77,7 @@ def test_there_is_nothing_to_cancel_and_that_is_fine(fake_node: FakeNode) -> Non
 
 def test_a_cluster_that_has_no_version_yet(fake_node: FakeNode) -> None:
     """MT-54."""
-    fake_node.applier.cluster_version = ""
+    fake_node.applier.versions.cluster = ""
     unknown = (Code.FAILED_PRECONDITION, "etcdserver: cluster version not found during downgrade")
     assert ask(fake_node, ENABLE, "3.5").failure == unknown
     assert ask(fake_node, CANCEL).failure == unknown

@@ -8,7 +8,7 @@ import pytest
 from api_support import MEMBER_ID, FakeCall, FakeNode, raw
 
 from raftkv.api.hash import Hashes
-from raftkv.apply import Kind, encode_batch
+from raftkv.apply import Kind, Policy, Response, encode_batch
 from raftkv.backend.backend import MAX_PINS
 from raftkv.mvcc import hashkv
 from raftkv.pb import rpc_pb2
@@ -76,7 +76,7 @@ def _answer(node: FakeNode, revision: int) -> rpc_pb2.HashKVResponse:
 def _compact(node: FakeNode, revision: int) -> None:
     """Scheduled; nothing is deleted yet."""
     [result] = node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))))
-    assert type(result) is tuple
+    assert type(result) is Response
 
 
 def _finish(node: FakeNode) -> None:
@@ -142,13 +142,12 @@ def test_a_compaction_in_an_entry_that_is_applied_in_slices_has_the_same_hash(fa
     fake_node.put(*[b"1"] * 3)
     revision = fake_node.store.current_revision
     before = _answer(fake_node, revision)
-    fake_node.applier.max_work = 1
     later = raw(rpc_pb2.PutRequest(key=b"later"))
     requests = [(Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))), (Kind.PUT, later)]
-    fake_node.applier.apply([Entry(1, fake_node.applier.index + 1, data=encode_batch(MEMBER_ID, 1, requests))])
-    long_entry = fake_node.applier.begin_long()
-    while not long_entry.step():
-        pass
+    entry = Entry(1, fake_node.applier.index + 1, data=encode_batch(MEMBER_ID, 1, requests))
+    long_entry = fake_node.applier.apply([entry], Policy(max_work=1)).long_entry
+    assert long_entry is not None
+    run_to_end(long_entry)
     _finish(fake_node)
     after = _answer(fake_node, revision)
     assert (after.hash, after.compact_revision, after.hash_revision) == (before.hash, -1, revision)

@@ -8,7 +8,8 @@ import pytest
 from api_support import MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 
 from raftkv.api.context import REQUEST_HEADER_BYTES
-from raftkv.apply import Kind, in_slices
+from raftkv.apply import Kind
+from raftkv.apply import txn as transactions
 from raftkv.backend.backend import MAX_PINS
 from raftkv.mvcc import scan as scan_module
 from raftkv.pb import rpc_pb2
@@ -216,7 +217,7 @@ def test_a_transaction_that_compares_many_keys_reads_them_in_slices(
     fake_node: FakeNode, kv: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it only reads. Other clients are served in between, and it sees none of their writes."""
-    monkeypatch.setattr(in_slices, "SLICE_KEYS", 2)
+    monkeypatch.setattr(transactions, "SLICE_KEYS", 2)
     fake_node.put(b"a", b"b", b"c", b"d", b"e")
     every_key_is_new = rpc_pb2.Compare(key=b"a", range_end=b"z", target=rpc_pb2.Compare.VERSION, version=1)
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a", range_end=b"z", count_only=True))

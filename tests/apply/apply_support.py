@@ -6,13 +6,14 @@ import os
 import shutil
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from google.protobuf.message import Message
 from helpers.store_check import check
 
-from raftkv.apply import Alarms, Applied, Applier, Kind, encode_batch, encode_member_change
+from raftkv.apply import Alarms, Applied, Applier, Growth, Kind, encode_batch, encode_member_change, reserve_record
 from raftkv.auth import AuthStore
 from raftkv.backend import Backend
 from raftkv.backend.copies.received import Expected, ReceivedStore
@@ -59,18 +60,14 @@ class Machine:
         tables = self.backend.tables
         self.store = Store(tables, block_entries=2)
         self.lessor, self.members, self.alarms = Lessor(tables), Members(tables), Alarms(tables)
-        self.auth = AuthStore(tables)
+        self.auth = AuthStore(tables, partial(reserve_record, self.backend))
+        self.growth = Growth(self.backend, self.store, self.lessor)
         self.applier = Applier(self.backend, self.store, self.lessor, self.members, self.alarms, self.auth)
         self.applier.load()
 
     def apply(self, *requests: Request) -> list[Any]:
-        """Apply an entry with these requests and return its results. If `foresee` was certain of them, it must have
-        been right."""
-        next_entry = self.entry(*requests)
-        foreseen = self.applier.foresee(next_entry, MEMBER_ID)
-        applied, _ = self.applier.apply([next_entry])
-        assert foreseen is None or [foreseen] == applied
-        return applied[0].results
+        """Apply an entry with these requests and return its results."""
+        return self.applier.apply([self.entry(*requests)]).applied[0].results
 
     def entry(self, *requests: Request) -> Entry:
         """The next entry to apply."""
@@ -79,10 +76,10 @@ class Machine:
     def change(self, operation: Change.Operation.ValueType, member_id: int, *peer_urls: str, **options: Any) -> Applied:
         """Apply a membership change."""
         next_entry = change_entry(self.applier.index + 1, operation, member_id, *peer_urls, **options)
-        return self.applier.apply([next_entry])[0][0]
+        return self.applier.apply([next_entry]).applied[0]
 
     def leave_joint(self) -> Applied:
-        return self.applier.apply([leave_entry(self.applier.index + 1)])[0][0]
+        return self.applier.apply([leave_entry(self.applier.index + 1)]).applied[0]
 
     def stored_conf_state(self) -> ConfState:
         return decode_conf_state(self.stored(Meta.CONF_STATE))

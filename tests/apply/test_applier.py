@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -31,8 +30,8 @@ from apply_support import (
 )
 from google.protobuf.message import DecodeError
 
-from raftkv.apply import CORRUPT, NOSPACE, Applied, Applier, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
-from raftkv.apply.applier import COPIES_OF_VALUE, PAGES_PER_REQUEST
+from raftkv.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
+from raftkv.apply.growth import COPIES_OF_VALUE, PAGES_PER_REQUEST, batch_growth
 from raftkv.backend import BackendError, Meta, NoSpaceError
 from raftkv.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
 from raftkv.membership import DataDirectoryChanged, MemberNotFound
@@ -40,62 +39,12 @@ from raftkv.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, t
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
 
-# --- what is certain before -------------------------------------------------------------------------------------------
-
-
-def test_result_of_a_plain_put_is_foreseen(machine: Machine) -> None:
-    machine.apply(put(b"first"))
-    next_entry = machine.entry(put(b"k"))
-    revision = machine.store.current_revision
-    foreseen = machine.applier.foresee(next_entry, MEMBER_ID)
-    assert machine.store.current_revision == revision
-    assert foreseen == Applied(MEMBER_ID, next_entry.index, [(revision + 1, b"")])
-    assert machine.applier.apply([next_entry])[0] == [foreseen]
-
-
-@pytest.mark.parametrize(
-    "requests",
-    [
-        [put(b"k", lease=5)],
-        [put(b"k", prev_kv=True)],
-        [put(b"k", ignore_value=True)],
-        [put(b"k", ignore_lease=True)],
-        [put(b"k"), put(b"l")],
-        [delete(b"k")],
-        [],
-    ],
-    ids=["lease", "previous value", "kept value", "kept lease", "two", "another kind", "none"],
-)
-def test_no_other_result_is_foreseen(machine: Machine, requests: list[Request]) -> None:
-    machine.apply(put(b"k"), grant(5))
-    assert machine.applier.foresee(machine.entry(*requests), MEMBER_ID) is None
-
-
-def test_put_of_another_member_or_in_a_new_term_is_not_foreseen(machine: Machine) -> None:
-    """Headers have the term of the last applied entry (G-12)."""
-    machine.apply(put(b"k"))
-    next_entry = machine.entry(put(b"l"))
-    assert machine.applier.foresee(next_entry, MEMBER_ID + 1) is None
-    assert machine.applier.foresee(replace(next_entry, term=TERM + 1), MEMBER_ID) is None
-    assert machine.applier.foresee(replace(next_entry, index=next_entry.index - 1), MEMBER_ID) is None
-    assert machine.applier.foresee(next_entry, MEMBER_ID) is not None
-
-
-@pytest.mark.parametrize("alarm", [NOSPACE, CORRUPT])
-def test_put_is_not_foreseen_while_an_alarm_is_active(machine: Machine, alarm: int) -> None:
-    machine.apply(put(b"k"))
-    machine.apply(raise_alarm(alarm))
-    assert machine.applier.foresee(machine.entry(put(b"l")), MEMBER_ID) is None
-    machine.apply(disarm(alarm))
-    assert machine.applier.foresee(machine.entry(put(b"l")), MEMBER_ID) is not None
-
-
 # --- each entry once --------------------------------------------------------------------------------------------------
 
 
 def test_results_carry_proposer_and_batch_number(machine: Machine) -> None:
     """RF-54."""
-    applied, _ = machine.applier.apply([machine.entry(put(b"a"), put(b"b"))])
+    applied = machine.applier.apply([machine.entry(put(b"a"), put(b"b"))]).applied
     assert plain(applied) == [(MEMBER_ID, 1, [(2, b""), (3, b"")])]
 
 
@@ -107,12 +56,12 @@ def test_entries_up_to_the_consistent_index_are_skipped(machine: Machine) -> Non
     machine.die()
     assert (machine.applier.index, machine.applier.term) == (3, TERM)
 
-    applied, events = machine.applier.apply(entries)
+    applied, events, _ = machine.applier.apply(entries)
 
     assert [each.number for each in applied] == [4, 5]
     assert [revision for revision, _ in events] == [5, 6]
     assert machine.read(b"k").kvs[0].version == 5
-    assert machine.applier.apply(entries) == ([], [])
+    assert machine.applier.apply(entries) == ([], [], None)
 
 
 def test_aborted_entries_can_be_applied_again(machine: Machine) -> None:
@@ -120,7 +69,7 @@ def test_aborted_entries_can_be_applied_again(machine: Machine) -> None:
     machine.apply(grant(1), put(b"a", lease=1))
     machine.backend.commit()
     entries = [entry(2, [put(b"b", lease=1), revoke(1)]), entry(3, [grant(2), raise_alarm(NOSPACE), put(b"c")])]
-    first = plain(machine.applier.apply(entries)[0])
+    first = plain(machine.applier.apply(entries).applied)
 
     machine.reset()
 
@@ -129,7 +78,7 @@ def test_aborted_entries_can_be_applied_again(machine: Machine) -> None:
     assert 1 in machine.lessor
     assert 2 not in machine.lessor
     assert machine.alarms.active() == []
-    assert plain(machine.applier.apply(entries)[0]) == first
+    assert plain(machine.applier.apply(entries).applied) == first
 
 
 def test_gap_between_entries_is_an_assertion_error(machine: Machine) -> None:
@@ -140,7 +89,7 @@ def test_gap_between_entries_is_an_assertion_error(machine: Machine) -> None:
 def test_first_entry_of_a_leader_changes_only_index_and_term(machine: Machine) -> None:
     """RF-07. Headers show the term (G-12)."""
     machine.apply(put(b"a"))
-    applied, events = machine.applier.apply([Entry(TERM + 1, 2)])
+    applied, events, _ = machine.applier.apply([Entry(TERM + 1, 2)])
     assert (plain(applied), events) == ([(0, 0, [])], [])
     assert (machine.applier.index, machine.applier.term, machine.store.current_revision) == (2, TERM + 1, 2)
 
@@ -221,7 +170,7 @@ def test_refused_request_changes_nothing(machine: Machine, request_: Request, re
     machine.apply(grant(1), put(b"a", lease=1), put(b"b"), compact(2))
     before = machine.content()
 
-    applied, events = machine.applier.apply([machine.entry(request_)])
+    applied, events, _ = machine.applier.apply([machine.entry(request_)])
 
     assert [outcome(result) for result in applied[0].results] == [refusal]
     assert list(events) == []
@@ -251,7 +200,7 @@ def test_revoking_a_lease_deletes_its_keys_in_one_revision(machine: Machine) -> 
     long_keys = [b"m" * 600 + b"2", b"m" * 600 + b"1"]
     machine.apply(grant(1), *(put(key, lease=1) for key in [b"z", *long_keys, b"a"]), put(b"free"))
 
-    applied, events = machine.applier.apply([machine.entry(revoke(1))])
+    applied, events, _ = machine.applier.apply([machine.entry(revoke(1))])
 
     ((revision, changes),) = events
     assert applied[0].results == [(revision, b"")] == [(7, b"")]
@@ -425,7 +374,7 @@ def test_growth_counts_bytes_and_requests_of_all_entries() -> None:
         leave_entry(5),
     ]
     data_bytes = sum(len(each.data) for each in entries)
-    assert Applier.growth(entries) == (COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * 5)
+    assert batch_growth(entries) == (COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * 5)
 
 
 def test_expiry_is_refused_in_a_later_term(machine: Machine) -> None:

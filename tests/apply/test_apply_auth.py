@@ -45,7 +45,17 @@ from auth_requests import (
     turn_on,
 )
 
-from raftkv.apply import AUTH_CHANGES, CLIENT_KINDS, CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
+from raftkv.apply import (
+    AUTH_CHANGES,
+    CLIENT_KINDS,
+    CORRUPT,
+    NOSPACE,
+    CorruptAlarm,
+    Kind,
+    MalformedEntry,
+    NoSpaceAlarm,
+    Response,
+)
 from raftkv.auth import (
     ROOT,
     AuthError,
@@ -190,9 +200,8 @@ def test_allowed_request_has_the_same_result_as_without_authentication(guarded: 
     given = result(guarded, as_user("alice", request_))
     guarded.reset()
     guarded.auth.enabled = False
-    guarded.applier._choose_handlers()
     assert given == result(guarded, request_)
-    assert isinstance(given, tuple)
+    assert isinstance(given, Response)
 
 
 @pytest.mark.parametrize("request_", [each[1] for each in ALICE_MAY_NOT], ids=[each[0] for each in ALICE_MAY_NOT])
@@ -224,7 +233,7 @@ NEED_NO_KEY = {"empty txn", "lease grant", "revoke of a lease without keys", "li
 
 @pytest.mark.parametrize(("name", "request_"), ALICE_MAY, ids=[each[0] for each in ALICE_MAY])
 def test_user_without_a_role_may_only_do_what_needs_none(guarded: Machine, name: str, request_: Request) -> None:
-    allowed = isinstance(result(guarded, as_user("bob", request_)), tuple)
+    allowed = isinstance(result(guarded, as_user("bob", request_)), Response)
     assert allowed == (name in NEED_NO_KEY)
 
 
@@ -235,7 +244,7 @@ def test_request_without_a_user_is_refused(guarded: Machine, name: str, request_
     """AU-37, AU-48."""
     given = result(guarded, as_user("", request_))
     if name == "empty txn":  # as with etcd: it touches no key
-        assert isinstance(given, tuple)
+        assert isinstance(given, Response)
     else:
         assert given is UserEmpty
 
@@ -258,7 +267,7 @@ def test_check_of_a_lease_does_not_read_all_its_keys(guarded: Machine, monkeypat
             yield entry
 
     monkeypatch.setattr(Lessor, "_entries", counted)
-    assert isinstance(result(guarded, as_user("alice", put(b"w/new", lease=3))), tuple)
+    assert isinstance(result(guarded, as_user("alice", put(b"w/new", lease=3))), Response)
     assert len(read) < 10
 
 
@@ -268,13 +277,13 @@ def test_check_of_a_lease_does_not_read_all_its_keys(guarded: Machine, monkeypat
 def test_identity_from_before_a_change_is_refused(guarded: Machine) -> None:
     """AU-49."""
     revision = guarded.auth.revision
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision)), tuple)
+    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision)), Response)
     guarded.apply(as_user(ROOT, add_role("unrelated")))
     writing_txn = txn_of(success=[put_op(b"w/1")])
     for request in (put(b"w/1"), put(b"other"), delete(b"w/1"), writing_txn, grant(9), revoke(1), revoke(3)):
         assert result(guarded, as_user("alice", request, revision)) is AuthOldRevision
     assert result(guarded, as_user(ROOT, put(b"w/1"), revision)) is AuthOldRevision
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision + 1)), tuple)
+    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision + 1)), Response)
 
 
 def test_permission_revoked_earlier_in_the_same_entry_is_gone(guarded: Machine) -> None:
@@ -299,9 +308,9 @@ def test_unknown_user_is_refused(guarded: Machine) -> None:
 
 def test_user_name_may_be_long(guarded: Machine) -> None:
     for request in (add_user(LONG), add_role(LONG), grant_role(LONG, LONG), allow(LONG, READ, b"l")):
-        assert isinstance(result(guarded, as_user(ROOT, request)), tuple)
+        assert isinstance(result(guarded, as_user(ROOT, request)), Response)
     compares = txn_of(compare=[compare(b"l")])
-    assert isinstance(result(guarded, as_user(LONG, compares)), tuple)
+    assert isinstance(result(guarded, as_user(LONG, compares)), Response)
     assert result(guarded, as_user(LONG + "x", compares)) is PermissionDenied
 
 
@@ -329,7 +338,7 @@ def test_requests_of_members_need_no_permissions(guarded: Machine) -> None:
         update_member(MEMBER_ID, "http://elsewhere:2380"),
         expiry,
     ]
-    assert all(isinstance(each, tuple) for each in guarded.apply(*requests))
+    assert all(isinstance(each, Response) for each in guarded.apply(*requests))
     assert guarded.read(b"other").count == 0
 
 
@@ -338,14 +347,14 @@ def test_user_does_not_matter_while_authentication_is_disabled(machine: Machine)
     for user, revision in (("", 0), ("nobody", 0), (LONG, EVER)):
         machine.apply(as_user(user, put(b"k", user[:5].encode()), revision))
         assert machine.read(b"k").kvs[0].value == user[:5].encode()
-    assert isinstance(result(machine, as_user("nobody", add_user("alice"))), tuple)
+    assert isinstance(result(machine, as_user("nobody", add_user("alice"))), Response)
 
 
 def test_enabling_affects_the_next_request_of_the_same_entry(machine: Machine) -> None:
     """AU-10, AU-11."""
     machine.apply(add_user(ROOT), grant_role(ROOT, ROOT))
     results = machine.apply(put(b"k"), enable(), put(b"k"), as_user(ROOT, disable()), put(b"k"))
-    assert [isinstance(each, tuple) for each in results] == [True, True, False, True, True]
+    assert [isinstance(each, Response) for each in results] == [True, True, False, True, True]
     assert outcome(results[2]) is UserEmpty
 
 
@@ -354,7 +363,7 @@ def test_enabling_again_needs_an_administrator(guarded: Machine) -> None:
     assert result(guarded, enable()) is UserEmpty
     assert result(guarded, as_user("alice", enable())) is PermissionDenied
     revision = guarded.auth.revision
-    assert isinstance(result(guarded, as_user(ROOT, enable())), tuple)
+    assert isinstance(result(guarded, as_user(ROOT, enable())), Response)
     assert guarded.auth.revision == revision
 
 
@@ -374,7 +383,7 @@ def test_alarms_are_checked_before_permissions(guarded: Machine) -> None:
     assert result(guarded, as_user("alice", delete(b"w/1"))) is CorruptAlarm
     assert result(guarded, compact(1)) is CorruptAlarm
     for request in (add_user("new"), grant_role("new", "alices"), disable()):
-        assert isinstance(result(guarded, as_user(ROOT, request)), tuple)
+        assert isinstance(result(guarded, as_user(ROOT, request)), Response)
     assert result(guarded, put(b"w/1")) is CorruptAlarm
     assert result(guarded, as_user("", put(b"w/1"))) is CorruptAlarm
 
@@ -415,7 +424,7 @@ def test_invalid_base64_is_refused(machine: Machine, hashed: str) -> None:
     assert user is not None
     assert cert is not None
     assert (user.password, cert.password) == (HASH, b"")
-    assert isinstance(result(machine, change_password("cert", hashed)), tuple)
+    assert isinstance(result(machine, change_password("cert", hashed)), Response)
 
 
 def test_grant_without_a_permission_is_refused(machine: Machine) -> None:
@@ -492,7 +501,7 @@ def test_users_and_roles_are_there_after_a_restart(guarded: Machine, again: Call
     again(guarded)
     assert (guarded.auth.enabled, guarded.auth.revision) == (True, revision)
     assert result(guarded, put(b"w/1")) is UserEmpty
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"))), tuple)
+    assert isinstance(result(guarded, as_user("alice", put(b"w/1"))), Response)
     assert result(guarded, as_user("alice", put(b"r/1"))) is PermissionDenied
 
 
@@ -504,7 +513,7 @@ def test_users_and_roles_come_with_a_snapshot(guarded: Machine) -> None:
         other.install_copy_of(guarded)
         assert other.auth.user_names() == ["admin", "alice", "bob", ROOT]
         assert result(other, put(b"w/1")) is UserEmpty
-        assert isinstance(result(other, as_user("alice", put(b"w/1"))), tuple)
+        assert isinstance(result(other, as_user("alice", put(b"w/1"))), Response)
         assert result(other, as_user("alice", put(b"r/1"))) is PermissionDenied
     finally:
         other.close()

@@ -355,7 +355,7 @@ def test_every_result_follows_the_rules(log: list[list[Step]]) -> None:
     model = Model()
     with machines(1) as (machine,):
         for steps, one in zip(log, to_entries(log), strict=True):
-            results = machine.applier.apply([one])[0][0].results
+            results = machine.applier.apply([one]).applied[0].results
             verdicts = [outcome(each) if isinstance(each, Exception) else None for each in results]
             assert verdicts == [step.run(model) for step in steps]
         expected = (model.on, model.revision, model.users, model.roles)
@@ -373,14 +373,14 @@ def test_batches_and_crashes_do_not_change_the_results(
     """RF-50, RF-52: the same results, tables and state hash."""
     entries = to_entries(log)
     with machines(2) as (steady, mortal):
-        expected, _ = steady.applier.apply(entries)
+        expected = steady.applier.apply(entries).applied
         for each in entries[:died_after]:
             mortal.applier.apply([each])
             if each.index in commits:
                 mortal.backend.commit()
         mortal.die()
         survived = mortal.applier.index
-        replayed, _ = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :])
+        replayed = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
         assert plain(replayed) == plain(expected[survived:])
         assert steady.content() == mortal.content()
         assert steady.applier.state_hash == mortal.applier.state_hash

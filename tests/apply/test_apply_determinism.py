@@ -26,7 +26,7 @@ def apply_one_by_one(machine: Machine, entries: Sequence[Entry], commits: set[in
     """Commits after the entries with these indexes."""
     applied: list[Applied] = []
     for each in entries:
-        applied += machine.applier.apply([each])[0]
+        applied += machine.applier.apply([each]).applied
         if each.index in commits:
             machine.backend.commit()
     return applied
@@ -48,7 +48,7 @@ def assert_same_state(one: Machine, other: Machine) -> None:
 def test_batches_and_commits_do_not_change_the_results(entries: list[Entry], commits: set[int]) -> None:
     """RF-52: two members apply the same log in different groups."""
     with machines(2) as (one, other):
-        in_one_go, _ = one.applier.apply(entries)
+        in_one_go = one.applier.apply(entries).applied
         one_by_one = apply_one_by_one(other, entries, commits)
         assert plain(in_one_go) == plain(one_by_one)
         assert_same_state(one, other)
@@ -67,7 +67,7 @@ def test_crash_at_any_point_does_not_change_the_results(
         survived = mortal.applier.index
         assert survived == max((index for index in commits if index <= len(before)), default=0)
 
-        replayed, _ = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :])
+        replayed = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
 
         assert plain(before) == plain(expected[: len(before)])
         assert plain(replayed) == plain(expected[survived:])

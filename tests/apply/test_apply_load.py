@@ -167,7 +167,7 @@ def test_both_members_continue_in_the_same_way(both: tuple[Machine, Machine]) ->
     ]
     for make in more:
         following = make(new.applier.index + 1)
-        assert plain(old.applier.apply([following])[0]) == plain(new.applier.apply([following])[0])
+        assert plain(old.applier.apply([following]).applied) == plain(new.applier.apply([following]).applied)
         assert old.applier.state_hash == new.applier.state_hash
     assert old.content() == new.content()
     old.die()
@@ -186,7 +186,7 @@ def test_any_history_can_be_replaced(past: list[Entry], log: list[Entry], more: 
         new.backend.commit()
         old.install_copy_of(new)
         following = [_moved(each, len(log)) for each in more]
-        assert plain(old.applier.apply(following)[0]) == plain(new.applier.apply(following)[0])
+        assert plain(old.applier.apply(following).applied) == plain(new.applier.apply(following).applied)
         assert old.applier.hashes.between(len(log), 99) == new.applier.hashes.between(len(log), 99)
         assert old.content() == new.content()
         assert old.applier.conf_state == new.applier.conf_state

@@ -11,37 +11,45 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from test_apply_determinism import assert_same_state, machines
 
-from raftkv.apply import Applied, Kind, ReadOnlyTxn, applier, in_slices
+from raftkv.apply import Applied, Kind, Policy, ReadOnlyTxn, applier
+from raftkv.apply import txn as transactions
 from raftkv.lease import lessor
 from raftkv.mvcc import frame_cache, writer
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
+from raftkv.steps import run_to_end
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c", b"l" * 600 + b"1", b"l" * 600 + b"2", b"z"]
 
 
-def apply_in_steps(machine: Machine, entries: list[Entry], *, die_after: int | None = None) -> list[Applied]:
+def apply_in_steps(
+    machine: Machine, entries: list[Entry], max_work: int, *, die_after: int | None = None
+) -> list[Applied]:
     """die_after: crash after this many steps. The machine then has the state of its last checkpoint."""
     applied: list[Applied] = []
     steps = 0
     while machine.applier.index < entries[-1].index:
         index = machine.applier.index
-        applied += machine.applier.apply(entries)[0]
-        if machine.applier.long_entry is None:
+        progress = machine.applier.apply(entries, Policy(max_work))
+        applied += progress.applied
+        if progress.long_entry is None:
             assert machine.applier.index > index, "the next entry would wait for ever"
             continue
         before = seen(machine)
-        work = machine.applier.begin_long()
-        while steps != die_after and not work.step():
+        while steps != die_after:
+            try:
+                next(progress.long_entry)
+            except StopIteration as end:
+                applied.append(end.value.applied)
+                break
             assert seen(machine) == before
             machine.backend.commit()
             machine.backend.pin().close()
             assert seen(machine) == before
             steps += 1
-        if steps == die_after:
+        else:
             machine.crash()
-            return applied
-        applied.append(work.applied)
+            break
     return applied
 
 
@@ -55,9 +63,9 @@ def seen(machine: Machine) -> object:
 @pytest.fixture(scope="module", autouse=True)
 def small_slices() -> object:
     with pytest.MonkeyPatch.context() as patch:
-        for module in (writer, lessor, in_slices):
+        for module in (writer, lessor, transactions):
             patch.setattr(module, "SLICE_KEYS", 1)
-        patch.setattr(applier, "SLICE_REQUESTS", 2)
+        patch.setattr(applier, "STEP_WORK", 2)
         patch.setattr(frame_cache, "SMALLEST_RUN_BYTES", 1)
         yield
 
@@ -66,10 +74,9 @@ def small_slices() -> object:
 @given(entries=logs(KEYS), max_work=st.integers(0, 6))
 def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> None:
     with machines(2) as (one, other):
-        in_one_go, _ = one.applier.apply(entries)
-        other.applier.max_work = max_work
+        in_one_go = one.applier.apply(entries).applied
         other.store.frame_cache = frame_cache.FrameCache(10_000)
-        assert plain(apply_in_steps(other, entries)) == plain(in_one_go)
+        assert plain(apply_in_steps(other, entries, max_work)) == plain(in_one_go)
         assert_same_state(one, other)
         assert one.store.follows_36 == other.store.follows_36
         assert seen(one) == seen(other), "lists had read the state before"
@@ -82,9 +89,8 @@ def test_crash_between_two_steps_leaves_nothing_of_the_entry(
 ) -> None:
     with machines(2) as (steady, mortal):
         steady.applier.apply(entries)
-        mortal.applier.max_work = max_work
         mortal.backend.make_durable()
-        apply_in_steps(mortal, entries, die_after=die_after)
+        apply_in_steps(mortal, entries, max_work, die_after=die_after)
         mortal.applier.apply(entries)
         assert_same_state(steady, mortal)
 
@@ -101,16 +107,15 @@ def test_long_entry_follows_the_cluster_version(version: bytes) -> None:
         entry(3, [refused]),
     ]
     with machines(2) as (one, other):
-        in_one_go, _ = one.applier.apply(entries)
-        other.applier.max_work = 3
-        assert plain(apply_in_steps(other, entries)) == plain(in_one_go)
+        in_one_go = one.applier.apply(entries).applied
+        assert plain(apply_in_steps(other, entries, 3)) == plain(in_one_go)
         assert_same_state(one, other)
 
 
 @pytest.mark.parametrize("with_values", [False, True])
 def test_requests_that_read_large_values_are_long(monkeypatch: pytest.MonkeyPatch, with_values: bool) -> None:
     """Reading 20 of these takes as long as deleting hundreds of keys."""
-    monkeypatch.setattr(in_slices, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
     value = random.Random(1).randbytes(50_000)
     read = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=not with_values)
     write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))
@@ -122,16 +127,12 @@ def test_requests_that_read_large_values_are_long(monkeypatch: pytest.MonkeyPatc
     with machines(2) as (one, other):
         one.applier.apply([filled])
         other.applier.apply([filled])
-        other.applier.max_work = 100
         for index, request in enumerate(requests, 2):
-            in_one_go, _ = one.applier.apply([entry(index, [request])])
-            applied, _ = other.applier.apply([entry(index, [request])])
-            assert (other.applier.long_entry is not None) == with_values
-            if with_values:
-                work = other.applier.begin_long()
-                while not work.step():
-                    pass
-                applied = [work.applied]
+            in_one_go = one.applier.apply([entry(index, [request])]).applied
+            applied, _, long_entry = other.applier.apply([entry(index, [request])], Policy(max_work=100))
+            assert (long_entry is not None) == with_values
+            if long_entry is not None:
+                applied = [run_to_end(long_entry).applied]
             assert plain(applied) == plain(in_one_go)
         assert_same_state(one, other)
 
@@ -142,7 +143,7 @@ def test_entry_is_long_if_its_requests_return_large_values_of_single_keys(
     monkeypatch: pytest.MonkeyPatch, deletes: bool
 ) -> None:
     """As when many clients lose a race for a large object, and each gets its new state."""
-    monkeypatch.setattr(in_slices, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
     keys = [b"k%02d" % number for number in range(20)]
     is_new = rpc_pb2.Compare(target=rpc_pb2.Compare.VERSION)
     requests = []
@@ -155,23 +156,19 @@ def test_entry_is_long_if_its_requests_return_large_values_of_single_keys(
     value = random.Random(1).randbytes(50_000)
     entries = [entry(1, [put(key, value) for key in keys]), entry(2, requests)]
     with machines(2) as (one, other):
-        in_one_go, _ = one.applier.apply(entries)
-        other.applier.max_work = 100
-        applied, _ = other.applier.apply(entries)
-        assert other.applier.long_entry is entries[1]
-        work = other.applier.begin_long()
-        steps = 1
-        while not work.step():
-            steps += 1
-        assert steps > 5, "not all the rest in one step"
-        assert plain([*applied, work.applied]) == plain(in_one_go)
+        in_one_go = one.applier.apply(entries).applied
+        first = other.applier.apply(entries, Policy(max_work=100))
+        assert (other.applier.index, first.long_entry is not None) == (1, True)
+        for _ in range(5):
+            assert next(first.long_entry, "done") is None, "not all the rest in one step"
+        assert plain([*first.applied, run_to_end(first.long_entry).applied]) == plain(in_one_go)
         assert_same_state(one, other)
 
 
 def test_values_of_an_interval_are_compared_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Large ones take longer than the same number of keys."""
-    monkeypatch.setattr(in_slices, "SLICE_KEYS", 1000)
-    monkeypatch.setattr(in_slices, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "SLICE_KEYS", 1000)
+    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
     compare = rpc_pb2.Compare(key=b"k", range_end=b"l", target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.GREATER)
     with machines(1) as (machine,):
         machine.applier.apply([entry(1, [put(b"k%02d" % number, bytes(50_000)) for number in range(20)])])
@@ -191,7 +188,6 @@ def test_transaction_is_long_if_only_all_its_parts_together_are() -> None:
         entry(2, [txn(rpc_pb2.TxnRequest(compare=[compare], success=[delete_all]))]),
     ]
     with machines(2) as (one, other):
-        in_one_go, _ = one.applier.apply(entries)
-        other.applier.max_work = len(KEYS)
-        assert plain(apply_in_steps(other, entries)) == plain(in_one_go)
+        in_one_go = one.applier.apply(entries).applied
+        assert plain(apply_in_steps(other, entries, len(KEYS))) == plain(in_one_go)
         assert_same_state(one, other)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from apply_support import Machine, Request, delete, grant, put, raw, revoke, txn
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, batch_growth
 from raftkv.mvcc.blocks import Blocks
 from raftkv.pb import rpc_pb2
 
@@ -75,8 +75,8 @@ def test_a_delete_that_has_room_can_be_applied(monkeypatch: pytest.MonkeyPatch, 
             apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
         machine.backend.commit()
         entry = machine.entry(delete(b"0", b"\x00"))
-        value_bytes, pages = machine.applier.growth([entry])
-        machine.backend.check_batch(value_bytes, pages + machine.applier.extra_pages([entry]))
+        value_bytes, pages = batch_growth([entry])
+        machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
         with monkeypatch.context() as full:
             full.setattr(os, "posix_fallocate", _no_space)
             apply(machine, delete(b"0", b"\x00"))
@@ -98,8 +98,8 @@ def test_the_end_of_a_lease_that_has_room_can_be_applied(monkeypatch: pytest.Mon
             apply(machine, *(put(b"long%03d" % number + b"k" * 400, b"", lease=1) for number in range(at, at + 50)))
             machine.backend.commit()
         entry = machine.entry(revoke(1))
-        value_bytes, pages = machine.applier.growth([entry])
-        machine.backend.check_batch(value_bytes, pages + machine.applier.extra_pages([entry]))
+        value_bytes, pages = batch_growth([entry])
+        machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
         with monkeypatch.context() as full:
             full.setattr(os, "posix_fallocate", _no_space)
             apply(machine, revoke(1))
@@ -115,8 +115,8 @@ def test_room_for_the_end_of_a_lease_depends_only_on_its_keys(
     """A leader asks for hundreds of expired leases at once, and the store may have millions of keys."""
     apply(machine, grant(1), put(b"k", lease=1), put(b"other"))
     monkeypatch.setattr(Blocks, "key_bytes", None)
-    assert machine.applier.pages_of_request(*revoke(1)) > 0
-    assert machine.applier.pages_of_request(*revoke(2)) == 0, "there is no such lease"
+    assert machine.growth.pages_of_request(*revoke(1)) > 0
+    assert machine.growth.pages_of_request(*revoke(2)) == 0, "there is no such lease"
 
 
 @pytest.mark.parametrize("in_txn", [False, True])
@@ -143,11 +143,11 @@ def test_puts_that_have_room_can_be_applied(
             for each in requests
         )
     )
-    value_bytes, pages = machine.applier.growth([entry])
-    machine.backend.check_batch(value_bytes, pages + machine.applier.extra_pages([entry]))
+    value_bytes, pages = batch_growth([entry])
+    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
     monkeypatch.setattr(os, "posix_fallocate", _no_space)
     machine.backend.reserve_batch(value_bytes, pages)
-    assert not any(isinstance(each, Exception) for each in machine.applier.apply([entry])[0][0].results)
+    assert not any(isinstance(each, Exception) for each in machine.applier.apply([entry]).applied[0].results)
 
 
 def _no_space(*_: int) -> None:
@@ -157,5 +157,5 @@ def _no_space(*_: int) -> None:
 def apply(machine: Machine, *requests: Request) -> None:
     """Apply entries as a member does."""
     entry = machine.entry(*requests)
-    machine.backend.reserve_batch(*machine.applier.growth([entry]))
+    machine.backend.reserve_batch(*batch_growth([entry]))
     machine.applier.apply([entry])

@@ -3,13 +3,25 @@
 import pytest
 from apply_support import MEMBER_ID, TERM, Machine, delete, put, txn
 
-from raftkv.apply import HASHED_RESPONSES, LOCAL_RESPONSES, Kind, ReadOnlyTxn, ResponseTooLarge, encode_batch, work
-from raftkv.apply.in_slices import SLICE_KEYS
+from raftkv.apply import (
+    HASHED_RESPONSES,
+    LOCAL_RESPONSES,
+    Kind,
+    Policy,
+    ReadOnlyTxn,
+    Response,
+    ResponseTooLarge,
+    encode_batch,
+    work,
+)
+from raftkv.apply import applier as applier_module
 from raftkv.apply.read_only_txn import TooManyRanges
 from raftkv.apply.responder import UNLIMITED
+from raftkv.apply.txn import SLICE_KEYS
 from raftkv.mvcc import FutureRevisionError, Writer
 from raftkv.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from raftkv.raft import Entry
+from raftkv.steps import run_to_end
 
 VALUE_BYTES = 100_000
 KEYS = [b"k%d" % number for number in range(6)]
@@ -39,16 +51,20 @@ LARGE = {
 }
 
 
+class Member(Machine):
+    def __init__(self, policy):
+        super().__init__()
+        self.policy = policy
+
+
 @pytest.fixture
 def member():
     machines = []
 
     def member(limit_bytes, max_work=None):
-        machine = Machine()
+        machine = Member(Policy(max_work, lambda _batch: limit_bytes))
         machines.append(machine)
         machine.apply(*(put(key, key * (VALUE_BYTES // 2)) for key in KEYS))
-        machine.applier.max_response_bytes = lambda _batch: limit_bytes
-        machine.applier.max_work = max_work
         return machine
 
     yield member
@@ -59,13 +75,8 @@ def member():
 def apply(machine, *requests, batch_format=LOCAL_RESPONSES):
     applier = machine.applier
     entry = Entry(TERM, applier.index + 1, data=encode_batch(MEMBER_ID, 1, requests, batch_format))
-    applied, _ = applier.apply([entry])
-    if applied:
-        return applied[0].results
-    long_entry = applier.begin_long()
-    while not long_entry.step():
-        pass
-    return long_entry.applied.results
+    applied, _, long_entry = applier.apply([entry], machine.policy)
+    return (applied[0] if long_entry is None else run_to_end(long_entry).applied).results
 
 
 @pytest.mark.sources
@@ -94,8 +105,8 @@ def test_the_limit_is_for_the_whole_entry_but_small_responses_always_fit(member)
     machine = member(250_000)
     small = txn(ops(WRITE, RequestOp(request_range=RangeRequest(key=b"x"))))
     results = apply(machine, *[txn(ops(nested(GET)))] * 4, small)
-    assert [type(each) for each in results] == [tuple, tuple, ResponseTooLarge, ResponseTooLarge, tuple]
-    assert type(apply(machine, txn(ops(nested(GET))))[0]) is tuple
+    assert [type(each) for each in results] == [Response, Response, ResponseTooLarge, ResponseTooLarge, Response]
+    assert type(apply(machine, txn(ops(nested(GET))))[0]) is Response
 
 
 def test_a_follower_rejects_a_txn_whose_range_it_does_not_read(member):
@@ -114,15 +125,14 @@ def test_a_follower_rejects_a_txn_whose_range_it_does_not_read(member):
     ],
     ids=["puts that keep a value", "the same in a txn", "compares of a value"],
 )
-def test_small_requests_on_large_values_count_as_work(member, requests):
+def test_small_requests_on_large_values_count_as_work(member, monkeypatch, requests):
+    monkeypatch.setattr(applier_module, "STEP_WORK", VALUE_BYTES // work.BYTES_PER_KEY)
     machine, reference = member(0, max_work=2 * VALUE_BYTES // work.BYTES_PER_KEY), member(0)
     entry = Entry(TERM, machine.applier.index + 1, data=encode_batch(MEMBER_ID, 1, requests, LOCAL_RESPONSES))
-    applied, events = machine.applier.apply([entry])
+    applied, events, long_entry = machine.applier.apply([entry], machine.policy)
     assert not applied
     assert len(events) <= 2
-    long_entry, steps = machine.applier.begin_long(), 1
-    while not long_entry.step():
-        steps += 1
+    steps = 1 + len(list(long_entry))
     assert steps >= len(KEYS)
     apply(reference, *requests)
     assert machine.applier.state_hash == reference.applier.state_hash
@@ -137,18 +147,16 @@ def test_small_requests_on_large_values_count_as_work(member, requests):
     ids=["compares", "ranges"],
 )
 def test_many_short_scans_do_not_run_in_one_step(member, short_scan):
-    applier, scans = member(UNLIMITED, max_work=0).applier, 1000
+    machine, scans = member(UNLIMITED, max_work=0), 1000
     data = encode_batch(MEMBER_ID, 1, [txn(ops(*[short_scan] * scans))], LOCAL_RESPONSES)
-    applier.apply([Entry(TERM, applier.index + 1, data=data)])
-    long_entry, steps = applier.begin_long(), 1
-    while not long_entry.step():
-        steps += 1
+    progress = machine.applier.apply([Entry(TERM, machine.applier.index + 1, data=data)], machine.policy)
+    steps = 1 + len(list(progress.long_entry))
     assert steps >= scans * len(KEYS) // SLICE_KEYS
 
 
 def test_the_new_format_is_used_only_while_all_members_read_it(member):
     machine = member(0)
-    assert machine.applier.batch_format == HASHED_RESPONSES
+    assert machine.applier.versions.batch_format == HASHED_RESPONSES
     for version, shown, batch_format in (
         (b"3.7.1", "3.7.0", LOCAL_RESPONSES),
         (b"3.7.0", "3.7.0", HASHED_RESPONSES),
@@ -157,7 +165,7 @@ def test_the_new_format_is_used_only_while_all_members_read_it(member):
         machine.apply((Kind.CLUSTER_VERSION, version))
         machine.backend.commit()
         machine.die()
-        assert (machine.applier.cluster_version, machine.applier.batch_format) == (shown, batch_format)
+        assert (machine.applier.cluster_version, machine.applier.versions.batch_format) == (shown, batch_format)
 
 
 def test_a_read_only_txn_begins_no_range_past_its_limit(member):

@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 from txn_model import Model
 
 from raftkv.api.txn_check import TxnSummary, check_txn
-from raftkv.apply import ReadOnlyTxn, in_slices
+from raftkv.apply import ReadOnlyTxn
 from raftkv.apply import read_only_txn as module
+from raftkv.apply import txn as txn_module
 from raftkv.mvcc import MvccError
 from raftkv.mvcc import scan as scan_module
 from raftkv.pb import rpc_pb2
@@ -194,7 +195,7 @@ def test_read_only_transaction_in_steps_reads_one_state(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scan_module, "SLICE_KEYS", slice_keys)
         patch.setattr(module, "MAX_WALKS", max_walks)
-        patch.setattr(in_slices, "SLICE_KEYS", slice_keys)
+        patch.setattr(txn_module, "SLICE_KEYS", slice_keys)
         scan = begin_reading(machine, request)
         steps = scan.steps()
         next(steps, None)

@@ -9,7 +9,7 @@ import pytest
 from apply_support import Machine, entry, put
 from helpers.waiting import wait_until
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Policy
 from raftkv.mvcc import Compressor
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
@@ -60,15 +60,14 @@ def history() -> list[Entry]:
 
 def stored(entries: list[Entry], compression: EarlyCompression | None, *, wait: bool) -> tuple[list, int]:
     """The rows of `events`, and the state hash."""
-    machine = Machine()
+    machine, policy = Machine(), Policy(take_prepared=None if compression is None else compression.take)
     try:
         if compression is not None:
-            machine.applier.take_prepared = compression.take
             compression.begin(entries)
             if wait:
                 wait_for(compression)
         for each in entries:
-            machine.applier.apply([each])
+            machine.applier.apply([each], policy)
         txn = machine.backend.begin_write()
         return list(txn.cursor(machine.backend.tables.events)), machine.applier.state_hash
     finally:

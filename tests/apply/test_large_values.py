@@ -6,35 +6,13 @@ import random
 
 import pytest
 from apply_support import Machine, put
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftkv.apply import Kind, encode_as_user, large_values
-from raftkv.apply.large_values import plain_value_at
 from raftkv.auth import NO_IDENTITY
 from raftkv.mvcc.frames import put_frame, put_head_bytes, value_fields
 from raftkv.pb import rpc_pb2
 
 LARGE = b'{"kind": "Pod"}, ' * 300
-
-
-@given(
-    st.builds(
-        rpc_pb2.PutRequest,
-        key=st.binary(min_size=1, max_size=200),
-        value=st.binary(max_size=40).map(lambda seed: seed + bytes(2000)),
-        lease=st.sampled_from([0, 0, 7, 1 << 40]),
-        prev_kv=st.booleans(),
-    )
-)
-def test_a_plain_put_is_read_without_parsing(request_: rpc_pb2.PutRequest) -> None:
-    message = request_.SerializeToString()
-    value_at = plain_value_at(message)
-    is_plain = len(request_.key) < 128 and not request_.lease and not request_.prev_kv
-    assert bool(value_at) == is_plain
-    if is_plain:
-        assert message[value_at:] == request_.value
-        assert message[2 : 2 + message[1]] == request_.key
 
 
 @pytest.mark.parametrize("lease", [0, 5, 1 << 50])

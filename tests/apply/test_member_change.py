@@ -25,7 +25,7 @@ from apply_support import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, encode_member_change
+from raftkv.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, Response, encode_member_change
 from raftkv.apply.member_change import decode_member_change
 from raftkv.backend import BackendError, Meta
 from raftkv.membership import (
@@ -139,7 +139,7 @@ def test_applied_has_the_proposer_and_the_change_for_raft(machine: Machine) -> N
         change_entry(4, Change.ADD, 8, EIGHT),
         entry(5, [put(b"b")]),
     ]
-    applied, events = machine.applier.apply(entries)
+    applied, events, _ = machine.applier.apply(entries)
     assert [(each.proposer, each.number, len(each.results)) for each in applied] == [
         (MEMBER_ID, 1, 1),
         (MEMBER_ID, 2, 1),
@@ -358,7 +358,7 @@ def test_members_and_configuration_always_match(
             next_entry = change_entry(index, step[0], step[1], *urls, transition=transition)
         else:
             next_entry = leave_entry(index)
-        ((applied,), _) = machine.applier.apply([next_entry])
+        [applied] = machine.applier.apply([next_entry]).applied
 
         if applied.change is not None:
             conf_of_core = apply_change(conf_of_core, applied.change)
@@ -377,8 +377,8 @@ def test_limit_of_learners_comes_with_the_entry(machine: Machine) -> None:
     first = encode_member_change(MEMBER_ID, 1, peer_pb2.MemberChange.ADD_LEARNER, 8, [EIGHT], max_learners=1)
     second = encode_member_change(MEMBER_ID, 2, peer_pb2.MemberChange.ADD_LEARNER, 9, [NINE], max_learners=1)
     index = machine.applier.index
-    applied, _ = machine.applier.apply([conf_entry(index + 1, first), conf_entry(index + 2, second)])
-    assert type(applied[0].results[0]) is tuple
+    applied = machine.applier.apply([conf_entry(index + 1, first), conf_entry(index + 2, second)]).applied
+    assert type(applied[0].results[0]) is Response
     assert isinstance(applied[1].results[0], TooManyLearners)
     assert applied[1].change is None
     assert machine.applier.conf_state.learners == (8,)

@@ -29,7 +29,7 @@ from apply_support import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import NoSpaceAlarm, RecentHashes, first_difference
+from raftkv.apply import NoSpaceAlarm, RecentHashes, Response, first_difference
 from raftkv.apply.state_hash import NO_EVENTS, mix, sum_of
 from raftkv.backend import Meta
 from raftkv.backend.schema import REVISION_BYTES, pack_u64
@@ -48,24 +48,24 @@ EVENT = (b"k", b"\x12\x03\x0a\x01k", None)
 OTHER_EVENT = (b"k", b"\x12\x03\x0a\x01l", None)
 
 MIXED: list[tuple[Any, ...]] = [
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b"")]),
-    (2, 5, 3, 9, [(9, [EVENT])], [(9, b"")]),
-    (1, 6, 3, 9, [(9, [EVENT])], [(9, b"")]),
-    (1, 5, 4, 9, [(9, [EVENT])], [(9, b"")]),
-    (1, 5, 3, 10, [(9, [EVENT])], [(9, b"")]),
-    (1, 5, 3, 9, [(9, [OTHER_EVENT])], [(9, b"")]),
-    (1, 5, 3, 9, [(9, [EVENT, EVENT])], [(9, b"")]),
-    (1, 5, 3, 9, [], [(9, b"")]),
-    (1, 5, 3, 9, [(9, [EVENT])], [(8, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b"")]),
+    (2, 5, 3, 9, [(9, [EVENT])], [Response(9, b"")]),
+    (1, 6, 3, 9, [(9, [EVENT])], [Response(9, b"")]),
+    (1, 5, 4, 9, [(9, [EVENT])], [Response(9, b"")]),
+    (1, 5, 3, 10, [(9, [EVENT])], [Response(9, b"")]),
+    (1, 5, 3, 9, [(9, [OTHER_EVENT])], [Response(9, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT, EVENT])], [Response(9, b"")]),
+    (1, 5, 3, 9, [], [Response(9, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(8, b"")]),
     (1, 5, 3, 9, [(9, [EVENT])], []),
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b"a")]),
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b"a"), (9, b"")]),
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b""), (9, b"a")]),
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b""), (9, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b"a")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b"a"), Response(9, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b""), Response(9, b"a")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b""), Response(9, b"")]),
     (1, 5, 3, 9, [(9, [EVENT])], [LeaseNotFound("one text")]),
     (1, 5, 3, 9, [(9, [EVENT])], [NoSpaceAlarm()]),
-    (1, 5, 3, 9, [(9, [EVENT])], [(9, b""), NoSpaceAlarm()]),
-    (1, 5, 3, 9, [(9, [EVENT])], [NoSpaceAlarm(), (9, b"")]),
+    (1, 5, 3, 9, [(9, [EVENT])], [Response(9, b""), NoSpaceAlarm()]),
+    (1, 5, 3, 9, [(9, [EVENT])], [NoSpaceAlarm(), Response(9, b"")]),
 ]
 
 
@@ -93,9 +93,9 @@ def test_hash_values_never_change() -> None:
     """Members of different versions compare their hashes. If these numbers changed, they would consider each other
     corrupt."""
     assert f"{hash_of(0, 1, 1, 1, [], []):016x}" == "eef1e9fcd7664c5e"
-    results = [(2, b"x"), (3, b""), NoSpaceAlarm()]
+    results = [Response(2, b"x"), Response(3, b""), NoSpaceAlarm()]
     assert f"{hash_of(7, 2**40, 3, 2**62, [(2, [EVENT])], results):016x}" == "deb61814774a3b81"
-    large = [(9, b"a" * 3000), (9, b""), (9, b"b")]
+    large = [Response(9, b"a" * 3000), Response(9, b""), Response(9, b"b")]
     assert f"{hash_of(7, 8, 2, 9, [], large):016x}" == "3ac657a7e8175a67"
 
 
@@ -343,9 +343,9 @@ def test_skipped_request_changes_the_hash(lost: Request, at_once: bool) -> None:
     lessor = twins.two.lessor
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Writer, "put", lambda *_: None)
-        patch.setattr(Writer, "delete_range", lambda *_: [])
+        patch.setattr(Writer, "delete_in_steps", lambda *_: [])
         patch.setattr(lessor, "grant", lambda _, _lease_id, ttl_s: ttl_s)
-        patch.setattr(lessor, "revoke", lambda *_: [])
+        patch.setattr(lessor, "revoke_in_steps", lambda *_: [])
         twins.two.applier.apply([entry(2, [lost])])
     assert twins.agree() is not at_once
     for each in (twins.one, twins.two):
@@ -415,7 +415,7 @@ def effects(machine: Machine, entries: Sequence[Entry]) -> list[Any]:
     """All visible effects of each entry."""
     seen = []
     for each in entries:
-        ((applied,), events) = machine.applier.apply([each])
+        [applied], events, _ = machine.applier.apply([each])
         told = [(revision, [change[1] for change in changes]) for revision, changes in events]
         results = [outcome(result) for result in applied.results]
         is_change = each.type is EntryType.CONF_CHANGE

@@ -16,7 +16,7 @@ from raftkv.api.admission import RefusedStream
 from raftkv.api.audit import recorder
 from raftkv.api.audit.calls import AuditedCall, Subject, audited
 from raftkv.api.audit.recorder import AuditRecorder
-from raftkv.api.audit.requests import asked, put_key, written
+from raftkv.api.audit.requests import asked, written
 from raftkv.api.audit.writer import LOST, RECORDS, Lines, Writer
 from raftkv.api.methods import method_rows
 from raftkv.config.model import AuditConfig, LogRotation
@@ -117,7 +117,11 @@ PUT = rpc_pb2.PutRequest(key=b"a", value=b"v").SerializeToString()
 )
 def test_the_key_of_a_put_is_the_one_that_is_written(message: bytes, key: bytes) -> None:
     """To protobuf a field may come twice, and the last one counts."""
-    assert put_key(message) == rpc_pb2.PutRequest.FromString(message).key == key
+    records: list[Any] = []
+    kept: Any = SimpleNamespace(add=records.append)
+    call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply=lambda _: None)
+    AuditedCall(Subject("etcdserverpb.KV/Put", rpc_pb2.PutRequest, kept), call, message).reply(ANSWER)
+    assert [record[-1] for record in records] == [key]
 
 
 @pytest.mark.parametrize(("succeeded", "keys"), [(True, [b"a"]), (False, [b"b"])])

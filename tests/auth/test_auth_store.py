@@ -14,6 +14,7 @@ from raftkv.auth import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
+    AuthStore,
     InvalidAuthManagement,
     PermissionNotGranted,
     RoleEmpty,
@@ -394,7 +395,8 @@ def test_damaged_records_are_refused(disk: Disk, table: str, key: bytes, value: 
 
 def test_before_write_is_called_for_each_record(disk: Disk) -> None:
     sizes: list[int] = []
-    disk.auth.before_write = sizes.append
+    disk.auth = AuthStore(disk.tables, sizes.append)
+    disk.load_into(disk.auth)
     disk.add_role("r", permission(READ, b"a" * 1000))
     disk.add_user("alice", "r")
     disk.add_user("bob", "r")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from helpers.store_writes import new_writer
+
 from raftkv.backend import Backend
 from raftkv.bbolt.reader import BboltReader
 from raftkv.etcdfiles.snapshot import SnapshotProcess
@@ -35,7 +37,7 @@ class Member:
     def overwrite(self, first: int, count: int) -> None:
         self.backend.reserve(4 * count * VALUE_BYTES + (4 << 20))
         txn = self.backend.begin_write()
-        writer = self.store.writer(txn)
+        writer = new_writer(self.store, txn)
         for number in range(first, first + count):
             writer.begin()
             writer.put(b"%d" % (number % KEYS), os.urandom(VALUE_BYTES))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import lmdb
 import pytest
+from helpers.store_writes import revoke_lease
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -109,11 +110,11 @@ def test_revoke_returns_keys_of_any_length_in_order(disk: Disk, lessor: Lessor) 
         lessor.attach(disk.txn, key, 7)
     lessor.attach(disk.txn, b"other", 8)
     assert lessor.keys(disk.txn, 7) == sorted(keys)
-    assert lessor.revoke(disk.txn, 7) == sorted(keys)
+    assert revoke_lease(lessor, disk.txn, 7) == sorted(keys)
     assert 7 not in lessor
     assert lessor.keys(disk.txn, 8) == [b"other"]
     with pytest.raises(LeaseNotFound):
-        lessor.revoke(disk.txn, 7)
+        revoke_lease(lessor, disk.txn, 7)
 
 
 def test_keys_are_listed_in_slices(disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,8 +131,8 @@ def test_revoke_keeps_keys_that_have_moved_to_another_lease(disk: Disk, lessor: 
     lessor.grant(disk.txn, 7, 10)
     lessor.grant(disk.txn, 8, 10)
     lessor.move(disk.txn, [(b"k", 0, 7), (b"free", 0, 7), (b"k", 7, 8), (b"free", 7, 0), (b"k", 8, 8)])
-    assert lessor.revoke(disk.txn, 7) == []
-    assert lessor.revoke(disk.txn, 8) == [b"k"]
+    assert revoke_lease(lessor, disk.txn, 7) == []
+    assert revoke_lease(lessor, disk.txn, 8) == [b"k"]
 
 
 def test_negative_and_positive_ids_do_not_share_keys(disk: Disk, lessor: Lessor) -> None:
@@ -220,7 +221,7 @@ def test_expired_lease_is_reported_again_after_seven_seconds(disk: Disk, lessor:
     assert lessor.expired(5.0) == [7]
     assert lessor.expired(11.9) == []
     assert lessor.expired(12.0) == [7]
-    lessor.revoke(disk.txn, 7)
+    revoke_lease(lessor, disk.txn, 7)
     assert lessor.expired(100.0) == []
     assert lessor.next_deadline_s(100.0) is None
 
@@ -261,7 +262,7 @@ def test_lease_that_ran_out_unheard_can_be_renewed(disk: Disk, lessor: Lessor) -
 def test_lease_revoked_before_its_time_started_never_expires(disk: Disk, lessor: Lessor) -> None:
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 7, 5)
-    lessor.revoke(disk.txn, 7)
+    revoke_lease(lessor, disk.txn, 7)
     assert lessor.expired(1.0) == lessor.expired(100.0) == []
     assert lessor.next_deadline_s(100.0) is None
 
@@ -270,7 +271,7 @@ def test_id_of_a_revoked_lease_can_be_used_again(disk: Disk, lessor: Lessor) -> 
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 7, 5)
     assert lessor.next_deadline_s(0.0) == 5.0
-    lessor.revoke(disk.txn, 7)
+    revoke_lease(lessor, disk.txn, 7)
     lessor.grant(disk.txn, 7, 50)
     assert lessor.expired(0.0) == lessor.expired(49.0) == []
     assert lessor.expired(50.0) == [7]
@@ -315,7 +316,7 @@ def test_stale_heap_entries_are_removed(disk: Disk, lessor: Lessor) -> None:
     for lease_id in range(1, 2000):
         lessor.grant(disk.txn, lease_id, 10**9)
         assert lessor.expired(0.0) == []
-        lessor.revoke(disk.txn, lease_id)
+        revoke_lease(lessor, disk.txn, lease_id)
     assert lessor._clock is not None
     assert len(lessor._clock._deadlines._heap) < 200
     assert len(lessor._clock._checkpoints._heap) < 200
@@ -333,13 +334,13 @@ def test_a_new_leader_starts_the_times_of_many_leases_in_slices(
     assert len(lessor._clock._deadlines._heap) == 1
     assert lessor.ids(0.0) == [5, 2, 3, 4, 1]
     assert [lessor.remaining_s(lease_id, 0.0) for lease_id in (5, 2, 1)] == [10, 20, 400]
-    lessor.revoke(disk.txn, 3)
+    revoke_lease(lessor, disk.txn, 3)
     assert lessor.renew(1, 5.0) == 400
     assert lessor.renew(2, 5.0) == 20
     for lease_id, expires_s in ((5, 11.0), (2, 25.0), (4, 41.0)):
         assert lessor.expired(expires_s - 0.1) == []
         assert lessor.expired(expires_s) == [lease_id]
-        lessor.revoke(disk.txn, lease_id)
+        revoke_lease(lessor, disk.txn, lease_id)
     assert lessor.due_checkpoints(305.0) == [(1, 100)]
 
 
@@ -399,7 +400,7 @@ def test_revoked_lease_is_not_checkpointed(disk: Disk, lessor: Lessor) -> None:
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 2, 1000)
     assert lessor.due_checkpoints(0.0) == []
-    lessor.revoke(disk.txn, 2)
+    revoke_lease(lessor, disk.txn, 2)
     assert lessor.due_checkpoints(400.0) == []
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import lmdb
 import pytest
+from helpers.store_writes import revoke_lease
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -68,9 +69,9 @@ class LessorBesideModel(RuleBasedStateMachine):
         with self.env.begin(write=True) as txn:
             if lease_id not in self.ttls:
                 with pytest.raises(LeaseNotFound):
-                    self.lessor.revoke(txn, lease_id)
+                    revoke_lease(self.lessor, txn, lease_id)
                 return
-            keys = self.lessor.revoke(txn, lease_id)
+            keys = revoke_lease(self.lessor, txn, lease_id)
             self.lessor.move(txn, [(key, lease_id, 0) for key in keys])
         assert keys == self.keys_of(lease_id)
         for key in keys:
@@ -119,7 +120,7 @@ class LessorBesideModel(RuleBasedStateMachine):
         """After another `load`, the changes of the aborted transaction are gone."""
         txn = self.env.begin(write=True)
         if lease_id in self.ttls:
-            self.lessor.revoke(txn, lease_id)
+            revoke_lease(self.lessor, txn, lease_id)
         else:
             self.lessor.grant(txn, lease_id, 5)
         txn.abort()

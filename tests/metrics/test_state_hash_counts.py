@@ -11,10 +11,10 @@ from raftkv.server.cluster.divergence import Divergence
 def test_checks_and_differences() -> None:
     hashes = {5: 55, 6: 66}
     applier: Any = SimpleNamespace(index=6, hashes=SimpleNamespace(at=hashes.get))
-    identity: Any = SimpleNamespace(member_id=1)
-    links: Any = ()
     inquiries: list[Any] = []
-    divergence = Divergence(identity, applier, links, lambda: (1, 2, 3), inquiries.append, lambda _verdict: None)
+    raft: Any = SimpleNamespace(life=SimpleNamespace(spawn=inquiries.append))
+    unused: Any = None
+    divergence = Divergence(raft, applier, alarms=unused, links=unused)
     divergence.check(2, 5, 55)
     divergence.check(2, 4, 1)
     assert (divergence.checked, divergence.differed) == (1, 0), "of entry 4 nothing is known any more"

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import google_crc32c
 import lmdb
 from helpers.store_check import check
+from helpers.store_writes import delete_range, new_writer
 
 from raftkv.backend.handles import ReadTxn, WriteTxn
 from raftkv.backend.schema import DUP_TABLES, Tables
@@ -66,7 +67,7 @@ class Disk:
     @contextmanager
     def batch(self) -> Iterator[Writer]:
         with self.write() as txn:
-            writer = self.store.writer(txn)
+            writer = new_writer(self.store, txn)
             yield writer
             writer.finish()
             self.store.flush(txn)
@@ -82,7 +83,7 @@ class Disk:
         """One request of one delete; the header's revision."""
         with self.batch() as writer:
             writer.begin()
-            writer.delete_range(key, range_end)
+            delete_range(writer, key, range_end)
             return writer.end()
 
     def range(self, key: bytes, range_end: bytes = b"", **options: object) -> rpc_pb2.RangeResponse:

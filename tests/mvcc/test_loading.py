@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 from helpers.store_check import check
+from helpers.store_writes import delete_range
 from mvcc_support import Disk
 
 from raftkv.backend.copies.new_store import NewStore
@@ -28,7 +29,7 @@ def a_life(disk: Disk, random: Random) -> None:
             writer.begin()
             for key in random.sample(KEYS, random.choice((1, 1, 5))):
                 if random.random() < 0.3:
-                    writer.delete_range(key)
+                    delete_range(writer, key)
                 else:
                     writer.put(key, b"text " * random.choice((0, 1, 500)), random.choice((0, 0, 7, -7)))
             writer.end()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from helpers.store_writes import delete_range
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from mvcc_support import Disk
@@ -20,7 +21,7 @@ SCRIPTS = st.lists(
 
 def one_by_one(batch: Writer, start: bytes, end: bytes) -> list[bytes]:
     keys = [state.key for state in batch.states(start, end, with_value=False)]
-    return [revision for key in keys for revision in batch.delete_range(key)]
+    return [revision for key in keys for revision in delete_range(batch, key)]
 
 
 @settings(max_examples=60, deadline=None)
@@ -31,7 +32,7 @@ def test_an_interval_is_its_keys(
     """Each request puts some keys and deletes an interval that may contain some of them."""
     disks = [Disk(block_entries=2), Disk(block_entries=2)]
     told = []
-    for disk, delete in zip(disks, (Writer.delete_range, one_by_one), strict=True):
+    for disk, delete in zip(disks, (delete_range, one_by_one), strict=True):
         batches = []
         for puts, start, end in script:
             with disk.batch() as batch:

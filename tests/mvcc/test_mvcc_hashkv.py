@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import google_crc32c
 import pytest
+from helpers.store_writes import delete_range
 from mvcc_support import Disk
 
 from raftkv.mvcc import CompactedError, FutureRevisionError
@@ -109,7 +110,7 @@ def _write_both(rng: random.Random, disk: Disk, calls: object) -> None:
             request.success.add().request_delete_range.CopyFrom(
                 rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
             )
-            writer.delete_range(key, range_end)
+            delete_range(writer, key, range_end)
         for number in rng.sample(range(8), rng.randrange(1, 4)):
             if start <= number < start + 2:
                 continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from helpers.store_writes import delete_range, new_writer
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -115,7 +116,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
     @rule(batch=some_batch)
     def write(self, batch: list[list[tuple]]) -> None:
         with self.disk.write() as txn:
-            writer = self.disk.store.writer(txn)
+            writer = new_writer(self.disk.store, txn)
             before = len(self.model.writes)
             moves = [move for ops in batch for move in self._request(writer, ops)]
             writer.finish()
@@ -128,7 +129,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
         """A batch that is not committed leaves no trace, on disk or after loading."""
         before = (len(self.model.writes), self.model.revision)
         txn = self.disk.write()
-        writer = self.disk.store.writer(txn)
+        writer = new_writer(self.disk.store, txn)
         for ops in batch:
             self._request(writer, ops)
         writer.finish()
@@ -153,7 +154,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
                 assert response(writer.range(RangeQuery.from_request(request))) == expected
             elif name == "delete":
                 doomed = model.within(key, arguments[0], newest)
-                deleted = writer.delete_range(key, arguments[0])
+                deleted = delete_range(writer, key, arguments[0])
                 assert [parse_event(writer.frame(revision)) for revision in deleted] == doomed
                 for state in doomed:
                     model.writes.append(Write(main, subs, state.key, None))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from helpers.store_writes import delete_range
 from mvcc_support import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION, Disk, response
 
 from raftkv.mvcc import CompactedError, Filters, FutureRevisionError, KeyNotFoundError, RangeQuery
@@ -31,7 +32,7 @@ def test_kv02_a_request_that_changes_nothing_uses_no_revision(disk: Disk) -> Non
     """KV-02, DEL-02, TXN-63."""
     with disk.batch() as writer:
         writer.begin()
-        assert writer.delete_range(b"a", b"z") == []
+        assert delete_range(writer, b"a", b"z") == []
         assert writer.end() == 1
     assert writer.events == []
 
@@ -42,7 +43,7 @@ def test_kv03_changes_of_one_request_are_numbered_in_order(disk: Disk) -> None:
         writer.begin()
         writer.put(b"b", b"")
         writer.put(b"a", b"")
-        writer.delete_range(b"b")
+        delete_range(writer, b"b")
         assert writer.end() == 2
     assert [revision.hex()[-9:] for revision, _ in disk.events()] == ["200000000", "200000001", "200000002"]
 
@@ -246,7 +247,7 @@ def test_del01_del03_del04_keys_are_deleted_in_order_in_one_revision(disk: Disk)
             writer.end()
         del writer.events[:], writer.lease_moves[:]
         writer.begin()
-        deleted = writer.delete_range(*A_TO_Z)
+        deleted = delete_range(writer, *A_TO_Z)
         assert writer.end() == 5
         assert [parse_event(writer.frame(revision)).key for revision in deleted] == [b"a", b"b", b"c"]
     assert [[change[0] for change in changes] for _, changes in writer.events] == [[b"a", b"b", b"c"]]
@@ -287,8 +288,8 @@ def test_txn46_a_second_delete_finds_nothing(disk: Disk) -> None:
     disk.put(b"a")
     with disk.batch() as writer:
         writer.begin()
-        assert len(writer.delete_range(b"a")) == 1
-        assert len(writer.delete_range(b"a")) == 0
+        assert len(delete_range(writer, b"a")) == 1
+        assert len(delete_range(writer, b"a")) == 0
         assert writer.get(b"a") is None
         assert writer.end() == 3
 
@@ -307,7 +308,7 @@ def test_a_put_after_a_delete_in_one_request_carries_the_requests_revision(disk:
     disk.put(b"a")
     with disk.batch() as writer:
         writer.begin()
-        writer.delete_range(b"a")
+        delete_range(writer, b"a")
         writer.put(b"b", b"")
         writer.end()
     assert disk.range(b"b").kvs[0].mod_revision == 3
@@ -343,7 +344,7 @@ def test_a_large_value_that_is_gone_takes_no_pages(disk: Disk, shrink: str) -> N
             writer.end()
         writer.begin()
         if shrink == "delete":
-            writer.delete_range(b"0", b"99")
+            delete_range(writer, b"0", b"99")
         else:
             for number in range(20):
                 writer.put(b"%d" % number, b"small")

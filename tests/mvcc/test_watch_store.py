@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from helpers.store_writes import delete_range, new_writer
 from watch_history import RecordingSink
 
 from raftkv.backend import Backend
@@ -27,12 +28,12 @@ class Member:
     def apply(self, *requests: list[tuple[bytes, bytes | None]]) -> None:
         """Each request is one revision; value None = delete."""
         txn = self.backend.begin_write()
-        writer = self.store.writer(txn)
+        writer = new_writer(self.store, txn)
         for writes in requests:
             writer.begin()
             for key, value in writes:
                 if value is None:
-                    writer.delete_range(key)
+                    delete_range(writer, key)
                 else:
                     writer.put(key, value)
             writer.end()
