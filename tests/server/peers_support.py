@@ -9,7 +9,7 @@ from raftkv.membership import Member
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
-from raftkv.server.peers import Identity
+from raftkv.server.peers import Identity, PeerService
 from raftkv.server.peers.protocol import WELCOME
 
 CLUSTER, ME, PEER, GONE, STRANGER = 0xC1, 0xA, 0xB, 0xD, 0xE
@@ -67,6 +67,16 @@ class FakeMembers(dict[int, Member]):
     @property
     def removed(self) -> list[int]:
         return sorted(self.gone)
+
+
+def no_inspection(call: Any, _request: peer_pb2.InspectRequest) -> None:
+    """In place of the API's handler."""
+    call.fail(Code.UNIMPLEMENTED, "this member has no API")
+
+
+def peer_service(host: Any, copies: Any) -> PeerService:
+    """`host` is the inbox, too."""
+    return PeerService(host, host, copies)
 
 
 class FakeHost:

@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from itertools import takewhile
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from server_support import FakeLoop
+from server_support import FakeLoop, new_core, raft_node
 
 from raftkv.apply import Kind, decode_batch
 from raftkv.raft import (
-    Config,
-    ConfState,
     Entry,
     HardState,
-    MemoryStorage,
     Message,
     MessageType,
-    RawNode,
-    ReadState,
     Snapshot,
 )
-from raftkv.server.consensus import ready_loop as module
-from raftkv.server.consensus.proposals import Proposals
+from raftkv.server.consensus import log_writer
+from raftkv.server.consensus.apply_queue import ApplyQueue
+from raftkv.server.consensus.batching import Batcher
+from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
+from raftkv.server.scheduler import Job, Scheduler, Signal
 from raftkv.wal import FlushResult, LogPosition
 
 ME = 1
@@ -36,24 +34,12 @@ class Flusher:
     def __init__(self, _loop: object, _wal: object, on_flushed: Any, *_: object) -> None:
         self.on_flushed = on_flushed
         self.busy = False
-        self.kicks = 0
-        self.syncs = 0
-        """... of these, by the loop itself."""
-        self.waits_for_sync = False
         self.stopped = False
         self.looks = 0
 
-    def kick(self, *, on_loop: bool = False) -> None:
+    def kick(self) -> None:
         assert not self.busy
         self.busy = True
-        self.kicks += 1
-        self.waits_for_sync = on_loop
-
-    def sync(self) -> None:
-        assert self.waits_for_sync
-        self.busy = self.waits_for_sync = False
-        self.syncs += 1
-        self.on_flushed(FlushResult(100, 0.0, 0.0001))
 
     def maintain_log(self) -> None:
         self.looks += 1
@@ -64,7 +50,7 @@ class Flusher:
 
 
 class Scene:
-    """The loop's owner, its log, and the hand on the disk."""
+    """The real parts of the Ready loop. The scene itself is their WAL, network, state machine and disk."""
 
     def __init__(self, *others: int) -> None:
         self.loop = FakeLoop()
@@ -77,28 +63,49 @@ class Scene:
         self.has_room = True
         """What the file system says."""
         self.flushes = 0
-        self.fatal: list[Exception] = []
         self.apply_error: Exception | None = None
         self.sent: list[Message] = []
         self.unreachable: set[int] = set()
-        self.applies_at_once: int | None = None
-        """Entries; None: all."""
+        self.rtt_s = 0.0
+        self.index = 0
+        """Of the last applied entry."""
+        self.long_requests: set[bytes] = set()
+        """An entry with one of these is long. It ends with `finish_long_entry`."""
+        self._long_entry_may_end = Signal()
         self.installed: Callable[[], None] | None = None
         """To be called when the store is in place."""
-        storage = MemoryStorage(HardState(), ConfState(voters=(ME, *others)))
-        rawnode = RawNode(Config(id=ME, election_ticks=10, heartbeat_ticks=1), storage, random.Random(1))
-        self.proposals = Proposals(ME, 1, lambda: 0.0)
+        self.core, storage = new_core(ME, *others)
+        raft = self.raft = raft_node(self.loop, self.core, stop_writing=self._stop_writing)
+        self.proposals = raft.proposals
         this: Any = self
-        self.ready_loop = ReadyLoop(this.loop, rawnode, storage, this, self.proposals, self.fatal.append)
-        self.ready_loop.connect(
-            self,
-            self,
-            install=self.install,
-            on_soft_state=lambda _state: None,
-            on_read_states=self.on_read_states,
-            on_flushed=lambda _result: None,
-        )
-        self.flusher: Any = self.ready_loop._flusher
+        self.log = LogWriter(this.loop, this, storage, raft.life.fail)
+        self.scheduler = Scheduler(this.loop, raft.life.fail)
+        self.applies = ApplyQueue(raft, this, this, self.scheduler)
+        self.batcher = Batcher(raft, self.log, self.applies, self, lambda: None)
+        self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.applies, self.install)
+        self.flusher: Any = self.log._flusher
+
+    def _stop_writing(self) -> None:
+        self.ready_loop.stop()
+        self.scheduler.stop()
+        self.applies.stop()
+
+    def stop(self) -> None:
+        """As `Node.stop` does."""
+        self._stop_writing()
+        self.log.stop(flush=not self.raft.life.failed)
+
+    @property
+    def fatal(self) -> list[Exception | None]:
+        stopped = self.raft.life.stopped
+        return [stopped.result()] if stopped.done() else []
+
+    @property
+    def applied(self) -> list[bytes]:
+        """The requests, in order."""
+        return [
+            request for what, entries, *_ in self.story if what == "apply" for entry in entries for request in entry
+        ]
 
     # --- the log
 
@@ -132,28 +139,39 @@ class Scene:
     def reaches(self, member_id: int) -> bool:
         return member_id not in self.unreachable
 
+    def quorum_rtt_s(self, _voters: Collection[int]) -> float:
+        return self.rtt_s
+
     def install(self, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        def installed() -> None:
+            self.index = snapshot.index
+            done()
+
         self.story.append(("install", snapshot.index))
-        self.installed = done
+        self.installed = installed
 
-    def prepare(self, entries: Sequence[Entry]) -> None:
-        """Nothing to do."""
-
-    def has_room_for(self, _entries: Sequence[Entry]) -> bool:
+    def fits_entries(self, _entries: Sequence[Entry]) -> bool:
         return self.store_has_room
 
-    def apply(self, entries: Sequence[Entry]) -> int:
+    def apply(self, entries: Sequence[Entry]) -> Job | None:
         if self.apply_error is not None:
             raise self.apply_error
-        entries = entries[: self.applies_at_once]
-        self._note("apply", entries)
-        return entries[-1].index if entries else self.ready_loop.rawnode.applied
+        short = list(takewhile(lambda entry: self.long_requests.isdisjoint(_requests(entry)), entries))
+        self._apply(short)
+        return self._apply_long(entries[len(short)]) if len(short) < len(entries) else None
 
-    def on_read_states(self, states: list[ReadState]) -> None:
-        self.story.append(("reads", [state.context for state in states]))
+    def _apply_long(self, entry: Entry) -> Job:
+        yield self._long_entry_may_end
+        self._apply([entry])
+
+    def _apply(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            assert entry.index == self.index + 1, "in order, each once"
+            self.index = entry.index
+        self._note("apply", entries)
 
     def _note(self, what: str, entries: Sequence[Entry]) -> None:
-        requests = [[message for _, message in decode_batch(entry.data).requests] for entry in entries if entry.data]
+        requests = [_requests(entry) for entry in entries if entry.data]
         if requests:
             self.story.append((what, requests))
 
@@ -165,8 +183,8 @@ class Scene:
 
     def elect(self) -> None:
         """... and flush until there is nothing more to flush."""
-        self.ready_loop.rawnode.campaign()
-        self.ready_loop.schedule()
+        self.core.campaign()
+        self.raft.wake()
         self.loop.run()
         while self.flusher.busy:
             self.flushed()
@@ -174,8 +192,8 @@ class Scene:
     def hear(self, *messages: Message) -> None:
         """What other members say."""
         for message in messages:
-            self.ready_loop.rawnode.step(message)
-        self.ready_loop.schedule()
+            self.core.step(message)
+        self.raft.wake()
         self.loop.run()
 
     def said(self, kind: MessageType) -> list[Message]:
@@ -184,21 +202,30 @@ class Scene:
     def propose(self, *messages: bytes) -> None:
         for message in messages:
             assert self.proposals.add(Kind.PUT, message, self._on_result, None)
-        self.ready_loop.schedule()
+        self.raft.wake()
         self.loop.run()
 
     @staticmethod
     def _on_result(_context: None, result: object) -> None:
         assert not isinstance(result, ProposalLost)
 
-    def flushed(self, sync_s: float = 10.0) -> None:
-        """The flush under way has ended; by default it took longer than applying does."""
+    def finish_long_entry(self) -> None:
+        self._long_entry_may_end.notify()
+        self.loop.run()
+
+    def flushed(self) -> None:
+        """The fsync in flight has ended."""
+        assert self.flusher.busy
         self.flusher.busy = False
-        self.flusher.on_flushed(FlushResult(100, 0.0, sync_s))
+        self.flusher.on_flushed(FlushResult(100, 0.0, 0.001))
         self.loop.run()
 
 
+def _requests(entry: Entry) -> list[bytes]:
+    return [message for _, message in decode_batch(entry.data).requests] if entry.data else []
+
+
 def take_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every ready loop made from now on flushes when the test says so."""
-    monkeypatch.setattr(module, "Flusher", Flusher)
-    monkeypatch.setattr(module, "KernelSync", SimpleNamespace(open=lambda: None))
+    """Every log writer made from now on flushes when the test says so."""
+    monkeypatch.setattr(log_writer, "Flusher", Flusher)
+    monkeypatch.setattr(log_writer, "KernelSync", SimpleNamespace(open=lambda: None))

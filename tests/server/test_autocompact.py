@@ -6,7 +6,7 @@ from typing import Any, Final
 import pytest
 from hypothesis import given, strategies
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response
 from raftkv.config import AutoCompaction
 from raftkv.mvcc import CompactedError
 from raftkv.pb import rpc_pb2
@@ -15,7 +15,7 @@ from raftkv.server.upkeep.autocompact import AutoCompactor, make_plan
 
 MINUTE: Final = 60.0
 HOUR: Final = 3600.0
-DONE: Final = (1, b"")
+DONE: Final = Response(1)
 
 
 class Member:

@@ -8,15 +8,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from peers_support import CLUSTER
+from server_support import new_core, raft_node
 
 from raftkv.apply import RecentHashes
 from raftkv.pb import peer_pb2
+from raftkv.raft import ConfState
 from raftkv.rpc.codes import Code
 from raftkv.server.cluster import divergence as module
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.errors import Diverged
-from raftkv.server.peers import Identity, PeerCallError
+from raftkv.server.peers import PeerCallError
 from raftkv.server.peers.protocol import DIVERGED, STATE_HASHES
 
 ME = 1
@@ -59,20 +60,29 @@ class Scene:
 
     def __init__(self, *peers: Peer, right_to: int = 10**6, applied: int = 50, remembers: int = 40) -> None:
         self.peers = {each.peer_id: each for each in peers}
-        self.ended: list[Diverged] = []
         self.tasks: list[asyncio.Task[None]] = []
         self.applier: Any = SimpleNamespace(index=0, hashes=RecentHashes(remembers))
         self.right_to = right_to
         self.apply(applied)
         links: Any = FakeLinks(self.peers)
-        identity = Identity(CLUSTER, ME, 1)
-        voters = (ME, *self.peers)
-        applier: Any = self.applier
-        self.divergence = Divergence(identity, applier, links, lambda: voters, self._spawn, self.ended.append)
+        self.raft = raft_node(asyncio.get_running_loop(), new_core(ME, *self.peers)[0])
+        life: Any = self.raft.life
+        life.spawn = self._spawn
+        alarms: Any = None
+        self.divergence = Divergence(self.raft, self.applier, alarms, links)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self.tasks.append(asyncio.ensure_future(work))
         return self.tasks[-1]
+
+    @property
+    def ended(self) -> list[Diverged]:
+        stopped = self.raft.life.stopped
+        if not stopped.done():
+            return []
+        reason = stopped.result()
+        assert isinstance(reason, Diverged)
+        return [reason]
 
     def apply(self, index: int) -> None:
         while self.applier.index < index:
@@ -128,15 +138,15 @@ def test_what_is_not_applied_here_is_compared_when_it_is() -> None:
         scene.hear(2, 53, right=False)
         scene.hear(2, 56, right=True)
         scene.hear(3, 57, right=True)
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert scene.divergence.checked == 0
         scene.apply(55)
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert scene.divergence.checked == 0
         scene.apply(60)
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert (scene.divergence.checked, scene.tasks) == (2, [])
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert scene.divergence.checked == 2
 
     play(story)
@@ -147,7 +157,7 @@ def test_a_difference_is_found_later_too() -> None:
         scene = Scene(Peer(2), Peer(3), right_to=52)
         scene.hear(2, 55, right=True)
         scene.apply(60)
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert len(scene.tasks) == 1
         await scene.settle()
 
@@ -161,7 +171,7 @@ def test_what_is_forgotten_here_cannot_be_compared() -> None:
         scene = Scene(Peer(2), Peer(3))
         scene.hear(2, 10, right=False)
         assert (scene.divergence.checked, scene.tasks) == (0, [])
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert scene.divergence.checked == 0
 
     play(story)
@@ -175,7 +185,7 @@ def test_a_member_that_catches_up_in_leaps_still_compares() -> None:
         scene.hear(2, 55, right=True)
         scene.hear(2, 495, right=True)
         scene.apply(500)
-        scene.divergence.on_applied()
+        scene.divergence.on_applied(scene.applier.index)
         assert scene.divergence.checked == 1
         await scene.settle()
         assert len(scene.ended) == 1
@@ -352,7 +362,7 @@ def test_learners_have_no_say() -> None:
 
     async def story() -> None:
         scene = Scene(Peer(2), Peer(3), Peer(4, right_to=40), Peer(5, right_to=40), right_to=40)
-        scene.divergence._voters = lambda: (ME, 2, 3)
+        scene.raft._applier.conf_state = ConfState(voters=(ME, 2, 3), learners=(4, 5))
         scene.hear(2, 45, right=True)
         await scene.settle()
         assert len(scene.ended) == 1

@@ -11,6 +11,7 @@ import pytest
 from peers_support import FakeCall
 
 from raftkv import lease
+from raftkv.apply import Response
 from raftkv.lease import LeaseExpired, LeaseNotFound
 from raftkv.membership import LearnerNotReady
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -94,6 +95,9 @@ class FakeLessor:
 
 class FakeNode:
     def __init__(self, *, leads: bool) -> None:
+        self.core = self.life = self
+        self.loop = SimpleNamespace(time=self.now)
+        self.confirm_leadership = self.linearizable
         self.primary = leads
         self.lead = 1 if leads else LEADER
         self.clock = 100.0
@@ -107,7 +111,7 @@ class FakeNode:
         self.renewal: Any = 60
         self.lessor = FakeLessor()
         self.promotions = SimpleNamespace(promote=self._promote)
-        self.promotion: Any = (0, b"members")
+        self.promotion: Any = Response(0, b"members")
         self.promote_until_s = 0.0
         self.committed = 5
         self.applier = SimpleNamespace(index=5)
@@ -155,18 +159,13 @@ class Scene:
         self.node = FakeNode(leads=leads)
         node: Any = self.node
         self.calls = LeaderCalls(
-            node.now,
-            life=node,
-            rawnode=node,
+            raft=node,
             links=node.links,
             leases=node,
             lessor=node.lessor,
             applier=node.applier,
             backend=node,
             promotions=node.promotions,
-            on_full_disk=lambda _id: None,
-            linearizable=node.linearizable,
-            confirm_leadership=node.linearizable,
             status_of=lambda error: (Code.ABORTED, type(error).__name__),
             timeout_s=TIMEOUT_S,
         )

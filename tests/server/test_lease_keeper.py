@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response
 from raftkv.lease import LeaseExpired
 from raftkv.pb import peer_pb2
 from raftkv.server.errors import RequestTimedOut
@@ -155,7 +155,7 @@ def test_no_more_are_on_the_way_than_the_limit(leader: Leader) -> None:
     leader.keeper.on_tick(100.0)
     leader.keeper.on_tick(101.0)
     assert leader.proposed == list(range(1, MAX_IN_FLIGHT + 1))
-    leader.answer(3, (7, b""))
+    leader.answer(3, Response(7))
     leader.answer(2, RequestTimedOut())
     leader.keeper.on_tick(102.0)
     assert leader.proposed[MAX_IN_FLIGHT:] == list(range(MAX_IN_FLIGHT + 1, MAX_IN_FLIGHT + 6))
@@ -164,7 +164,7 @@ def test_no_more_are_on_the_way_than_the_limit(leader: Leader) -> None:
 def test_only_leases_that_were_revoked_are_counted(leader: Leader) -> None:
     leader.lessor.out = [1, 2, 3]
     leader.keeper.on_tick(100.0)
-    leader.answer(2, (7, b""))
+    leader.answer(2, Response(7))
     leader.answer(1, RequestTimedOut())
     assert leader.keeper.expired == 2
 
@@ -225,7 +225,7 @@ def test_a_renewal_takes_the_checkpoint_back(leader: Leader) -> None:
     first, second = renew(leader, 7), renew(leader, 8)
     assert (first, second) == ([], [600])
     assert leader.checkpoints == [[(7, 0)]]
-    leader.answer(1, (7, b""))
+    leader.answer(1, Response(7))
     assert first == [600]
 
 
@@ -236,7 +236,7 @@ def test_a_renewal_that_the_next_leader_may_not_know_is_an_error(leader: Leader)
     assert [type(each) for each in results] == [RequestTimedOut]
 
 
-@pytest.mark.parametrize("outcome", [(7, b""), RequestTimedOut()], ids=["saved", "unknown"])
+@pytest.mark.parametrize("outcome", [Response(7), RequestTimedOut()], ids=["saved", "unknown"])
 def test_a_renewal_while_the_remaining_time_is_saved_takes_it_back_too(outcome: Any) -> None:
     leader = Leader(checkpoints=True)
     leader.keeper.promote(100.0)
@@ -247,8 +247,8 @@ def test_a_renewal_while_the_remaining_time_is_saved_takes_it_back_too(outcome: 
     assert (leader.checkpoints, early) == ([[(7, 250)], [(7, 0)]], [])
     leader.answer(1, outcome)
     late = renew(leader, 7)
-    assert late == ([600] if type(outcome) is tuple else [])
-    leader.answer(1, (7, b""))
+    assert late == ([600] if isinstance(outcome, Response) else [])
+    leader.answer(1, Response(7))
     assert early == [600]
     assert renew(leader, 7) == [600]
 

@@ -9,13 +9,13 @@ import pytest
 
 from raftkv.api.errors import status_of
 from raftkv.apply import Kind, MalformedEntry, decode_batch, encode_batch
-from raftkv.apply.applier import PAGES_PER_REQUEST
+from raftkv.apply.growth import PAGES_PER_REQUEST
 from raftkv.backend import Backend, Defragmentation, NoSpaceError
 from raftkv.config import Config, load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType, HardState, Ready
 from raftkv.server import Node, boot
-from raftkv.server.consensus.applying import MOST_WORK
+from raftkv.server.consensus.apply_queue import MAX_WORK
 from raftkv.server.errors import Stopped
 from raftkv.server.upkeep.compactor import Compactor
 from raftkv.server.upkeep.defragment import DefragmentRefused
@@ -108,7 +108,7 @@ def test_a_sync_that_fails_while_stopping_ends_the_member_with_that_failure(
 
     async def main() -> None:
         node = await _start(tmp_path, load([f"--data-dir={tmp_path}"], {}))
-        flusher, wal = node.ready_loop._flusher, node._wal
+        flusher, wal = node.log_writer._flusher, node._wal
         while flusher.busy or flusher._thread_jobs:
             await asyncio.sleep(0.001)
         monkeypatch.setattr(KernelSync, "finish", fail)
@@ -134,7 +134,7 @@ def test_a_disk_that_fails_in_the_last_moment_ends_the_member_with_that_failure(
     async def main() -> None:
         node = await _start(tmp_path)
         if what == "what waits for a flush":
-            monkeypatch.setattr(node.ready_loop, "_staged", [Ready()])
+            monkeypatch.setattr(node.log_writer, "_staged", [Ready()])
             monkeypatch.setattr(Wal, "flush", fail)
         else:
             monkeypatch.setattr(Wal if what == "the last record" else Backend, "close", fail)
@@ -146,7 +146,7 @@ def test_a_disk_that_fails_in_the_last_moment_ends_the_member_with_that_failure(
 
 async def _lose_next_segment(node: Node) -> None:
     """As if the disk had had no room for it."""
-    while node.ready_loop._flusher._thread_jobs or node._wal.maintenance_due:
+    while node.log_writer._flusher._thread_jobs or node._wal.maintenance_due:
         await asyncio.sleep(0.001)
     pool = node._wal._pool
     pool.close()
@@ -216,15 +216,19 @@ def test_deleting_what_the_disk_has_no_pages_for_is_refused_beforehand(
 
 def test_many_entries_need_room_only_for_the_next_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a crash a member has many to apply, and no more room than before."""
+    asked: list[int] = []
+
+    def full(_backend: Backend, _value_bytes: int, pages: int) -> None:
+        asked.append(pages)
+        raise NoSpaceError("no space")
 
     async def main() -> None:
         node = await _start(tmp_path)
-        asked: list[int] = []
-        with monkeypatch.context() as patch:
-            patch.setattr(type(node.backend), "check_batch", lambda _backend, _bytes, pages: asked.append(pages))
-            data = encode_batch(1, 1, [(Kind.PUT, b"")] * (MOST_WORK // 5))
-            assert node.applying.has_room_for([Entry(1, index, data=data) for index in range(1, 101)])
-        assert asked == [PAGES_PER_REQUEST * MOST_WORK]
+        monkeypatch.setattr(type(node.backend), "check_batch", full)
+        data = encode_batch(1, 1, [(Kind.PUT, b"")] * (MAX_WORK // 5))
+        node.applies.add(Ready(committed_entries=[Entry(1, index, data=data) for index in range(1, 101)]))
+        assert not node.applies.apply_next()
+        assert asked == [PAGES_PER_REQUEST * MAX_WORK]
         await node.stop()
 
     asyncio.run(main())

@@ -10,7 +10,7 @@ from typing import Any
 
 import google_crc32c
 import pytest
-from peers_support import MINE, PEERS, FakeHost
+from peers_support import MINE, PEERS, FakeHost, no_inspection, peer_service
 from trio_support import PEER_SERVER_LIMITS, bound_socket
 
 from raftkv.backend import SCHEMA_VERSION, Backend, Meta
@@ -54,12 +54,12 @@ class Giver:
         self.before_read: Callable[[int, Any, bytes], bool] = lambda *_: False
         self.reads = 0
         host: Any = FakeHost()
-        self.listener = Listener(loop, self._watched(PeerService(host, self.copies)), None, PEER_SERVER_LIMITS)
+        self.listener = Listener(loop, self._watched(peer_service(host, self.copies)), None, PEER_SERVER_LIMITS)
         self.sock = bound_socket()
         self.url = f"http://127.0.0.1:{self.sock.getsockname()[1]}"
 
     def _watched(self, service: PeerService) -> Routes:
-        routes = dict(build_routes((service.service(),)))
+        routes = dict(build_routes((service.service(no_inspection),)))
         read: Any = routes[p.READ_COPY].handler
 
         def watched(call: Any, message: bytes) -> None:

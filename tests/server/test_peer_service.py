@@ -7,14 +7,27 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from peers_support import CLUSTER, GONE, ME, MY_DATA, PEER, PEER_DATA, PEERS, STRANGER, FakeCall, FakeHost
+from peers_support import (
+    CLUSTER,
+    GONE,
+    ME,
+    MY_DATA,
+    PEER,
+    PEER_DATA,
+    PEERS,
+    STRANGER,
+    FakeCall,
+    FakeHost,
+    no_inspection,
+    peer_service,
+)
 
 from raftkv.membership import Member
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import build_routes
-from raftkv.server.peers import Identity, PeerService
+from raftkv.server.peers import Identity
 from raftkv.server.peers import protocol as p
 from raftkv.server.peers.protocol import seal, unseal
 from raftkv.server.peers.transfers import MAX_MEMBERS
@@ -46,8 +59,8 @@ class Scene:
         self.host = FakeHost()
         self.copies = FakeCopies()
         host, copies = self.host, self.copies
-        self.service = PeerService(host, copies)  # type: ignore[arg-type]  # what the service uses of them
-        self.routes = build_routes((self.service.service(),))
+        self.service = peer_service(host, copies)
+        self.routes = build_routes((self.service.service(no_inspection),))
 
     def call(self, path: bytes, message: bytes = b"", metadata: Any = None) -> FakeCall:
         """A unary call, by default of a member in good standing."""

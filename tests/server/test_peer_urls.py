@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 from helpers.certificates import Authority
-from peers_support import ME, PEER, PEERS, FakeHost
+from peers_support import ME, PEER, PEERS, FakeHost, no_inspection, peer_service
 from trio_support import until
 
 from raftkv.api.serving import Purpose, Serving, bind
 from raftkv.config import load
 from raftkv.raft import Entry, Message, MessageType
-from raftkv.server.peers import Link, PeerService
+from raftkv.server.peers import Link
 from raftkv.server.security.tls import load_tls
 
 ENTRY_BYTES = 65 << 20
@@ -52,7 +52,7 @@ def test_an_append_of_any_size_passes(tmp_path: Path, scheme: str) -> None:
         tls = load_tls(config)
         host, serving = FakeHost(), Serving(loop, config, bind(config), tls)
         copies: Any = SimpleNamespace(read=None, close=None)
-        await serving.open_peers(PeerService(host, copies), no_pages)
+        await serving.open_peers(peer_service(host, copies).service(no_inspection), no_pages)
         link = Link(loop, PEERS, ME, serving.urls(Purpose.PEER), (), Owner(), tls.to_peers)
         link.on_tick(loop.time())
         await until(lambda: link.up)

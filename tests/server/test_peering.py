@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,7 +21,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
-from raftkv.server.cluster import peering as module
+from raftkv.server.cluster import divergence
 from raftkv.server.errors import DataForgotten, Removed, TimedOutByLeaderFailure
 from raftkv.server.peers import Refused, RefusedAsRemoved, RefusedByCluster, RefusedWithOtherData
 
@@ -35,11 +36,11 @@ class Scene:
         flags = ("--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", f"--initial-cluster={members}")
         config = load([f"--data-dir={directory}", "--unsafe-no-fsync", *flags], {})
         self.node = Node(asyncio.get_running_loop(), config, boot(config), status_of)
-        self.peering = self.node.peering
+        self.peering, self.inbox = self.node.peering, self.node.inbox
         self.peering.update_links()
         self.peer, self.other = [each.id for each in self.node.members if each.id != self.node.member_id]
         self.offers: list[tuple[Message, str]] = []
-        installer: Any = self.peering.installer
+        installer: Any = self.node.installer
         installer.on_offer = lambda message, url: self.offers.append((message, url))
 
     def offer(self, index: int = 40, *, sender: int = 0, term: int = TERM) -> Message:
@@ -49,7 +50,7 @@ class Scene:
         return message
 
     def hear(self, message: Message) -> None:
-        self.peering.on_peer_message(message)
+        self.inbox.on_peer_message(message)
 
     def know(self, member_id: int, data_id: int) -> None:
         """That member has published itself."""
@@ -189,10 +190,10 @@ def test_a_forwarded_proposal_waits_for_the_next_leader(play: Play, held: bool) 
     """Once: a change of the membership may wait elsewhere."""
 
     async def story(scene: Scene) -> None:
-        peering: Any = scene.peering
-        peering._hold = lambda _message: held
+        node: Any = scene.node
+        node.reconfiguration.hold = lambda _message, _retry: held
         sent: list[Message] = []
-        peering.links.send = sent.extend
+        node.peering.links.send = sent.extend
         own_id = scene.node.member_id
         scene.hear(Message(MessageType.PROP, own_id, sender=scene.peer, entries=[Entry(0, 0, data=b"write")]))
         scene.hear(Message(MessageType.HEARTBEAT, own_id, sender=scene.other, term=TERM))
@@ -206,12 +207,12 @@ def test_a_forwarded_proposal_waits_for_the_next_leader(play: Play, held: bool) 
 @pytest.mark.parametrize("state", ["sound", "its disk is full", "it has ended"])
 def test_a_leader_takes_a_proposal_that_has_waited_as_it_takes_a_new_one(play: Play, state: str) -> None:
     async def story(scene: Scene) -> None:
-        node, peering = scene.node, scene.peering
+        node: Any = scene.node
         scene.hear(Message(MessageType.PROP, node.member_id, sender=scene.peer, entries=[Entry(0, 0, data=b"write")]))
         node.rawnode._raft.become_candidate()
         node.rawnode._raft.become_leader()
         if state == "its disk is full":
-            peering._accepts_entries = lambda _entries: False
+            node.log_writer.accepts = lambda _entries: False
         elif state == "it has ended":
             node.life.end(Removed("by the test"))
         last_index = node.rawnode.last_index
@@ -317,8 +318,9 @@ def test_connected_members_are_checked_when_the_member_list_has_changed(play: Pl
 
     async def story(scene: Scene) -> None:
         checked: list[object] = []
-        service: Any = scene.peering.service
-        service.check_streams = lambda: checked.append(service)
+        service = scene.node.peer_service
+        stream = Mock(check=lambda: checked.append(service))
+        service._streams[stream] = None
         for link in scene.peering.links:
             link.check = functools.partial(checked.append, link)  # type: ignore[method-assign]
         await asyncio.sleep(0)
@@ -346,7 +348,7 @@ def test_a_member_that_reports_itself_as_different_is_believed(play: Play) -> No
     """AL-11."""
 
     async def story(scene: Scene) -> None:
-        scene.peering.on_diverged(scene.peer, diverged(scene.peer))
+        scene.inbox.on_diverged(scene.peer, diverged(scene.peer))
         [(kind, message)] = scene.proposed()
         alarm = rpc_pb2.AlarmRequest.FromString(message)
         assert (kind, alarm.action, alarm.memberID, alarm.alarm) == (
@@ -363,10 +365,10 @@ def test_the_alarm_is_raised_though_the_first_try_went_with_the_leader(
     play: Play, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """AL-11: the leader may be the one that is wrong, and end with the request in its log."""
-    monkeypatch.setattr(module, "RAISE_AGAIN_S", 0.0)
+    monkeypatch.setattr(divergence, "RAISE_AGAIN_S", 0.0)
 
     async def story(scene: Scene) -> None:
-        scene.peering.on_diverged(scene.peer, diverged(scene.peer))
+        scene.inbox.on_diverged(scene.peer, diverged(scene.peer))
         first = scene.proposed()
         assert len(first) == 1
         scene.node.proposals.fail_in_flight(TimedOutByLeaderFailure())
@@ -385,11 +387,11 @@ def test_what_one_says_of_another_is_for_that_one_to_look_at(play: Play) -> None
 
     async def story(scene: Scene) -> None:
         asked: list[tuple[int, int]] = []
-        divergence: Any = scene.peering.divergence
-        divergence.inquire = lambda *about: asked.append(about)
-        scene.peering.on_diverged(scene.other, diverged(scene.peer))
+        node: Any = scene.node
+        node.divergence.inquire = lambda *about: asked.append(about)
+        scene.inbox.on_diverged(scene.other, diverged(scene.peer))
         assert (scene.proposed(), asked) == ([], [])
-        scene.peering.on_diverged(scene.other, diverged(scene.node.member_id))
+        scene.inbox.on_diverged(scene.other, diverged(scene.node.member_id))
         assert (scene.proposed(), asked) == ([], [(scene.other, 3)])
 
     play(story)
@@ -433,7 +435,7 @@ def test_it_tells_the_members_as_it_knows_them(play: Play) -> None:
         assert [Member.from_record(each) for each in known.members] == list(scene.node.members)
         assert {each.ID: each.data_id for each in known.members}[scene.peer] == 5
         assert (known.committed, known.leader, list(known.removed)) == (1, 0, [])
-        probed = scene.peering.probed()
+        probed = scene.inbox.probed()
         assert (probed.leader, probed.term) == (0, scene.node.raft_status().term)
 
     play(story)
@@ -442,8 +444,8 @@ def test_it_tells_the_members_as_it_knows_them(play: Play) -> None:
 def test_it_tells_the_hashes_that_it_remembers(play: Play) -> None:
     async def story(scene: Scene) -> None:
         scene.node.applier.hashes.note(2, 77)
-        told = scene.peering.state_hashes(0, 9)
+        told = scene.inbox.state_hashes(0, 9)
         assert (told.first, list(told.hashes)[-1]) == (1, 77)
-        assert list(scene.peering.state_hashes(50, 60).hashes) == []
+        assert list(scene.inbox.state_hashes(50, 60).hashes) == []
 
     play(story)

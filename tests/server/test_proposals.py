@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from raftkv.apply import ITEM_BYTES, Kind, decode_batch
 from raftkv.server.consensus import proposals as module
-from raftkv.server.consensus.proposals import LARGE_BYTES, MAX_ENTRY_BYTES, MAX_QUEUED, MAX_QUEUED_BYTES, Proposals
+from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, MAX_QUEUED, MAX_QUEUED_BYTES, Proposals
 from raftkv.server.errors import RequestTimedOut
 
 pytestmark = pytest.mark.sources
@@ -73,21 +73,6 @@ def test_a_batch_is_as_large_as_the_limit_allows(sizes: list[int]) -> None:
     for cost, following in zip(costs, [*costs[1:], [limit]], strict=True):
         assert sum(cost) <= limit or len(cost) == 1
         assert sum(cost) + following[0] > limit
-
-
-def test_a_batch_may_be_limited_to_a_number_of_requests(queue: Queue) -> None:
-    for name in (b"a", b"b", b"c"):
-        queue.add(name, name)
-    assert decode_batch(queue.proposals.take_batch(2)[1]).requests == [(Kind.PUT, b"a"), (Kind.PUT, b"b")]
-    assert queue.take()[1] == [b"c"]
-
-
-def test_requests_are_large_on_average(queue: Queue) -> None:
-    queue.add(None, bytes(2 * LARGE_BYTES))
-    queue.add(None, b"")
-    assert queue.proposals.are_large
-    queue.add(None, b"")
-    assert not queue.proposals.are_large
 
 
 def test_a_request_larger_than_a_batch_goes_alone(queue: Queue) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Kind
+from raftkv.apply import Kind, Response
 from raftkv.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.publish import Publisher
@@ -17,13 +17,14 @@ from raftkv.server.errors import DataForgotten, ProposalLost, Removed, RequestTi
 from raftkv.version import PROTOCOL_VERSION
 
 ME, OTHER = 1, 2
-APPLIED = (0, b"")
+APPLIED = Response(0)
 
 
 class FakeNode:
     """What is proposed is answered from `answers`, in turn; the last one is given again and again."""
 
     def __init__(self, *answers: Any) -> None:
+        self.core = self.life = self
         self.lead = ME
         self.applier = SimpleNamespace(cluster_version="")
         self.was_removed = False
@@ -68,11 +69,9 @@ async def publish(node: FakeNode) -> None:
     parts: Any = node
     publisher = Publisher(
         peer_pb2.MemberRecord(ID=ME, name="m1", clientURLs=["http://c:1"], data_id=77),
-        life=parts,
-        rawnode=parts,
+        raft=parts,
         applier=parts.applier,
         members=parts.members,
-        propose=node.propose,
         cluster_versions=list,
         lags_without_space=lambda: node.lags_without_space,
         retry_s=0.001,

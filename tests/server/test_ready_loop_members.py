@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import count
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from ready_loop_support import ME, Scene, take_the_disk
 
 from raftkv.apply import Kind, decode_batch, encode_batch
 from raftkv.raft import ConfState, Entry, EntryType, Message, MessageType, Snapshot
-from raftkv.server.consensus import ready_loop as module
+from raftkv.server.consensus import apply_queue, batching
 
 pytestmark = pytest.mark.sources
 
@@ -42,15 +40,10 @@ def leader(monkeypatch: pytest.MonkeyPatch) -> Scene:
     scene.hear(Message(MessageType.VOTE_RESP, ME, sender=OTHER, term=1))
     scene.flushed()
     scene.hear(acknowledgement(1))
-    assert scene.ready_loop.rawnode.committed == 1
-    tell_the_news(scene)
+    assert scene.core.committed == 1
     scene.story.clear()
     scene.sent.clear()
     return scene
-
-
-def tell_the_news(scene: Scene) -> None:
-    scene.loop.advance(module.COMMIT_NEWS_S)
 
 
 def acknowledgement(index: int) -> Message:
@@ -85,9 +78,8 @@ def offer(index: int) -> Message:
 def test_a_leader_sends_while_its_own_disk_works(leader: Scene) -> None:
     """Thesis §10.2.1: appends need no promise of ours."""
     leader.propose(b"a")
-    assert leader.story[:2] == [("send", "APP", OTHER), ("stage", [[b"a"]])] or leader.story[:3] == [
-        ("send", "APP", LEADER), ("send", "APP", OTHER), ("stage", [[b"a"]]),
-    ]  # fmt: skip
+    assert ("stage", [[b"a"]]) in leader.story
+    assert ("send", "APP", OTHER) in leader.story
     assert leader.flusher.busy
 
 
@@ -107,7 +99,7 @@ def test_a_quorum_of_others_commits_before_the_own_disk_has_it(leader: Scene) ->
     both = acknowledgement(2)
     both.sender = LEADER
     leader.hear(both)
-    assert leader.ready_loop.rawnode.committed == 2
+    assert leader.core.committed == 2
     assert leader.flusher.busy
 
 
@@ -125,10 +117,10 @@ def test_acknowledgements_wait_for_the_disk(follower: Scene) -> None:
 
 def test_votes_wait_for_the_disk(follower: Scene) -> None:
     """RF-01: on disk before the candidate hears of it. The pre-vote, which promises nothing, does not wait."""
-    rawnode = follower.ready_loop.rawnode
+    rawnode = follower.core
     for _ in range(20):
         rawnode.tick()  # the leader is silent, so others may be listened to (RF-03)
-    follower.ready_loop.schedule()
+    follower.raft.wake()
     follower.loop.run()
     asked = follower.said(MessageType.PRE_VOTE)
     assert asked, "it asks the others itself, without waiting for anything"
@@ -142,7 +134,7 @@ def test_votes_wait_for_the_disk(follower: Scene) -> None:
 
 def test_a_candidate_asks_for_votes_when_its_own_is_on_disk(fresh_of_three: Scene) -> None:
     scene = fresh_of_three
-    scene.ready_loop.rawnode.campaign()
+    scene.core.campaign()
     scene.hear(Message(MessageType.PRE_VOTE_RESP, ME, sender=OTHER, term=1))
     assert scene.flusher.busy
     assert scene.said(MessageType.VOTE) == []
@@ -193,7 +185,8 @@ def test_near_a_quorum_batches_gather_while_one_is_on_its_way(leader: Scene) -> 
 
 
 def test_far_from_a_quorum_the_way_is_kept_filled(leader: Scene) -> None:
-    leader.ready_loop.quorum_rtt_s = 2.5 * module.DISTANCE_S
+    leader.rtt_s = 2.5 * batching.RTT_PER_BATCH_S
+    leader.batcher.on_tick(leader.loop.time())
     for text in (b"a", b"b", b"c", b"d"):
         leader.propose(text)
         if leader.flusher.busy:
@@ -203,38 +196,16 @@ def test_far_from_a_quorum_the_way_is_kept_filled(leader: Scene) -> None:
     assert leader.proposals.queued == 1
 
 
-def test_followers_hear_of_a_commit_with_the_next_batch_or_soon(leader: Scene) -> None:
+def test_followers_are_told_of_a_commit_at_once(leader: Scene) -> None:
+    """Their clients may wait for it, so it leaves before the leader applies the batch."""
     leader.propose(b"a")
     leader.flushed()
     leader.sent.clear()
+    leader.story.clear()
     leader.hear(acknowledgement(2))
-    assert ("apply", [[b"a"]]) in leader.story
-    assert [message for message in leader.said(MessageType.APP) if message.to == OTHER] == []
-    tell_the_news(leader)
     assert [message.commit for message in leader.said(MessageType.APP) if message.to == OTHER] == [2]
-
-
-def test_one_timer_at_a_time_holds_the_news_of_commits(leader: Scene) -> None:
-    for index, text in ((2, b"a"), (3, b"b")):
-        leader.propose(text)
-        leader.flushed()
-        leader.hear(acknowledgement(index))
-    leader.sent.clear()
-    assert not leader.loop.idle
-    tell_the_news(leader)
-    assert [message.commit for message in leader.said(MessageType.APP) if message.to == OTHER] == [3]
-    leader.loop.advance(1.0)
+    assert leader.story[-1] == ("apply", [[b"a"]])
     assert leader.loop.idle
-
-
-def test_followers_hear_of_a_commit_at_once_when_one_of_them_waits(leader: Scene) -> None:
-    """Its client's request is in it."""
-    leader.propose(b"a")
-    leader.flushed()
-    leader.sent.clear()
-    leader.ready_loop.tell_commit_now()
-    leader.hear(acknowledgement(2))
-    assert [message.commit for message in leader.said(MessageType.APP) if message.to == OTHER] == [2]
 
 
 # --- snapshots --------------------------------------------------------------------------------------------------------
@@ -246,13 +217,13 @@ def test_a_snapshot_is_in_the_log_before_its_store_is_in_place(follower: Scene) 
     assert follower.story == [("restart the log", 40)]
     follower.flushed()
     assert follower.story == [("restart the log", 40), ("install", 40)]
-    assert follower.ready_loop.rawnode.pending_snapshot is not None
+    assert follower.core.pending_snapshot is not None
     assert follower.said(MessageType.APP_RESP) == []
     assert follower.installed is not None
     follower.installed()
     follower.loop.run()
     assert [message.index for message in follower.said(MessageType.APP_RESP)] == [40]
-    assert follower.ready_loop.rawnode.applied == 40
+    assert follower.core.applied == 40
 
 
 def test_what_comes_behind_a_snapshot_waits_until_it_is_in_place(follower: Scene) -> None:
@@ -270,8 +241,24 @@ def test_what_comes_behind_a_snapshot_waits_until_it_is_in_place(follower: Scene
     follower.installed()
     follower.loop.run()
     assert [message.index for message in follower.said(MessageType.APP_RESP)] == [40, 41, 42]
-    applied = [requests for what, *requests in follower.story if what == "apply"]
-    assert [request for [batches] in applied for request in batches] == [[b"a"], [b"b"]]
+    assert follower.applied == [b"a", b"b"]
+
+
+def test_a_snapshot_overtakes_what_waits_behind_a_long_entry(follower: Scene) -> None:
+    """The long entry ends on the old store, because the installer waits for it. The next ones are in the snapshot."""
+    follower.long_requests.add(b"long")
+    follower.hear(append(1, b"long", b"b", commit=2))
+    follower.flushed()
+    follower.hear(offer(40))
+    follower.flushed()
+    follower.finish_long_entry()
+    follower.hear(append(41, b"c", commit=41))
+    follower.flushed()
+    assert follower.applied == [b"long"]
+    assert follower.installed is not None
+    follower.installed()
+    follower.loop.run()
+    assert (follower.applied, follower.core.applied, follower.fatal) == ([b"long", b"c"], 41, [])
 
 
 # --- paused -----------------------------------------------------------------------------------------------------------
@@ -280,7 +267,7 @@ def test_what_comes_behind_a_snapshot_waits_until_it_is_in_place(follower: Scene
 def test_paused_the_members_go_on_talking(follower: Scene) -> None:
     """A store that is exchanged must not cost the leadership: acknowledgements leave, the log grows, nothing is
     applied; then all of it, in order."""
-    follower.ready_loop.pause()
+    follower.applies.pause()
     follower.hear(append(1, b"a", b"b", commit=1))
     follower.flushed()
     follower.hear(append(3, b"c", commit=3))
@@ -291,11 +278,10 @@ def test_paused_the_members_go_on_talking(follower: Scene) -> None:
     assert [what for what, *_ in follower.story if what == "apply"] == []
     follower.propose(b"mine")
     assert (follower.proposals.queued, follower.said(MessageType.PROP)) == (1, [])
-    follower.ready_loop.resume()
+    follower.applies.resume()
     follower.loop.run()
-    applied = [requests for what, *requests in follower.story if what == "apply"]
-    assert [request for [batches] in applied for request in batches] == [[b"a"], [b"b"], [b"c"]]
-    assert follower.ready_loop.rawnode.applied == 3
+    assert follower.applied == [b"a", b"b", b"c"]
+    assert follower.core.applied == 3
     assert len(follower.said(MessageType.PROP)) == 1
 
 
@@ -303,16 +289,15 @@ def test_what_was_held_back_in_a_pause_is_applied_in_several_turns(
     follower: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may be minutes of writes, and heartbeats must not wait for all of them."""
-    follower.ready_loop.pause()
+    follower.applies.pause()
     for index in (1, 2, 3):
         follower.hear(append(index, b"%d" % index, commit=index))
         follower.flushed()
-    clock = count()
-    monkeypatch.setattr(module, "perf_counter", lambda: next(clock) * 2 * module.APPLY_S)
-    follower.ready_loop.resume()
+    monkeypatch.setattr(apply_queue, "MAX_WORK", 1)
+    follower.applies.resume()
     for index in (1, 2, 3):
         follower.loop.turn()
-        assert follower.ready_loop.rawnode.applied == index
+        assert follower.core.applied == index
         follower.loop.turn()
 
 
@@ -320,36 +305,34 @@ def test_a_leader_proposes_while_it_applies_what_was_held_back_in_a_pause(
     leader: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others have applied it long ago. They wait for the end of a lease, or for an alarm."""
-    leader.ready_loop.pause()
+    leader.applies.pause()
     for index in (2, 3, 4):
         forwarded = Entry(0, 0, data=encode_batch(OTHER, index, [(Kind.PUT, b"%d" % index)]))
         leader.hear(Message(MessageType.PROP, ME, sender=OTHER, entries=[forwarded]))
         leader.flushed()
         leader.hear(acknowledgement(index))
-    clock = count()
-    monkeypatch.setattr(module, "perf_counter", lambda: next(clock) * 2 * module.APPLY_S)
+    monkeypatch.setattr(apply_queue, "MAX_WORK", 1)
     assert leader.proposals.add(Kind.LEASE_EXPIRE, b"", lambda _context, _result: None, None)
-    leader.ready_loop.resume()
+    leader.applies.resume()
     leader.loop.turn()
-    assert (leader.ready_loop.rawnode.applied, leader.ready_loop.rawnode.committed) == (2, 4)
+    assert (leader.core.applied, leader.core.committed) == (2, 4)
     assert leader.proposals.queued == 0
 
 
 def test_what_was_held_back_in_a_pause_is_part_of_a_snapshot_that_comes(follower: Scene) -> None:
     """It must not be applied to the new store a second time."""
-    follower.ready_loop.pause()
+    follower.applies.pause()
     follower.hear(append(1, b"a", b"b", commit=2))
     follower.flushed()
     follower.hear(offer(40))
     follower.flushed()
     assert follower.installed is not None
     follower.installed()
-    follower.ready_loop.resume()
+    follower.applies.resume()
     follower.loop.run()
     follower.hear(append(41, b"c", commit=41))
     follower.flushed()
-    applied = [requests for what, *requests in follower.story if what == "apply"]
-    assert [request for [batches] in applied for request in batches] == [[b"c"]]
+    assert follower.applied == [b"c"]
     assert follower.fatal == []
 
 
@@ -360,7 +343,7 @@ def test_what_is_staged_is_flushed_at_the_stop(follower: Scene) -> None:
     """It is not acknowledged, but the next start need not fetch it again."""
     follower.hear(append(1, b"a"))
     follower.hear(append(2, b"b"))
-    follower.ready_loop.stop()
+    follower.stop()
     assert follower.flushes == 1
 
 
@@ -368,11 +351,11 @@ def test_a_member_that_has_failed_writes_nothing_any_more(follower: Scene) -> No
     """RF-53, RF-73."""
     follower.hear(append(1, b"a"))
     follower.hear(append(2, b"b"))
-    follower.ready_loop.halt()
+    follower.raft.life.fail(OSError("disk"))
     follower.flushed()
     follower.hear(append(3, b"c", commit=3))
     follower.propose(b"mine")
-    follower.ready_loop.stop()
+    follower.stop()
     assert follower.flushes == 0
     assert [what for what, *_ in follower.story if what == "apply"] == []
     assert follower.proposals.queued == 1
@@ -384,7 +367,7 @@ def test_a_followers_requests_wait_while_the_leader_cannot_be_reached(follower: 
     follower.propose(b"mine")
     assert (follower.proposals.queued, follower.said(MessageType.PROP)) == (1, [])
     follower.unreachable.clear()
-    follower.ready_loop.schedule()
+    follower.raft.wake()
     follower.loop.run()
     assert (follower.proposals.queued, len(follower.said(MessageType.PROP))) == (0, 1)
 
@@ -395,78 +378,36 @@ def test_what_waited_for_a_leader_longer_than_its_client_is_not_proposed(followe
     follower.unreachable.add(LEADER)
     call = SimpleNamespace(cancelled=False)
     assert follower.proposals.add(Kind.PUT, b"mine", lambda *_: None, call)
-    follower.ready_loop.schedule()
+    follower.raft.wake()
     follower.loop.run()
     call.cancelled = gone
     follower.unreachable.clear()
-    follower.ready_loop.schedule()
+    follower.raft.wake()
     follower.loop.run()
     assert (follower.proposals.queued, len(follower.said(MessageType.PROP))) == (0, int(not gone))
 
 
-# --- what a follower does first ---------------------------------------------------------------------------------------
+# --- during an fsync --------------------------------------------------------------------------------------------------
 
 
-def committed_behind_a_flush(follower: Scene) -> None:
-    """Entry 1 is durable here and known to be committed; entry 2, which told so, is being flushed."""
+def test_a_follower_whose_disk_hangs_applies_all_the_same(follower: Scene) -> None:
+    """What is committed and durable here is not kept from its clients."""
     follower.hear(append(1, b"a"))
     follower.flushed()
     follower.hear(append(2, b"b", commit=1))
     assert follower.flusher.busy
+    assert follower.core.applied == 1
 
 
-def let_the_disk_hang(follower: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The flush under way takes longer than a follower waits before it applies."""
-    now = module.perf_counter()
-    monkeypatch.setattr(module, "perf_counter", lambda: now + module.FLUSH_FIRST_S)
-    follower.ready_loop.schedule()
-    follower.loop.run()
-    assert follower.flusher.busy
-
-
-def applied(follower: Scene) -> list[Any]:
-    return [requests for what, *requests in follower.story if what == "apply"]
-
-
-def test_a_follower_promises_before_it_applies(follower: Scene) -> None:
-    """All members wait for its acknowledgement, and only its own clients for what it applies (docs/design.md)."""
-    committed_behind_a_flush(follower)
-    assert applied(follower) == []
-    follower.story.clear()
-    follower.flushed()
-    told = [what for what, *_ in follower.story]
-    assert told.index("send") < told.index("apply")
-    assert follower.ready_loop.rawnode.applied == 1
-
-
-def test_a_follower_whose_disk_hangs_applies_all_the_same(follower: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is committed and durable here is not kept from its clients."""
-    committed_behind_a_flush(follower)
-    let_the_disk_hang(follower, monkeypatch)
-    assert follower.ready_loop.rawnode.applied == 1
-
-
-def test_a_membership_change_is_applied_when_its_commit_is_on_disk(
-    follower: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_membership_change_is_applied_when_its_commit_is_on_disk(follower: Scene) -> None:
     """RF-61. This holds for a disk that hangs, too."""
     message = append(1, b"a", b"a change")
     message.entries[1].type = EntryType.CONF_CHANGE
     follower.hear(message)
     follower.flushed()
     follower.hear(Message(MessageType.HEARTBEAT, ME, sender=LEADER, term=TERM, commit=2))
-    let_the_disk_hang(follower, monkeypatch)
-    assert follower.ready_loop.rawnode.committed == 2
-    assert follower.ready_loop.rawnode.applied == 0
+    assert follower.flusher.busy
+    assert follower.core.committed == 2
+    assert follower.core.applied == 0
     follower.flushed()
-    assert follower.ready_loop.rawnode.applied == 2
-
-
-def test_among_several_members_the_loop_never_waits_for_its_disk(leader: Scene) -> None:
-    """Others wait for what it says meanwhile, heartbeats above all."""
-    for number in range(200):
-        leader.propose(b"%d" % number)
-        leader.flushed(0.0001)
-        leader.hear(acknowledgement(leader.ready_loop.rawnode.last_index))
-    assert leader.ready_loop.batch_sizes.single
-    assert leader.flusher.syncs == 0
+    assert follower.core.applied == 2

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import pytest
 from helpers.stopped_member import booted, close
+from peers_support import no_inspection, peer_service
 
 from raftkv.apply import Kind, encode_batch
 from raftkv.config import Config, StartError, load
@@ -25,7 +26,7 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.offline.rebuild import Rebuilt, must_restart, rebuild
-from raftkv.server.peers import Copies, Identity, PeerService
+from raftkv.server.peers import Copies, Identity
 from raftkv.server.peers.copies import IDLE_S
 from raftkv.server.startup.bootstrap import Booted, DirectoryLock, boot
 from raftkv.wal import LogPosition, Wal, WalContents
@@ -127,7 +128,7 @@ async def serving(directory: Path, token: str = "cluster") -> AsyncIterator[Peer
     host: Any = _Host(booted, url)
     conf_state = encode_conf_state(booted.applier.conf_state)
     copies = Copies(loop, booted.backend, lambda: conf_state, lambda _member, _received: None)
-    listener = Listener(loop, build_routes((PeerService(host, copies).service(),)))
+    listener = Listener(loop, build_routes((peer_service(host, copies).service(no_inspection),)))
     await listener.start(sock)
     try:
         yield Peer(url, host, copies)

@@ -6,10 +6,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from server_support import FakeLoop, raft_node
 
-from raftkv.apply import MemberChange, encode_member_change
+from raftkv.apply import MemberChange, Response, encode_member_change
 from raftkv.backend import Backend
 from raftkv.membership import (
     LearnerNotReady,
@@ -34,25 +36,24 @@ from raftkv.raft import (
 )
 from raftkv.server.cluster import reconfiguration as module
 from raftkv.server.cluster.reconfiguration import Reconfiguration
-from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.errors import NotLeader, ProposalLost, Stopped, TooManyRequests
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
 FIRST = 1000
 TIMEOUT_S = 20.0
+MEMBERS = Response(0, b"members")
 
 
 class Scene:
     """A leader of three voters and a learner, all of them started and connected, and the core that it asks."""
 
-    def __init__(self, directory: Path, **settings: Any) -> None:
+    def __init__(self, directory: Path, *, strict: bool = True, max_learners: int = 2) -> None:
         self.backend = Backend.open(directory, map_size_bytes=64 << 20, reserve_step_bytes=64 << 10)
         self.members = Members(self.backend.tables)
         txn = self.backend.begin_write()
         for each in (ME, ONE, TWO, LEARNER):
             self.members.add(txn, Member(each, (f"http://m{each}:1",), f"m{each}", is_learner=each == LEARNER))
-        self.now = 100.0
-        self.proposals = Proposals(ME, FIRST, lambda: self.now)
+        self.loop = FakeLoop()
         self.is_leader = True
         self.lead = ME
         self.can_change_conf = True
@@ -63,35 +64,30 @@ class Scene:
         self.matches = {ME: 100, ONE: 100, TWO: 100, LEARNER: 95}
         self.proposed: list[ConfChange] = []
         self.heard: list[Message] = []
-        self.scheduled = 0
         self.since: dict[int, float] = {ONE: 0.0, TWO: 0.0, LEARNER: 0.0}
         self.steady = {ME, ONE, TWO}
         self.results: list[tuple[Any, Any]] = []
-        this: Any = self
+        self.raft = raft_node(self.loop, self, first_number=FIRST)
+        self.proposals = self.raft.proposals
         links: Any = SimpleNamespace(reaches=lambda member_id: self.since.get(member_id) is not None)
         waiting: Any = SimpleNamespace(connected_for=lambda _seconds, _now: self.steady, proposal_error=gave_up_queued)
-        settings = {"timeout_s": TIMEOUT_S, "strict": True, "max_learners": 2, **settings}
-        self.changes = Reconfiguration(
-            ME,
-            self.members,
-            this,
-            self.proposals,
-            links,
-            waiting,
-            self._schedule,
-            lambda: self.now,
-            self._call_soon,
-            hear=lambda message: self.hear(message),
-            answer_remover=self._answer_remover,
-            hand_over=self._hand_over,
-            **settings,
+        leadership: Any = SimpleNamespace(begin_hand_over=self._hand_over)
+        own_removal: Any = SimpleNamespace(answer=self._answer_remover)
+        config: Any = SimpleNamespace(
+            request_timeout_s=TIMEOUT_S, strict_reconfig_check=strict, max_learners=max_learners
         )
+        self.changes = Reconfiguration(self.raft, self.members, links, waiting, leadership, own_removal, config)
 
-    def _schedule(self) -> None:
-        self.scheduled += 1
+    @property
+    def now(self) -> float:
+        return self.loop.now
 
-    def _call_soon(self, *_: object) -> None:
-        self.called_soon = True
+    @now.setter
+    def now(self, now: float) -> None:
+        self.loop.now = now
+
+    def hold(self, message: Message) -> bool:
+        return self.changes.hold(message, lambda held: self.hear(held))
 
     def hear(self, message: Message) -> None:
         self.heard.append(message)
@@ -105,9 +101,9 @@ class Scene:
 
     def looks_again(self) -> bool:
         """Whether it will look for the next change, now that an entry is applied."""
-        self.called_soon = False
-        self.changes.on_applied(7)
-        return self.called_soon
+        with patch.object(self.loop, "call_soon") as call_soon:
+            self.changes.on_applied(7)
+        return call_soon.called
 
     def go_on(self) -> None:
         self.changes.propose_next(self.now)
@@ -116,7 +112,9 @@ class Scene:
 
     def status(self) -> Any:
         progress = {each: SimpleNamespace(match=match) for each, match in self.matches.items()}
-        return SimpleNamespace(progress=progress if self.is_leader else {}, lead_transferee=self.lead_transferee)
+        return SimpleNamespace(
+            id=ME, conf_state=None, progress=progress if self.is_leader else {}, lead_transferee=self.lead_transferee
+        )
 
     def propose_conf_change(self, change: ConfChange) -> None:
         if self.drops:
@@ -140,7 +138,7 @@ class Scene:
     def refusals(self) -> list[type]:
         return [type(result) for _, result in self.results]
 
-    def applied(self, at: int = -1, result: Any = (0, b"members")) -> None:
+    def applied(self, at: int = -1, result: Any = MEMBERS) -> None:
         """The entry of that proposal has been applied."""
         change = MemberChange.FromString(self.proposed[at].context)
         assert change.proposer == ME
@@ -191,7 +189,7 @@ def test_a_change_carries_all_that_both_appliers_need(scene: Scene) -> None:
         ["http://a:1", "http://z:1"],
     )
     assert half.member.ID not in (0, ME, ONE, TWO, LEARNER)
-    assert scene.scheduled == 1
+    assert scene.raft.is_awake
 
 
 def test_a_member_may_come_back_within_the_second_of_its_removal(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -220,7 +218,7 @@ def test_each_operation_goes_into_the_log_as_such(scene: Scene) -> None:
         MemberChange.PROMOTE,
     ]
     assert [member for _, member in scene.asked()[1:]] == [LEARNER, LEARNER]
-    assert [result for _, result in scene.results] == [(0, b"members")] * 3
+    assert [result for _, result in scene.results] == [MEMBERS] * 3
 
 
 def test_what_the_cluster_could_not_go_on_with_is_refused_at_once(scene: Scene) -> None:
@@ -232,7 +230,7 @@ def test_what_the_cluster_could_not_go_on_with_is_refused_at_once(scene: Scene) 
     scene.add("fourth")
     scene.remove(ONE)
     assert scene.refusals() == [MemberNotFound, LearnerNotReady, UnhealthyCluster, UnhealthyCluster]
-    assert (scene.proposed, scene.scheduled) == ([], 0)
+    assert (scene.proposed, scene.raft.is_awake) == ([], False)
 
 
 def test_what_only_the_members_know_is_left_to_applying(scene: Scene) -> None:
@@ -253,7 +251,10 @@ def test_who_removes_this_member_hears_so_when_the_others_know(scene: Scene) -> 
     scene.applied()
     scene.remove(ONE)
     scene.applied()
-    assert [result for _, result in scene.results] == [("when the others know", (0, b"members")), (0, b"members")]
+    assert [result for _, result in scene.results] == [
+        ("when the others know", MEMBERS),
+        MEMBERS,
+    ]
 
 
 @pytest.mark.parametrize("succeeds", [True, False])
@@ -274,7 +275,7 @@ def test_a_leader_hands_over_too_if_a_client_of_another_member_removes_it(scene:
     for removed in (ONE, ME, ME):
         change = encode_conf_change(encode_member_change(TWO, 1, MemberChange.REMOVE, removed))
         entry = Entry(0, 0, EntryType.CONF_CHANGE, change)
-        assert not scene.changes.hold(Message(MessageType.PROP, ME, sender=TWO, entries=[entry]))
+        assert not scene.hold(Message(MessageType.PROP, ME, sender=TWO, entries=[entry]))
         assert scene.handed_over == (removed == ME)
 
 
@@ -332,7 +333,7 @@ def test_the_next_change_waits_until_the_last_is_applied(scene: Scene) -> None:
     scene.go_on()
     assert len(scene.proposed) == 1
     scene.applied(0)
-    assert (len(scene.proposed), scene.results) == (2, [("a", (0, b"members"))])
+    assert (len(scene.proposed), scene.results) == (2, [("a", MEMBERS)])
     scene.applied(1, PeerURLExists())
     assert [name for name, _ in scene.results] == ["a", "b"]
     assert isinstance(scene.results[1][1], PeerURLExists), "refused when it was applied (CL-23)"
@@ -350,7 +351,7 @@ def test_a_change_that_was_given_up_does_not_hold_up_the_next(scene: Scene) -> N
     scene.go_on()
     assert len(scene.proposed) == 2
     scene.applied(1)
-    assert scene.results[1] == ("next", (0, b"members"))
+    assert scene.results[1] == ("next", MEMBERS)
 
 
 def test_a_leader_waits_until_a_change_of_another_is_applied(scene: Scene) -> None:
@@ -437,7 +438,7 @@ def test_it_looks_again_after_an_entry_only_if_a_change_waits(scene: Scene) -> N
         step()
         said.append(scene.looks_again())
     scene.can_change_conf = False
-    scene.changes.hold(proposal(CHANGE))
+    scene.hold(proposal(CHANGE))
     assert [*said, scene.looks_again()] == [False, True, False, True]
 
 
@@ -488,8 +489,8 @@ def test_a_followers_change_that_comes_too_early_is_kept_until_its_turn(scene: S
     """RF-60: the core would replace it by an empty entry, and the client would get no answer."""
     scene.can_change_conf = False
     early, later = proposal(CHANGE), proposal(CHANGE, sender=TWO)
-    assert scene.changes.hold(early)
-    assert scene.changes.hold(later)
+    assert scene.hold(early)
+    assert scene.hold(later)
     scene.go_on()
     assert scene.heard == []
     scene.can_change_conf = True
@@ -502,7 +503,7 @@ def test_a_followers_change_that_comes_too_early_is_kept_until_its_turn(scene: S
 def test_one_of_them_that_blocks_the_next_is_waited_for(scene: Scene) -> None:
     scene.can_change_conf = False
     for sender in (ONE, TWO):
-        scene.changes.hold(proposal(CHANGE, sender=sender))
+        scene.hold(proposal(CHANGE, sender=sender))
 
     def hear(message: Message) -> None:
         scene.heard.append(message)
@@ -526,20 +527,20 @@ def test_one_of_them_that_blocks_the_next_is_waited_for(scene: Scene) -> None:
 )
 def test_everything_else_passes(scene: Scene, message: Message) -> None:
     scene.can_change_conf = False
-    assert not scene.changes.hold(message)
+    assert not scene.hold(message)
 
 
 def test_what_comes_in_its_turn_passes(scene: Scene) -> None:
-    assert not scene.changes.hold(proposal(CHANGE))
+    assert not scene.hold(proposal(CHANGE))
     scene.can_change_conf = False
     scene.follow(ONE)
-    assert not scene.changes.hold(proposal(CHANGE)), "a follower passes it on"
+    assert not scene.hold(proposal(CHANGE)), "a follower passes it on"
 
 
 def test_what_followers_gave_to_a_leader_is_not_the_next_ones(scene: Scene) -> None:
     """They time out, or are sent again. A change made much later may not be wanted any more."""
     scene.can_change_conf = False
-    scene.changes.hold(proposal(CHANGE))
+    scene.hold(proposal(CHANGE))
     scene.follow(ONE)
     scene.follow(ME)
     scene.can_change_conf = True
@@ -551,7 +552,7 @@ def test_so_many_of_them_are_kept(scene: Scene, monkeypatch: pytest.MonkeyPatch)
     """Beyond the bound they are lost, as on the way."""
     monkeypatch.setattr(module, "MAX_WAITING", 2)
     scene.can_change_conf = False
-    assert all(scene.changes.hold(proposal(CHANGE)) for _ in range(4))
+    assert all(scene.hold(proposal(CHANGE)) for _ in range(4))
     scene.can_change_conf = True
     scene.go_on()
     assert len(scene.heard) == 2

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import NOSPACE, Kind
+from raftkv.apply import NOSPACE, Kind, Response
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.upkeep.space_watch import INTERVAL_S, SpaceWatch
 
@@ -84,12 +84,12 @@ class Disk:
     def apply_alarm(self) -> None:
         action, finish, context = self.proposed.pop()
         self.alarms = [(ME, NOSPACE)] if action == rpc_pb2.AlarmRequest.ACTIVATE else []
-        self.watch.after_apply()
-        finish(context, (1, b""))
+        finish(context, Response(1))
+        self.watch.after_apply(1)
 
     def disarm(self) -> None:
         self.alarms = []
-        self.watch.after_apply()
+        self.watch.after_apply(1)
 
 
 @pytest.fixture
@@ -183,7 +183,7 @@ def test_with_the_way_of_etcd_only_a_disarm_ends_it() -> None:
 def test_an_alarm_that_is_active_is_looked_at_no_more_than_once_a_second(disk: Disk) -> None:
     disk.full = False
     for _ in range(3):
-        disk.watch.after_apply()
+        disk.watch.after_apply(1)
     assert disk.headroom_bytes == 0
 
 

@@ -8,13 +8,14 @@ import pytest
 from trio_support import Seat, Trio, play, until
 
 from raftkv.apply import CORRUPT, CorruptAlarm
+from raftkv.mvcc.writer import Writer
 from raftkv.server.errors import Diverged
 
 
 def alter(seat: Seat) -> int:
     """Bits flip: it counts a revision that the others do not have. The index of the entry that will show it."""
     node = seat.node
-    writer = node.store.writer(node.backend.begin_write())
+    writer = Writer(node.store, node.backend.begin_write(), lambda _size_bytes: None)
     writer.begin()
     writer.put(b"ghost", b"", 0)
     writer.end()

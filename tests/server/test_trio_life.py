@@ -106,7 +106,7 @@ def test_a_leader_that_is_cut_off_is_replaced_and_catches_up_later(tmp_path: Pat
         await trio.restart(old)
         assert await old.get(b"k") == b"acknowledged"
         await trio.same()
-        assert old.node.peering.installer.installed == 0
+        assert old.node.installer.installed == 0
 
     play(tmp_path, story)
 
@@ -152,18 +152,18 @@ def test_a_write_through_a_follower_outlives_a_move_of_the_leadership(tmp_path: 
 
     async def story(trio: Trio) -> None:
         leader, (target, other) = await trio.leader(), await trio.followers()
-        peering: Any = target.node.peering
-        hear, orders = peering.on_peer_message, []
+        inbox: Any = target.node.inbox
+        hear, orders = inbox.on_peer_message, []
 
         def hear_no_order(message: Message) -> None:
             (orders.append if message.type is MessageType.TIMEOUT_NOW else hear)(message)
 
-        peering.on_peer_message = hear_no_order
+        inbox.on_peer_message = hear_no_order
         moving = _begin_move(leader, target)
         await until(lambda: orders)
         write = asyncio.ensure_future(other.put(b"k"))
-        await until(lambda: leader.node.peering._kept._kept, "the leader has heard of the write")
-        peering.on_peer_message = hear
+        await until(lambda: leader.node.inbox._proposals._kept._kept, "the leader has heard of the write")
+        inbox.on_peer_message = hear
         hear(orders[0])
         await moving
         assert await write == 2, "and once"
@@ -178,15 +178,14 @@ def test_the_leadership_moves_right_after_a_change_of_the_membership(tmp_path: P
 
     async def story(trio: Trio) -> None:
         leader, (target, _) = await trio.leader(), await trio.followers()
-        applying: Any = target.node.applying
-        applying.has_room_for = lambda _entries: False
+        target.stall_apply()
         await trio.add(is_learner=True)
-        peering: Any = target.node.peering
-        hear, heard = peering.on_peer_message, []
-        peering.on_peer_message = lambda message: (hear(message), heard.append(message.type))
+        inbox: Any = target.node.inbox
+        hear, heard = inbox.on_peer_message, []
+        inbox.on_peer_message = lambda message: (hear(message), heard.append(message.type))
         moving = _begin_move(leader, target)
         await until(lambda: MessageType.TIMEOUT_NOW in heard, "it was told to take over")
-        del applying.has_room_for
+        target.resume_apply()
         await moving
         assert await trio.leader() is target
 
@@ -198,16 +197,15 @@ def test_an_order_to_take_over_is_not_followed_after_the_move_was_given_up(tmp_p
 
     async def story(trio: Trio) -> None:
         leader, (target, _) = await trio.leader(), await trio.followers()
-        applying: Any = target.node.applying
-        applying.has_room_for = lambda _entries: False
+        target.stall_apply()
         await trio.add(is_learner=True)
         term = leader.node.rawnode.term
         leader.node.rawnode.transfer_leader(target.id)
-        leader.node.ready_loop.schedule()
+        leader.node.raft.wake()
         await until(lambda: leader.node.raft_status().lead_transferee == NOBODY, "the move was given up")
         await leader.put(b"k")
         await until(lambda: target.node.rawnode.last_index == leader.node.rawnode.last_index, "no order is on its way")
-        del applying.has_room_for
+        target.resume_apply()
         await trio.same()
         await asyncio.sleep(0.02)
         assert (leader.node.leads, leader.node.rawnode.term) == (True, term)
@@ -284,16 +282,15 @@ def test_leases_are_renewed_while_the_leader_does_not_apply(tmp_path: Path) -> N
     async def story(trio: Trio) -> None:
         leader, followers = await trio.leader(), await trio.followers()
         await leader.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
-        node: Any = leader.node
-        node.applying.has_room_for = lambda _entries: False
+        node = leader.node
+        leader.stall_apply()
         write = asyncio.ensure_future(leader.put(b"k"))
         await until(lambda: node.committed > node.applier.index)
         for seat in (leader, followers[0]):
             kept = await _ask(seat, peer_pb2.ForwardRequest.KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=7))
             assert rpc_pb2.LeaseKeepAliveResponse.FromString(kept).TTL == 60
         assert not write.done()
-        del node.applying.has_room_for
-        node.ready_loop.schedule()
+        leader.resume_apply()
         await write
 
     play(tmp_path, story)

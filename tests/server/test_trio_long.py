@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,8 @@ from raftkv.apply import Kind
 from raftkv.mvcc import writer
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Message, MessageType
-from raftkv.server.consensus import applying
+from raftkv.server.consensus import apply_queue
+from raftkv.steps import Steps
 
 KEYS = [b"k%02d" % number for number in range(20)]
 DELETE_ALL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
@@ -26,7 +28,7 @@ DELETE_ALL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(applying, "MOST_WORK", 10)
+    monkeypatch.setattr(apply_queue, "MAX_WORK", 10)
     monkeypatch.setattr(writer, "SLICE_KEYS", 1)
 
 
@@ -39,20 +41,24 @@ class Gate:
         """Heartbeats sent or answered since the last slice."""
         self.steps = 0
         self._opens = opens
-        self._send, self._step = node.peering.links.send, node.applying.step
-        node.peering.links.send, node.applying.step = self.send, self.step
+        self._send, self._finish = node.peering.links.send, node.applies._finish
+        node.peering.links.send, node.applies._finish = self.send, self.finish
 
     def send(self, messages: Sequence[Message]) -> None:
         self.beats += sum(each.type in (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP) for each in messages)
         self._send(messages)
 
-    def step(self) -> bool:
-        if not self._opens(self):
-            return True
-        self.beats = 0
-        self.steps += 1
-        more: bool = self._step()
-        return more
+    def finish(self, long_entry: Steps[None]) -> Steps[None]:
+        with closing(self._finish(long_entry)) as steps:
+            while True:
+                if self._opens(self):
+                    self.beats = 0
+                    self.steps += 1
+                    try:
+                        next(steps)
+                    except StopIteration:
+                        return
+                yield
 
 
 def one_for_each_heartbeat(gate: Gate) -> bool:

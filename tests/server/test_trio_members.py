@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 import threading
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,7 +22,7 @@ from raftkv.config import StartError
 from raftkv.membership import LearnerNotReady, MemberNotFound, MemberNotLearner, PeerURLExists
 from raftkv.mvcc.watch import EventBatch, Watcher
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Message, MessageType
+from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal
 from raftkv.server.errors import DataForgotten, Forwarded, Removed
 from raftkv.server.peers import links as links_module
@@ -49,7 +51,7 @@ async def _leave_behind(trio: Trio, lagging: Seat) -> None:
     behind = lagging.node.applier.index
     for each in trio.running:
         if each is not lagging:
-            await until(lambda log=each.node.ready_loop._storage: log.first_index() > behind + 1)  # type: ignore[misc]
+            await until(lambda log=each.node.log: log.first_index() > behind + 1)  # type: ignore[misc]
 
 
 def test_a_member_that_lags_behind_the_log_is_given_a_copy_of_the_store(tmp_path: Path) -> None:
@@ -61,7 +63,7 @@ def test_a_member_that_lags_behind_the_log_is_given_a_copy_of_the_store(tmp_path
         await lagging.end(cut=True)
         await _leave_behind(trio, lagging)
         await trio.restart(lagging)
-        installer, leader = lagging.node.peering.installer, await trio.leader()
+        installer, leader = lagging.node.installer, await trio.leader()
         await until(lambda: installer.installed)
         assert await lagging.put(b"after") == 33
         expected = {b"before": b"v", b"k0": b"x" * 5000, b"k29": b"x" * 5000, b"after": b"v"}
@@ -97,7 +99,7 @@ def test_a_member_serves_while_its_store_is_replaced(tmp_path: Path) -> None:
 
     async def story(trio: Trio) -> None:
         lagging, other = await trio.followers()
-        backend, installer = lagging.node.backend, lagging.node.peering.installer
+        backend, installer = lagging.node.backend, lagging.node.installer
         sink = Sink()
         lagging.node.hub.watch(sink, 0, b"k", b"l")
         await lagging.put(b"k", b"old")
@@ -105,7 +107,7 @@ def test_a_member_serves_while_its_store_is_replaced(tmp_path: Path) -> None:
         await _leave_behind(trio, lagging)
         pin, before = backend.pin(), lagging.node.applier.index
         lagging.reconnect()
-        await until(lambda: lagging.node.ready_loop._paused, "the copy is there, and its turn has come")
+        await until(lambda: lagging.node.applies.is_paused, "the copy is there, and its turn has come")
         write = asyncio.ensure_future(lagging.put(b"k", b"through it"))
         await until(lambda: lagging.node.proposals.queued)
         assert (lagging.look(b"k"), lagging.node.applier.index, installer.installed) == (b"old", before, 0)
@@ -134,18 +136,18 @@ def test_a_store_is_defragmented_and_replaced_one_after_the_other(tmp_path: Path
         pin = node.backend.pin()
         if first == "install":
             lagging.reconnect()
-            await until(lambda: node.ready_loop._paused)
+            await until(lambda: node.applies.is_paused)
             with pytest.raises(DefragmentRefused, match="another member's"):
                 await node.defragment()
             pin.close()
         else:
             defragmenting = asyncio.ensure_future(node.defragment())
-            await until(lambda: node.ready_loop._paused)
+            await until(lambda: node.applies.is_paused)
             lagging.reconnect()
-            await until(lambda: node.peering.installer._received is not None)
+            await until(lambda: node.installer._received is not None)
             loop.call_later(0.1, pin.close)
             await defragmenting
-        await until(lambda: node.stopped.done() or node.peering.installer.installed)
+        await until(lambda: node.stopped.done() or node.installer.installed)
         assert not node.stopped.done()
         await lagging.put(b"k")
         await trio.same()
@@ -187,7 +189,7 @@ def test_a_member_that_missed_the_addition_of_its_leader_is_given_a_copy(tmp_pat
         await trio.restart(newcomer)
         await _let_lead(trio, newcomer)
         await _catch_up(trio, lagging, newcomer)
-        assert lagging.node.peering.installer.installed == 1
+        assert lagging.node.installer.installed == 1
 
     play(tmp_path, story)
 
@@ -199,14 +201,14 @@ def test_a_member_that_has_not_heard_that_its_leader_is_one_goes_on_from_its_log
     async def story(trio: Trio) -> None:
         lagging, _ = await trio.followers()
         known = await trio.same()
-        peering: Any = lagging.node.peering
-        hear = peering.on_peer_message
+        inbox: Any = lagging.node.inbox
+        hear = inbox.on_peer_message
 
         def hear_no_news(message: Message) -> None:
             message.commit = min(message.commit, known)
             hear(message)
 
-        peering.on_peer_message = hear_no_news
+        inbox.on_peer_message = hear_no_news
         newcomer = await trio.add()
         await trio.restart(newcomer)
         await newcomer.put(b"k")
@@ -214,7 +216,7 @@ def test_a_member_that_has_not_heard_that_its_leader_is_one_goes_on_from_its_log
         await lagging.end(cut=True)
         await _let_lead(trio, newcomer)
         await _catch_up(trio, lagging, newcomer)
-        assert lagging.node.peering.installer.installed == 0
+        assert lagging.node.installer.installed == 0
 
     play(tmp_path, story)
 
@@ -235,7 +237,7 @@ def test_a_fetch_from_a_leader_that_has_gone_silent_is_taken_over_by_the_next(tm
         await _leave_behind(trio, lagging)
         _give_no_more_pieces(leader)
         lagging.reconnect()
-        installer = lagging.node.peering.installer
+        installer = lagging.node.installer
         await until(lambda: len(leader.node.peering.copies))
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
@@ -260,14 +262,14 @@ def test_a_member_that_was_killed_while_it_fetched_is_soon_given_another_copy(tm
         copies._end_when_read = lambda _copy_id, received: None  # a killed member says nothing
         lagging.reconnect()
         await until(lambda: len(copies))
-        fetch: Any = lagging.node.peering.installer._fetch_task
+        fetch: Any = lagging.node.installer._fetch_task
         fetch[1].cancel()
         await asyncio.wait((fetch[1],))
         await lagging.end(cut=True)
         del copies._on_read, copies._end_when_read
         await trio.restart(lagging)
         await trio.same()
-        assert lagging.node.peering.installer.installed == 1
+        assert lagging.node.installer.installed == 1
 
     play(tmp_path, story, SHORT_LOG)
 
@@ -277,12 +279,12 @@ def test_a_copy_that_the_next_leaders_log_does_not_continue_is_followed_by_anoth
 
     async def story(trio: Trio) -> None:
         lagging, other = await trio.followers()
-        leader, installer = await trio.leader(), lagging.node.peering.installer
+        leader, installer = await trio.leader(), lagging.node.installer
         lagging.cut_off()
         await _leave_behind(trio, lagging)
         pin = lagging.node.backend.pin()
         lagging.reconnect()
-        await until(lambda: lagging.node.ready_loop._paused, "the copy is there, and its turn has come")
+        await until(lambda: lagging.node.applies.is_paused, "the copy is there, and its turn has come")
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         for number in range(30):
@@ -303,7 +305,7 @@ def test_a_member_whose_answer_was_lost_with_its_connection_soon_goes_on(tmp_pat
         lagging.cut_off()
         await _leave_behind(trio, lagging)
         peering, copies = lagging.node.peering, leader.node.peering.copies
-        installer: Any = peering.installer
+        installer: Any = lagging.node.installer
         finish, gate = installer._finish, threading.Event()
         installer._finish = lambda *copy: (gate.wait(PATIENCE_S), finish(*copy))
         lagging.reconnect()
@@ -353,7 +355,7 @@ def test_a_leader_that_cannot_give_a_copy_at_once_is_asked_again(tmp_path: Path)
         await until(lambda: busy.refusals)
         copies._backend = busy.store
         await trio.same()
-        assert lagging.node.peering.installer.installed == 1
+        assert lagging.node.installer.installed == 1
 
     play(tmp_path, story, SHORT_LOG)
 
@@ -371,17 +373,17 @@ def test_a_copy_may_have_entries_of_a_leader_that_this_member_has_not_heard_of(t
         copies._backend = busy
         lagging.reconnect()
         await until(lambda: busy.refusals)
-        peering: Any = lagging.node.peering
-        hear = peering.on_peer_message
-        peering.on_peer_message = lambda _lost: None
+        inbox: Any = lagging.node.inbox
+        hear = inbox.on_peer_message
+        inbox.on_peer_message = lambda _lost: None
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         await other.put(b"later")
         await until(lambda: leader.look(b"later"))
         copies._backend = busy.store
-        await until(lambda: lagging.node.stopped.done() or lagging.node.peering.installer.installed)
+        await until(lambda: lagging.node.stopped.done() or lagging.node.installer.installed)
         assert not lagging.node.stopped.done()
-        peering.on_peer_message = hear
+        inbox.on_peer_message = hear
         await trio.same()
 
     play(tmp_path, story, SHORT_LOG)
@@ -403,11 +405,11 @@ def test_a_new_voter_starts_empty_and_is_given_everything(tmp_path: Path) -> Non
         await trio.same()
         assert all(trio.known(seat) == trio.known(newcomer) for seat in trio.seats)
         assert len(newcomer.node.applier.conf_state.voters) == 4
-        assert newcomer.node.peering.installer.installed == 1
+        assert newcomer.node.installer.installed == 1
         await newcomer.end(cut=True)
         await trio.restart(newcomer)
         assert len(newcomer.node.applier.conf_state.voters) == 4
-        assert newcomer.node.peering.installer.installed == 0, "it has a log of its own by now"
+        assert newcomer.node.installer.installed == 0, "it has a log of its own by now"
 
     play(tmp_path, story)
 
@@ -486,11 +488,11 @@ def test_a_lone_voter_that_does_not_apply_answers_no_read_from_before(tmp_path: 
         learner = await trio.restart(await trio.add(is_learner=True))
         await voter.put(b"k", b"old")
         await trio.same()
-        voter.node.ready_loop.pause()  # as while it is defragmented
+        voter.node.applies.pause()  # as while it is defragmented
         await learner.put(b"k", b"new")
         reading = asyncio.create_task(voter.get(b"k"))
         await asyncio.sleep(0.05)
-        voter.node.ready_loop.resume()
+        voter.node.applies.resume()
         assert await reading == b"new"
 
     play(tmp_path, story, size=1)
@@ -641,14 +643,13 @@ def test_a_leader_hands_over_too_before_a_removal_that_had_to_wait(tmp_path: Pat
 
     async def story(trio: Trio) -> None:
         leader, others = await trio.leader(), await trio.followers()
-        applying: Any = leader.node.applying
-        applying.has_room_for = lambda _entries: False
+        leader.stall_apply()
         adding = asyncio.ensure_future(trio.add(is_learner=True))
         await until(lambda: not leader.node.rawnode.can_change_conf, "the first change is in the log")
         removal = asyncio.ensure_future(trio.remove(leader, others[0]))
         await until(lambda: leader.node.reconfiguration._forwarded, "the second one waits")
         term = leader.node.rawnode.term
-        del applying.has_room_for
+        leader.resume_apply()
         await asyncio.gather(adding, removal)
         assert leader.node.reconfiguration._handed_over_in == term
 
@@ -663,14 +664,19 @@ def test_a_removed_leader_stays_until_the_other_of_two_knows(tmp_path: Path) -> 
         leader, [other] = await trio.leader(), await trio.followers()
         links = leader.node.peering.links
         send = links.send
+        removal_index = math.inf
 
         def lose_the_news(messages: Sequence[Message]) -> None:
-            is_removed = leader.node.members.was_removed(leader.id)
+            nonlocal removal_index
+            for entry in chain.from_iterable(each.entries for each in messages):
+                if entry.type is EntryType.CONF_CHANGE:
+                    removal_index = entry.index
+            is_removed = leader.node.committed >= removal_index
             send([each for each in messages if not is_removed or each.type not in (MessageType.APP, HEARTBEAT)])
 
         links.send = lose_the_news  # type: ignore[method-assign]
-        changes: Any = leader.node.reconfiguration
-        changes._hand_over = lambda: None  # as if the other one could not lead yet
+        leadership: Any = leader.node.leadership
+        leadership.begin_hand_over = lambda: None  # as if the other one could not lead yet
         removal = asyncio.create_task(trio.remove(leader))
         await until(lambda: leader.node.members.was_removed(leader.id))
         await asyncio.sleep(0.05)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from helpers import async_waiting
+from peers_support import no_inspection
 
 from raftkv.api.errors import status_of
 from raftkv.apply import Kind
@@ -79,7 +80,8 @@ class Seat:
         founding = None if config.has_data() else await find_founding(config)
         self.node = Node(loop, config, boot(config, founding), status_of)
         sock, self._sock = self._sock or bound_socket(self.port), None
-        self._listener = Listener(loop, build_routes((self.node.peering.service.service(),)), None, PEER_SERVER_LIMITS)
+        routes = build_routes((self.node.peer_service.service(no_inspection),))
+        self._listener = Listener(loop, routes, None, PEER_SERVER_LIMITS)
         await self._listener.start(sock)
         return loop.create_task(self.node.start())
 
@@ -101,11 +103,21 @@ class Seat:
     def cut_off(self) -> None:
         """Raft's messages to it and from it are lost from now on, silently."""
         node: Any = self.node
-        node.peering.links.send = node.peering.on_peer_message = lambda _lost: None
+        node.peering.links.send = node.inbox.on_peer_message = lambda _lost: None
 
     def reconnect(self) -> None:
         node: Any = self.node
-        del node.peering.links.send, node.peering.on_peer_message
+        del node.peering.links.send, node.inbox.on_peer_message
+
+    def stall_apply(self) -> None:
+        """Committed entries wait from now on, as they do for disk space. Requests are still proposed."""
+        node: Any = self.node
+        node._store_space.fits_entries = lambda _entries: False
+
+    def resume_apply(self) -> None:
+        node: Any = self.node
+        del node._store_space.fits_entries
+        node.raft.wake()
 
     # --- what clients do
 
