@@ -427,7 +427,6 @@ class Node:
         self.log_writer.stop(flush=not self.life.failed)
         self._fail_waiting()
         self.authenticator.close()
-        self.installer.stop()
         self.peer_service.end_streams()
         await self.peering.stop()
         await self.defragmenter.settled()
@@ -454,6 +453,7 @@ class Node:
 
     def _stop_writing(self) -> None:
         self._ready_loop.stop()
+        self.installer.stop()
         self.defragmenter.halt()
         self.compactor.pause()
         self._converter.pause()

@@ -93,6 +93,27 @@ class Sink:
         raise AssertionError(f"cancelled: {compact_revision} is compacted")
 
 
+def test_a_member_that_has_failed_does_not_replace_its_store(tmp_path: Path) -> None:
+    """RF-53: it writes and acknowledges nothing any more."""
+
+    async def story(trio: Trio) -> None:
+        lagging, _ = await trio.followers()
+        node = lagging.node
+        lagging.cut_off()
+        await _leave_behind(trio, lagging)
+        pin = node.backend.pin()
+        lagging.reconnect()
+        await until(lambda: node.applies.is_paused, "the install waits for the reader")
+        node.life.fail(OSError("the disk fails"))
+        pin.close()
+        await until(lambda: not node._exchange.locked(), "the install has ended")
+        assert node.installer.installed == 0
+        assert node.applies.is_paused
+        assert node.rawnode.pending_snapshot is not None
+
+    play(tmp_path, story, SHORT_LOG)
+
+
 def test_a_member_serves_while_its_store_is_replaced(tmp_path: Path) -> None:
     """RF-45, W-54: reads under way keep the old store, which stays until they end; requests wait that long and then go
     through; watchers miss nothing."""
