@@ -60,6 +60,7 @@ class Scene:
         self.preallocate_failed = False
         self.room_bytes = 1 << 20
         self.store_has_room = True
+        self.lacks_space = False
         self.has_room = True
         """What the file system says."""
         self.flushes = 0
@@ -151,6 +152,7 @@ class Scene:
         self.installed = installed
 
     def fits_entries(self, _entries: Sequence[Entry]) -> bool:
+        self.lacks_space = not self.store_has_room
         return self.store_has_room
 
     def apply(self, entries: Sequence[Entry]) -> Job | None:

@@ -98,6 +98,16 @@ def test_paused_nothing_is_applied_and_proposals_gather(scene: Scene) -> None:
     assert [requests for what, requests in scene.story if what == "apply"] == [[[b"a"]], [[b"b", b"c"]]]
 
 
+def test_requests_do_not_wait_for_a_tick_when_the_disk_fills_up(scene: Scene) -> None:
+    """One of them may be the alarm."""
+    scene.propose(b"a")
+    scene.propose(b"b")
+    scene.store_has_room = False
+    scene.flushed()
+    assert scene.story == [("stage", [[b"a"]]), ("stage", [[b"b"]])]
+    assert scene.loop.idle
+
+
 def test_an_error_of_applying_ends_the_member(scene: Scene) -> None:
     """RF-53."""
     scene.apply_error = OSError("disk")

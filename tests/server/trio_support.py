@@ -112,11 +112,11 @@ class Seat:
     def stall_apply(self) -> None:
         """Committed entries wait from now on, as they do for disk space. Requests are still proposed."""
         node: Any = self.node
-        node._store_space.fits_entries = lambda _entries: False
+        node.applies.apply_next = lambda: False
 
     def resume_apply(self) -> None:
         node: Any = self.node
-        del node._store_space.fits_entries
+        del node.applies.apply_next
         node.raft.wake()
 
     # --- what clients do

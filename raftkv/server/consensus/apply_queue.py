@@ -68,7 +68,10 @@ class ApplyQueue:
         if not self._entries or self.is_paused or self._in_long_entry or self._unsaved is not None:
             return False
         entries = self._first_entries()
+        lacked_space = self._space.lacks_space
         if not self._space.fits_entries(entries):
+            if not lacked_space:
+                self._raft.wake()  # the next batch was waiting for this apply
             return False  # the next tick tries again
         long_entry = self._applying.apply(entries)
         if self._applying.index >= entries[0].index:
