@@ -43,6 +43,7 @@ def test_a_member_that_was_cut_off_from_the_start_does_not_elect_with_one_that_l
 
         await first.end(cut=True)
         await lost.end(cut=True)
+        await until(lambda: not cut_off.node.peer_service._streams, "no heartbeat of the old leader is in flight")
         shutil.rmtree(lost.directory)
         await comes_back(cut_off)
         with pytest.raises(DataForgotten):
