@@ -320,7 +320,7 @@ class Node:
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
         self.log_writer.flushed.subscribe(self._on_flushed)
         self._applying.before_apply.subscribe(self.space.before_apply)
-        self._applying.applied.subscribe(self.space.after_apply)
+        self._applying.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
 
     def _make_ready_loop(self) -> None:

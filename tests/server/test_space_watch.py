@@ -85,11 +85,11 @@ class Disk:
         action, finish, context = self.proposed.pop()
         self.alarms = [(ME, NOSPACE)] if action == rpc_pb2.AlarmRequest.ACTIVATE else []
         finish(context, Response(1))
-        self.watch.after_apply(1)
+        self.watch.after_apply()
 
     def disarm(self) -> None:
         self.alarms = []
-        self.watch.after_apply(1)
+        self.watch.after_apply()
 
 
 @pytest.fixture
@@ -183,7 +183,7 @@ def test_with_the_way_of_etcd_only_a_disarm_ends_it() -> None:
 def test_an_alarm_that_is_active_is_looked_at_no_more_than_once_a_second(disk: Disk) -> None:
     disk.full = False
     for _ in range(3):
-        disk.watch.after_apply(1)
+        disk.watch.after_apply()
     assert disk.headroom_bytes == 0
 
 

@@ -71,6 +71,7 @@ class Applying:
         self._watchers = watchers
         self._metrics = metrics
         self.before_apply: Final[Hook[[Sequence[Entry]]]] = Hook()
+        self.before_respond: Final[Hook[[]]] = Hook()
         self.members_changed: Final[Hook[[]]] = Hook()
         self.applied: Final[Hook[[int]]] = Hook()
         """With the index of the last applied entry, after clients and watchers were told."""
@@ -116,6 +117,7 @@ class Applying:
         if self._backend.commit_due:
             self._backend.commit()
         self._quota.update()
+        self.before_respond.emit()
         for each in applied:
             self._raft.proposals.complete(each.proposer, each.number, each.results)
 

@@ -115,7 +115,7 @@ class SpaceWatch:
         if not self._quota.allows(highest_cost(entries)):
             self.raise_alarm()
 
-    def after_apply(self, _index: int) -> None:
+    def after_apply(self) -> None:
         """After the alarm was disarmed there is probably space, so check at once. Otherwise the first write would be
         refused and raise the alarm again."""
         if self._raised and not self._is_active():
