@@ -271,6 +271,7 @@ class Node:
         )
         self.leader_calls = LeaderCalls(
             raft,
+            self.scheduler,
             links,
             self.lease_keeper,
             self.lessor,

@@ -30,6 +30,7 @@ from raftkv.server.errors import (
 )
 from raftkv.server.peers import TEXT_NOT_LEADER, PeerCallError
 from raftkv.server.peers.protocol import FORWARD
+from raftkv.server.scheduler import Scheduler
 
 LEADER = 2
 TIMEOUT_S = 7.0
@@ -160,6 +161,7 @@ class Scene:
         node: Any = self.node
         self.calls = LeaderCalls(
             raft=node,
+            scheduler=Scheduler(asyncio.get_running_loop(), pytest.fail),
             links=node.links,
             leases=node,
             lessor=node.lessor,

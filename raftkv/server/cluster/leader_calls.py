@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.promotions import Promotions
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.peers import Links
+    from raftkv.server.scheduler import Scheduler
     from raftkv.server.upkeep.lease_keeper import LeaseKeeper
+    from raftkv.steps import Steps
 
 RETRY_S: Final = 0.05
-PAUSE_S: Final = 0.001
-"""Between two slices of the keys of a lease, for everything else."""
 APPLY_WAIT_S: Final = 1.0
 """How long a call about a lease waits until the leader has applied what is committed."""
 
@@ -60,6 +60,7 @@ class LeaderCalls:
     def __init__(
         self,
         raft: RaftNode,
+        scheduler: Scheduler,
         links: Links,
         leases: LeaseKeeper,
         lessor: Lessor,
@@ -76,6 +77,7 @@ class LeaderCalls:
         self._rawnode = raft.core
         self._linearizable = raft.linearizable
         self._confirm_leadership = raft.confirm_leadership
+        self._scheduler = scheduler
         self._links = links
         self._leases = leases
         self._lessor = lessor
@@ -288,16 +290,19 @@ class LeaderCalls:
         except BackendError as failure:
             answer(context, failure)
         else:
-            self._life.spawn(self._list_many_keys(pin, response, answer, context))
+            self._scheduler.start(self._list_many_keys(pin, response, answer, context))
 
-    async def _list_many_keys(
+    def _list_many_keys(
         self, pin: ReadPin, response: rpc_pb2.LeaseTimeToLiveResponse, answer: Answer, context: Any
-    ) -> None:
+    ) -> Steps[None]:
         keys: list[bytes] = []
         try:
             for some in self._lessor.keys_in_slices(pin.txn, response.ID):
                 keys += some
-                await asyncio.sleep(PAUSE_S)
+                yield
+        except GeneratorExit:
+            answer(context, Stopped())
+            raise
         finally:
             pin.close()
         response.keys.extend(sorted(keys))
