@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import fmean
 from time import perf_counter
 from typing import Final, NamedTuple
 
@@ -24,7 +25,8 @@ TOOL_TIMEOUT_S: Final = 120.0
 """Added to a multiple of the measured time. The tool has no timeouts of its own."""
 MIN_TOOL_OPERATIONS: Final = 1000
 """With fewer, some clients would have no request."""
-_MARGIN: Final = 1.25
+_MARGIN: Final = 1.15
+_TOTALS: Final = frozenset({"operations", "seconds", "cpu_s", "busiest_cpu_s", "loop_cpu_s", "busiest_loop_cpu_s"})
 
 
 class Clocks(NamedTuple):
@@ -93,16 +95,31 @@ def run_go_client(binary: Path, cluster: Cluster, leader: Server, plan: Plan, wo
 
 
 def run_tool(binary: Path, cluster: Cluster, plan: Plan, arguments: str) -> Values:
-    """One run of etcd's `benchmark` that lasts at least `plan.seconds`. Raises LoadError, OSError.
+    """Runs etcd's `benchmark` for at least `plan.seconds`. Raises LoadError, OSError.
 
-    The tool takes a number of operations and no duration, so short runs estimate the rate first. They also warm up.
+    The tool takes a number of operations and no duration, so the warm-up estimates the rate. If the measured run ends
+    early, another makes up the time. Repeating it instead would discard the fastest runs.
     """
-    operations = MIN_TOOL_OPERATIONS
-    while (values := _run_tool_once(binary, cluster, plan, arguments, operations))["seconds"] < plan.seconds:
-        # A very short run says little about the rate.
-        next_s = plan.seconds * _MARGIN if values["seconds"] >= plan.warmup_s else plan.warmup_s * 2
-        operations = math.ceil(operations / values["seconds"] * next_s)
-    return values
+
+    def run_for(seconds: float, like: Values) -> Values:
+        operations = max(math.ceil(like["operations"] / like["seconds"] * seconds), MIN_TOOL_OPERATIONS)
+        return _run_tool_once(binary, cluster, plan, arguments, operations)
+
+    latest = _run_tool_once(binary, cluster, plan, arguments, MIN_TOOL_OPERATIONS)
+    while latest["seconds"] < plan.warmup_s:
+        latest = run_for(2 * plan.warmup_s, latest)
+    runs: list[Values] = []
+    while (missing_s := plan.seconds - sum(run["seconds"] for run in runs)) > 0:
+        latest = run_for(max(missing_s * _MARGIN, 2 * plan.warmup_s), latest)
+        runs.append(latest)
+    return combined(runs)
+
+
+def combined(runs: Sequence[Values]) -> Values:
+    """Adds up counts and times. Percentiles and CPU shares are averaged, weighted by operations."""
+    weights = [run["operations"] for run in runs]
+    readings = {name: [run[name] for run in runs] for name in runs[0]}
+    return {name: sum(each) if name in _TOTALS else fmean(each, weights) for name, each in readings.items()}
 
 
 def _run_tool_once(binary: Path, cluster: Cluster, plan: Plan, arguments: str, operations: int) -> Values:

@@ -8,14 +8,16 @@ from xml.etree import ElementTree
 
 import pytest
 
+from bench import etcd, pods
 from bench.cli import main
 from bench.harness import subjects
 from bench.harness.errors import BenchError, LoadError
 from bench.harness.machine import Machine
-from bench.harness.servers import REPOSITORY
+from bench.harness.servers import REPOSITORY, raftkv_program, running
+from bench.harness.status import connect, wait_leader
 from bench.reference import report
 from bench.reference.figures import figures_of
-from bench.reference.generators import parse_tool_output
+from bench.reference.generators import combined, parse_tool_output, run_go_client
 from bench.reference.results import Measurement, Results, Subject, load
 from bench.reference.rows import ROWS, Plan
 
@@ -175,6 +177,12 @@ def test_a_run_of_the_tool_with_errors_fails(output: str, operations: int, messa
         parse_tool_output(output, operations)
 
 
+def test_two_runs_of_the_tool_make_one_measurement() -> None:
+    first = {"operations": 9000, "seconds": 9, "cpu_s": 12, "p99_ms": 10}
+    second = {"operations": 1000, "seconds": 2, "cpu_s": 3, "p99_ms": 20}
+    assert combined([first, second]) == {"operations": 10_000, "seconds": 11, "cpu_s": 15, "p99_ms": 11}
+
+
 def choose(*words: str) -> list[subjects.Program]:
     parser = argparse.ArgumentParser()
     subjects.add_options(parser)
@@ -199,9 +207,30 @@ def test_each_round_begins_with_the_next_subject() -> None:
     assert ["".join(subjects.rotated("abc", number)) for number in range(4)] == ["abc", "bca", "cab", "abc"]
 
 
+needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="the reference benchmark needs Go")
+
+
+@needs_go
+@pytest.mark.slow
+@pytest.mark.timeout(1500)  # the first run builds the generator
+def test_the_generator_rejects_a_corrupt_or_missing_object(tmp_path: Path) -> None:
+    binary, plan = etcd.build_load(), Plan(objects=30, seconds=0.05)
+    with running(raftkv_program(), tmp_path / "cluster", 1) as cluster:
+        server = wait_leader(cluster).server
+        assert run_go_client(binary, cluster, server, plan, "fill")["operations"] == 30
+        assert run_go_client(binary, cluster, server, plan, "pages")["operations"] > 0
+        with connect(cluster, server, 30) as client:
+            client.put(pods.key(7), bytes(10_000))
+            with pytest.raises(LoadError, match="corrupt value"):
+                run_go_client(binary, cluster, server, plan, "pages")
+            client.delete(pods.key(7))
+            with pytest.raises(LoadError, match="has 29 keys"):
+                run_go_client(binary, cluster, server, plan, "pages")
+
+
+@needs_go
 @pytest.mark.slow
 @pytest.mark.timeout(1500)  # the first run builds etcd and the generators
-@pytest.mark.skipif(shutil.which("go") is None, reason="the reference benchmark needs Go")
 def test_a_short_run_measures_every_row_and_survives_a_broken_subject(tmp_path: Path) -> None:
     output = tmp_path / "run.json"
     sizes = ["--rounds=1", "--seconds=0.2", "--objects=600", "--kills=1"]

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -64,11 +65,14 @@ func listing(workers int) operation {
 	for worker := range members {
 		members[worker] = member(worker)
 	}
-	positions, revisions := make([]int, workers), make([]int64, workers)
-	for worker := range positions {
-		// Apart, for clusters with fewer members than workers.
-		positions[worker] = len(keys) / pageKeys * worker / workers * pageKeys
+	firsts, limits := make([]int, workers), slices.Repeat([]int{len(keys)}, workers)
+	if workers > len(urls()) {
+		// Workers that share a member would catch up with each other and hit its cache, so each lists its own part.
+		for worker := range workers {
+			firsts[worker], limits[worker] = len(keys)*worker/workers, len(keys)*(worker+1)/workers
+		}
 	}
+	positions, revisions := slices.Clone(firsts), make([]int64, workers)
 	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))
 	return func(ctx context.Context, worker int) error {
 		rest := keys[positions[worker]:]
@@ -91,8 +95,8 @@ func listing(workers int) operation {
 			}
 		}
 		positions[worker] += pageKeys
-		if !page.More {
-			positions[worker], revisions[worker] = 0, 0
+		if positions[worker] >= limits[worker] {
+			positions[worker], revisions[worker] = firsts[worker], 0
 		}
 		return nil
 	}
