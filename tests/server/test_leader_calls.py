@@ -159,9 +159,10 @@ class Scene:
     def __init__(self, *, leads: bool = False) -> None:
         self.node = FakeNode(leads=leads)
         node: Any = self.node
+        self.scheduler = Scheduler(asyncio.get_running_loop(), pytest.fail)
         self.calls = LeaderCalls(
             raft=node,
-            scheduler=Scheduler(asyncio.get_running_loop(), pytest.fail),
+            scheduler=self.scheduler,
             links=node.links,
             leases=node,
             lessor=node.lessor,
@@ -183,6 +184,8 @@ class Scene:
     async def answer(self) -> Any:
         """The one answer, once all that was spawned has ended."""
         await asyncio.gather(*self.node.tasks)
+        while self.scheduler:
+            await asyncio.sleep(0)
         [(context, answer)] = self.answers
         assert context == "ctx"
         return answer
