@@ -17,7 +17,7 @@ from raftkv.apply.access import (
     check_txn,
 )
 from raftkv.apply.alarms import CORRUPT, NOSPACE, Alarms
-from raftkv.apply.applier import Applier, LongApplied, Policy, PreparedEntry
+from raftkv.apply.applier import Applier, LongApplied, Policy
 from raftkv.apply.batch import (
     AUTH_CHANGES,
     CLIENT_KINDS,
@@ -34,7 +34,6 @@ from raftkv.apply.batch import (
 )
 from raftkv.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
 from raftkv.apply.growth import COPIES_OF_VALUE, Growth, batch_growth, reserve_record
-from raftkv.apply.large_values import large_values
 from raftkv.apply.member_change import MemberChange, encode_member_change
 from raftkv.apply.quota import LEASE_GRANT_COST_BYTES, PUT_OVERHEAD_BYTES, txn_cost
 from raftkv.apply.read_only_txn import ReadOnlyTxn
@@ -66,7 +65,6 @@ __all__ = [
     "MemberChange",
     "NoSpaceAlarm",
     "Policy",
-    "PreparedEntry",
     "ReadOnlyTxn",
     "RecentHashes",
     "Response",
@@ -88,7 +86,6 @@ __all__ = [
     "encode_batch",
     "encode_member_change",
     "first_difference",
-    "large_values",
     "reserve_record",
     "txn_cost",
 ]

@@ -32,7 +32,7 @@ from raftkv.backend import Meta, SchemaError
 from raftkv.backend.schema import pack_consistent_index, pack_u64, unpack_consistent_index, unpack_u64
 from raftkv.lease import LeaseError, Lessor
 from raftkv.membership import Members, MembershipError
-from raftkv.mvcc import CompressedAhead, LongWriter, MvccError, Span, Store, Writer
+from raftkv.mvcc import LongWriter, MvccError, Span, Store, Writer
 from raftkv.mvcc.watch import RevisionEvents
 from raftkv.raft import ConfState, Entry, EntryType
 from raftkv.steps import Steps, run_to_end
@@ -49,13 +49,6 @@ STEP_WORK: int = 200
 """Work between two yields of an entry with many requests. Each request counts as at least one key."""
 
 
-class PreparedEntry(NamedTuple):
-    """What was done for an entry before it was committed."""
-
-    batch: Batch
-    compressed: CompressedAhead
-
-
 class Policy(NamedTuple):
     """A member's local choices. They decide how entries are applied, and never what the entries do."""
 
@@ -63,7 +56,6 @@ class Policy(NamedTuple):
     """The work that one call of `apply` may do (see `work`), and the most requests of one entry. None: no limit."""
     max_response_bytes: Callable[[Batch], int] | None = None
     """How much the responses of a batch may hold. None or 0: no client waits for them at this member."""
-    take_prepared: Callable[[Entry], PreparedEntry | None] | None = None
 
 
 class LongApplied(NamedTuple):
@@ -163,7 +155,7 @@ class Applier:
                 self._end_entry(entry, NO_EVENTS, ())
                 applied.append(Applied(0, 0, []))
                 continue
-            batch, writer.compressed = _prepare(entry, policy)
+            batch = decode_batch(entry.data)
             scope = Scope(entry, self._store, txn, writer, _responder(batch, policy), budget)
             earlier_events, earlier_work = len(writer.events), budget.used
             results: list[Result] = []
@@ -259,11 +251,6 @@ class Applier:
         meta = self._backend.tables.meta
         txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term), db=meta)
         txn.put(Meta.STATE_HASH, pack_u64(self.state_hash), db=meta)
-
-
-def _prepare(entry: Entry, policy: Policy) -> PreparedEntry:
-    prepared = None if policy.take_prepared is None else policy.take_prepared(entry)
-    return PreparedEntry(decode_batch(entry.data), {}) if prepared is None else prepared
 
 
 def _responder(batch: Batch, policy: Policy) -> Responder:

@@ -17,7 +17,6 @@ from raftkv.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundE
 from raftkv.mvcc.frames import KeyState
 from raftkv.mvcc.hashkv import HashResult
 from raftkv.mvcc.long_writer import LongWriter, Span
-from raftkv.mvcc.packing import CompressedAhead, Compressor
 from raftkv.mvcc.pages import RangePages
 from raftkv.mvcc.query import Filters, RangeQuery
 from raftkv.mvcc.scan import RangeResult, RangeScan
@@ -27,8 +26,6 @@ from raftkv.mvcc.writer import Change, LeaseMove, Writer
 __all__ = [
     "Change",
     "CompactedError",
-    "CompressedAhead",
-    "Compressor",
     "Filters",
     "FutureRevisionError",
     "HashResult",

@@ -163,12 +163,6 @@ def live_change(stored: bytes) -> tuple[bytes, int]:
     return state.key, 1 if state.version == 1 else 0
 
 
-def value_fields(value: bytes, lease: int) -> bytes:
-    """The end of a put's frame: what `put_head_bytes` leaves."""
-    tail = b"\x30" + varint(lease) if lease else b""
-    return b"".join((b"\x2a", number(len(value)), value, tail)) if value else tail
-
-
 def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
     """Length of a put's frame up to its value: key and numbers."""
     size = len(value)

@@ -11,8 +11,7 @@ An event is only compressed if that saves enough room.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import zstandard
 
@@ -51,44 +50,14 @@ _compress: Final = _new_compressor(_QUICK_LEVEL).compress
 _compress_densely: Final = _new_compressor(_DENSE_LEVEL).compress
 _decompress: Final = zstandard.ZstdDecompressor().decompress
 
-CompressedAhead: TypeAlias = Mapping[bytes, tuple[bytes, bytes]]
-"""What a thread has compressed before it was needed: user key -> (end of the event after its head, the same
-compressed). A key may have been written several times, so the first part must be compared."""
 
-
-class Compressor:
-    """Compresses many values in two calls, in which other threads run. For one thread only."""
-
-    __slots__ = ("_compress_all", "_compress_all_densely")
-
-    def __init__(self) -> None:
-        self._compress_all = _new_compressor(_QUICK_LEVEL).multi_compress_to_buffer
-        self._compress_all_densely = _new_compressor(_DENSE_LEVEL).multi_compress_to_buffer
-
-    def compress(self, values: Sequence[bytes]) -> list[bytes]:
-        """Each value as `pack` would compress it."""
-        packed = [b""] * len(values)
-        quick = [at for at, value in enumerate(values) if len(value) < DENSE_BYTES]
-        dense = [at for at, value in enumerate(values) if len(value) >= DENSE_BYTES]
-        for compress_all, chosen in ((self._compress_all, quick), (self._compress_all_densely, dense)):
-            if chosen:
-                compressed = compress_all([values[at] for at in chosen])
-                for number, at in enumerate(chosen):
-                    packed[at] = compressed[number].tobytes()
-        return packed
-
-
-def pack(event: bytes, head_bytes: int, ahead: tuple[bytes, bytes] | None = None) -> bytes:
-    """The stored form of a put's event. `head_bytes`: offset of its value, or a little before. `ahead`: of a
-    CompressedAhead; it is used if it belongs to this event."""
+def pack(event: bytes, head_bytes: int) -> bytes:
+    """The stored form of a put's event. `head_bytes`: offset of its value, or a little before."""
     if not SMALLEST_PACKED_BYTES <= len(event) <= LARGEST_PACKED_BYTES or head_bytes > _MAX_HEAD_BYTES:
         return event
     rest_bytes = len(event) - head_bytes
-    if ahead is not None and len(ahead[0]) == rest_bytes and event.endswith(ahead[0]):
-        compressed = ahead[1]
-    else:
-        compress = _compress if rest_bytes < DENSE_BYTES else _compress_densely
-        compressed = compress(memoryview(event)[head_bytes:])
+    compress = _compress if rest_bytes < DENSE_BYTES else _compress_densely
+    compressed = compress(memoryview(event)[head_bytes:])
     packed = b"".join((_PREFIX.pack(PACKED, head_bytes, rest_bytes), event[:head_bytes], compressed))
     return packed if 4 * room(len(packed)) <= 3 * room(len(event)) else event
 

@@ -30,7 +30,7 @@ from raftkv.mvcc.frames import (
     put_head_bytes,
     put_numbers,
 )
-from raftkv.mvcc.packing import SMALLEST_PACKED_BYTES, CompressedAhead, pack
+from raftkv.mvcc.packing import SMALLEST_PACKED_BYTES, pack
 from raftkv.mvcc.query import RangeQuery, interval
 from raftkv.mvcc.records import HEADER_BYTES, event_at, has_lease, newest_state, newest_states
 from raftkv.mvcc.scan import RangeResult, RangeScan
@@ -92,7 +92,6 @@ class Writer:
         "_sub",
         "_tables",
         "_txn",
-        "compressed",
         "deletes",
         "events",
         "lease_moves",
@@ -125,8 +124,6 @@ class Writer:
         """(main revision, its changes in order), ascending. The caller limits the size of a batch, and so of this."""
         self.lease_moves: list[LeaseMove] = []
         """(key, old lease, new lease) where these differ, in order of execution. The caller reads and clears it."""
-        self.compressed: CompressedAhead = {}
-        """Values of the current entry that are compressed already."""
         self.puts = 0
         self.deletes = 0
 
@@ -187,7 +184,7 @@ class Writer:
         # The header begins with the revision, in the bytes of a key of `events`.
         stored = frame
         if self._compress and len(frame) >= SMALLEST_PACKED_BYTES:
-            stored = pack(frame, put_head_bytes(frame, value, lease), self.compressed.get(key))
+            stored = pack(frame, put_head_bytes(frame, value, lease))
         is_new = self._append_event(header[:REVISION_BYTES], stored, True, True, True)
         assert is_new, "a revision is used twice: the store was not loaded after an abort"
         watched = prev if prev is None or mod != main else self._prev_before(key)

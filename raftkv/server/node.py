@@ -34,7 +34,6 @@ from raftkv.server.consensus import apply_queue
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.consensus.applying import Applying, ApplyMetrics
 from raftkv.server.consensus.batching import Batcher
-from raftkv.server.consensus.early_compression import EarlyCompression
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, Proposals
 from raftkv.server.consensus.raft_node import RaftNode
@@ -188,10 +187,7 @@ class Node:
         self._store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
         watchers = WatchCatchUp(self.hub, backend, self.scheduler)
         self.wake_watchers = watchers.wake
-        self._compression = EarlyCompression()
-        if self.store.compress:
-            self.log_writer.staged.subscribe(self._compression.begin)
-        policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes, self._compression.take)
+        policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
         self._applying = Applying(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
         self.applies = ApplyQueue(self.raft, self._applying, self._store_space, self.scheduler)
@@ -424,7 +420,6 @@ class Node:
             self._tick_timer.cancel()
         self._loop_lag.stop()
         self._stop_writing()
-        self._compression.stop()
         self.log_writer.stop(flush=not self.life.failed)
         self._fail_waiting()
         self.authenticator.close()

@@ -7,7 +7,7 @@ from mvcc_support import Disk
 
 from raftkv.backend.errors import SchemaError
 from raftkv.mvcc import packing
-from raftkv.mvcc.frames import parse_event, put_head_bytes
+from raftkv.mvcc.frames import parse_event, put_frame, put_head_bytes
 
 TEXT = b'{"kind": "Pod", "status": "Running"}, ' * 100
 
@@ -43,15 +43,23 @@ def test_what_gains_nothing_stays_as_it_is(value: bytes) -> None:
     assert packing.unpack(event) == event
 
 
-def test_values_of_all_sizes_are_compressed_together_as_one_by_one() -> None:
+def test_values_are_compressed_and_restored_at_both_levels() -> None:
     chance = random.Random(1)
     words = [chance.randbytes(8).hex().encode() for _ in range(30)]
     sizes = [packing.DENSE_BYTES + 1, 3000, packing.DENSE_BYTES, 40_000, packing.DENSE_BYTES - 1]
     values = [b" ".join(chance.choices(words, k=size))[:size] for size in sizes]
-    for value, compressed in zip(values, packing.Compressor().compress(values), strict=True):
+    for value in values:
         packed = packing.pack(b"head" + value, 4)
-        assert packed.endswith(b"head" + compressed)
+        assert len(packed) < len(value)
         assert packing.unpack(packed) == b"head" + value
+
+
+@pytest.mark.parametrize("value", [b"", b"v", bytes(5000)])
+def test_the_head_of_a_put_ends_before_its_value_and_lease(value):
+    head = put_frame(b"k", b"\x10\x01\x18\x01\x20\x01", b"", 0)[2:]
+    for lease in (0, 5, 1 << 50):
+        frame = put_frame(b"k", b"\x10\x01\x18\x01\x20\x01", value, lease)
+        assert frame[: put_head_bytes(frame, value, lease)].endswith(head)
 
 
 def test_every_damage_is_an_error_of_its_own() -> None:

@@ -39,8 +39,6 @@ class LogWriter:
         """Entries from other members that are not staged yet. Only counted on a full disk."""
         self.lacks_space = False
         """The last entries from another member were dropped."""
-        self.staged: Final[Hook[[Sequence[Entry]]]] = Hook()
-        """These entries may be committed later, or be replaced by others."""
         self.flushed: Final[Hook[[FlushResult]]] = Hook()
         self.saved: Final[Hook[[Sequence[Ready]]]] = Hook()
         """These are durable, and in the log in memory."""
@@ -60,7 +58,6 @@ class LogWriter:
         self._wal.stage(ready.hard_state, ready.entries, position, must_sync=ready.must_sync)
         self._staged.append(ready)
         self._accepted_bytes = 0
-        self.staged.emit(ready.entries)
 
     def flush(self) -> None:
         """Write what is staged and begin an fsync, unless one is in flight. Call this after taking all Readys."""
