@@ -73,7 +73,7 @@ class Status:
 
 
 class RawNode:
-    __slots__ = ("_commit_overdue", "_hard", "_raft", "_saving", "_soft", "hold_commit_news")
+    __slots__ = ("_commit_overdue", "_hard", "_raft", "_saving", "_soft")
 
     def __init__(self, config: Config, storage: Storage, rng: Rng) -> None:
         """Starts as a follower with the state in storage. Raises BadConfig and LogDamaged."""
@@ -83,10 +83,6 @@ class RawNode:
         self._soft = self._raft.soft_state
         self._commit_overdue = False
         """The commit index has changed, and since the last tick no entries were saved that it could go with."""
-        self.hold_commit_news = False
-        """As leader, do not send appends only to tell followers the commit index. Set when the next proposal is
-        expected soon, since its appends carry the index. Heartbeats carry it too, so this is safe for any length of
-        time."""
         self._saving: deque[Ready] = deque()
         """Handed out and not yet reported as saved, oldest first."""
 
@@ -195,7 +191,7 @@ class RawNode:
         hard, soft, log = self._hard, self._soft, raft.log
         return bool(
             raft.messages
-            or (raft.commit_news and not self.hold_commit_news)
+            or raft.commit_news
             or raft.messages_after_sync
             or raft.read_states
             or log.has_committed
@@ -214,7 +210,7 @@ class RawNode:
         soft = None
         if raft.lead != self._soft.lead or raft.role is not self._soft.role:
             soft = self._soft = raft.soft_state
-        if raft.commit_news and not self.hold_commit_news:
+        if raft.commit_news:
             raft.bcast_commit()
         messages, raft.messages = raft.messages, []
         after_sync, raft.messages_after_sync = raft.messages_after_sync, []
@@ -303,11 +299,6 @@ class RawNode:
     @property
     def committed(self) -> Index:
         return self._raft.log.committed
-
-    @property
-    def has_commit_news(self) -> bool:
-        """Some followers may not know the commit index yet."""
-        return self._raft.commit_news
 
     @property
     def last_index(self) -> Index:

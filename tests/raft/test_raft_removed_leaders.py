@@ -1,8 +1,4 @@
-"""Removed leaders: the remaining members continue without them, however few they are (RF-61, CL-35).
-
-The server delays messages that only tell the commit index (`RawNode.hold_commit_news`). So the removal itself must tell
-it to the others.
-"""
+"""Removed leaders: the remaining members continue without them, however few they are (RF-61, CL-35)."""
 
 from __future__ import annotations
 
@@ -23,8 +19,6 @@ class Room(Cluster):
         ids = range(1, voters + learners + 1)
         super().__init__(ids, ConfState(tuple(ids[:voters]), tuple(ids[voters:])), bootstrapped=True)
         self.loses: Callable[[Message], bool] = lambda _message: False
-        for member in self.members.values():
-            member.node.hold_commit_news = True
         self.members[1].node.campaign()
         self.settle()
 

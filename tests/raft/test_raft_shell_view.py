@@ -1,10 +1,11 @@
-"""What the server needs from RawNode besides Readys: sizes, whether a membership change is possible, and delayed commit
-messages."""
+"""What the server needs from RawNode besides Readys: sizes, whether a membership change is possible, and the commit
+index on followers."""
 
 from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -74,9 +75,6 @@ class Member:
 
     def may_change(self) -> bool:
         return self.node.can_change_conf
-
-    def has_news(self) -> bool:
-        return self.node.has_commit_news
 
     def appends(self) -> list[tuple[int, int]]:
         """(receiver, commit index) of the appends that were sent."""
@@ -148,50 +146,29 @@ def test_no_other_change_in_a_joint_configuration() -> None:
     assert not member.may_change()
 
 
-# --- news of commits --------------------------------------------------------------------------------------------------
+# --- the commit index -------------------------------------------------------------------------------------------------
 
 
-def test_commit_index_is_sent_at_once_or_with_the_next_append() -> None:
-    """With a delay, each batch needs one message less. Followers need the commit index only to apply entries."""
-    member = Member()
-    member.lead()
-    for hold in (False, True):
-        member.node.propose([b"x"])
-        member.run()
-        member.sent.clear()
-        member.node.hold_commit_news = hold
-        last = member.node.last_index
-        member.acknowledge(last)
-        assert member.node.committed == last
-        assert (member.appends(), member.has_news()) == ([] if hold else [(ONE, last)], hold)
-    member.node.propose([b"y"])
-    member.run()
-    assert member.appends() == [(ONE, member.node.committed)], "the next batch carries it"
-
-
-def test_delayed_commit_index_is_sent_when_the_delay_ends() -> None:
+@pytest.mark.parametrize("proposes", [False, True])
+def test_a_new_commit_index_is_sent_once_and_at_once(proposes):
+    """With new entries in the same Ready, their append carries it."""
     member = Member()
     member.lead()
     member.node.propose([b"x"])
     member.run()
     member.sent.clear()
-    member.node.hold_commit_news = True
-    member.acknowledge(2)
-    assert not member.node.has_ready()
-    member.node.hold_commit_news = False
-    assert member.node.has_ready()
+    member.node.step(Message(MessageType.APP_RESP, ME, sender=ONE, term=1, index=2))
+    if proposes:
+        member.node.propose([b"y"])
     member.run()
     assert member.appends() == [(ONE, 2)]
-    assert not member.has_news()
 
 
-def test_heartbeats_carry_a_delayed_commit_index() -> None:
-    """So a follower waits for the next heartbeat at most."""
+def test_heartbeats_carry_the_commit_index() -> None:
     member = Member()
     member.lead()
     member.node.propose([b"x"])
     member.run()
-    member.node.hold_commit_news = True
     member.acknowledge(2)
     member.sent.clear()
     member.node.tick()
