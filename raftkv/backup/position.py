@@ -9,7 +9,7 @@ None of this is secret: it is stored in the clear, so that the service, `list` a
 from __future__ import annotations
 
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv.apply import MalformedEntry, decode_batch
 from raftkv.client import Code, Refused
@@ -17,6 +17,8 @@ from raftkv.raft import EntryType
 from raftkv.wire import decode_entries
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator
+
     from raftkv.client import AsyncClient
     from raftkv.pb import backup_pb2
     from raftkv.raft import Entry
@@ -52,10 +54,15 @@ def _batch_number(entry: Entry) -> int:
     return 0
 
 
+def open_log(client: AsyncClient, index: int, term: int) -> aclosing[AsyncGenerator[backup_pb2.LogPiece]]:
+    """The log after this entry, as a context manager that ends the stream."""
+    return aclosing(cast("AsyncGenerator[backup_pb2.LogPiece]", client.maintenance.log(index, term)))
+
+
 async def has_state(client: AsyncClient, position: Position) -> bool | None:
     """Whether the cluster had this state hash at this index. None: it no longer knows. Raises EtcdError."""
     try:
-        async with aclosing(client.maintenance.log(position.last_index, position.term)) as pieces:
+        async with open_log(client, position.last_index, position.term) as pieces:
             state_hash = (await anext(pieces)).state_hash
     except Refused as rejection:
         return _verdict(rejection)
@@ -69,7 +76,7 @@ async def has_entry(client: AsyncClient, position: Position) -> bool | None:
         return None
     try:
         # A term begins with an empty entry, so the entry before a batch has the same term.
-        async with aclosing(client.maintenance.log(position.last_index - 1, position.term)) as pieces:
+        async with open_log(client, position.last_index - 1, position.term) as pieces:
             while not (piece := await anext(pieces)).entries:
                 pass
     except Refused as rejection:

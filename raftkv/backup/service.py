@@ -21,7 +21,7 @@ import secrets
 import time
 from calendar import timegm
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -31,7 +31,7 @@ from raftkv.backup import logfile
 from raftkv.backup.bases import describe, encrypted, take_store
 from raftkv.backup.catalog import Generation, Status, expired, read_catalog, restorable
 from raftkv.backup.errors import BackupError, DamagedBackup, TargetError, TargetFull
-from raftkv.backup.position import Position, has_entry, has_state, position_after
+from raftkv.backup.position import Position, has_entry, has_state, open_log, position_after
 from raftkv.client import Code, EtcdError, PermissionDenied, Refused
 from raftkv.unnamed_file import unnamed_file
 from raftkv.wire import WireError
@@ -249,7 +249,7 @@ class Service:
 
     async def _follow(self) -> None:
         """Read one stream of the log. Returns if it needs a new generation. Raises EtcdError, WireError."""
-        async with aclosing(self._client.maintenance.log(self._position.last_index, self._position.term)) as pieces:
+        async with open_log(self._client, self._position.last_index, self._position.term) as pieces:
             first = await anext(pieces)
             self._check_cluster(first)
             if self._position.last_index and not await self._continues(position_after(first)):

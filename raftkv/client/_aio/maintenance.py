@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._errors import Meaning, Unavailable, meaning_of, refusal
@@ -141,7 +141,7 @@ class AsyncMaintenance:
                 is_refused = meaning_of(end) is Meaning.REFUSED
                 raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
 
-    async def log(self, index: int = 0, term: int = 0) -> AsyncGenerator[backup_pb2.LogPiece]:
+    async def log(self, index: int = 0, term: int = 0) -> AsyncIterator[backup_pb2.LogPiece]:
         """The applied entries of a member's log behind this position, and then those that follow, for ever. For
         backups; only raftkv has it, and only for the user root.
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._errors import Meaning, Unavailable, meaning_of, refusal
@@ -140,7 +140,7 @@ class Maintenance:
                 is_refused = meaning_of(end) is Meaning.REFUSED
                 raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
 
-    def log(self, index: int = 0, term: int = 0) -> Generator[backup_pb2.LogPiece]:
+    def log(self, index: int = 0, term: int = 0) -> Iterator[backup_pb2.LogPiece]:
         """The applied entries of a member's log behind this position, and then those that follow, for ever. For
         backups; only raftkv has it, and only for the user root.
 
