@@ -127,6 +127,23 @@ def test_large_values_are_looked_at_one_by_one(fake_node: FakeNode) -> None:
     assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 5
 
 
+def test_changes_survive_a_defragmentation_between_steps(fake_node: FakeNode) -> None:
+    for _ in range(3):
+        fake_node.put(b"k", value=bytes(100_000))
+    call: Any = FakeCall()
+    keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
+    [task] = fake_node.tasks
+    assert fake_node.scheduler.step(task)
+
+    job = fake_node.backend.begin_defragment()
+    job.run()
+    fake_node.backend.finish_defragment(job)
+    fake_node.store.rebind(fake_node.backend.tables)
+
+    fake_node.run_slices()
+    assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 3
+
+
 @pytest.mark.parametrize(("revision", "left"), [(2, [6, 5, 4, 2]), (4, [6, 5, 4]), (5, [6]), (6, [6])])
 def test_what_was_compacted_is_not_shown(fake_node: FakeNode, revision: int, left: list[int]) -> None:
     """Whether it is removed from the disk already or not."""

@@ -93,8 +93,8 @@ class Keys:
 
     def _changes(self, call: Call, key: bytes, limit: int) -> Steps[None]:
         found = inspect_pb2.ChangesResponse()
-        tables, compacted = self._backend.tables, max(0, self._store.compacted_revision)
-        revisions = revisions_of(self._backend.read(), tables, key, compacted)
+        compacted = max(0, self._store.compacted_revision)
+        revisions = revisions_of(self._backend.read(), self._backend.tables, key, compacted)
         wanted = [revision for revision, _ in zip(revisions, range(limit + 1), strict=False)]
         found.more = len(wanted) > limit
         looked_at_bytes = 0
@@ -102,7 +102,7 @@ class Keys:
             if looked_at_bytes >= SLICE_BYTES:
                 looked_at_bytes = 0
                 yield
-            txn = self._backend.read()
+            txn, tables = self._backend.read(), self._backend.tables  # the store may have been reopened
             if txn.get(revision, None, tables.events) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
