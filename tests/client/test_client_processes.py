@@ -230,6 +230,23 @@ def test_many_threads_share_a_client(client: Client) -> None:
     client.put("a", "after close")
 
 
+def test_a_burst_of_calls_leaves_few_connections_open(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    unary, all_in_flight = Connection.unary, threading.Barrier(6)
+    used: list[Connection] = []
+
+    def wait_for_all(connection: Connection, *call: Any) -> bytes:
+        used.append(connection)
+        all_in_flight.wait(60)
+        return unary(connection, *call)
+
+    with monkeypatch.context() as patch, ThreadPoolExecutor(6) as pool:
+        patch.setattr(blocking, "MAX_IDLE", 2)
+        patch.setattr(Connection, "unary", wait_for_all)
+        list(pool.map(client.get, "abcdef"))
+    assert len(set(used)) == 6
+    assert sum(connection._socket.fileno() >= 0 for connection in used) <= 2
+
+
 def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     unary = Connection.unary
     used: list[Connection] = []

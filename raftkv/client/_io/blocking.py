@@ -38,6 +38,8 @@ T = TypeVar("T")
 sleep: Final = time.sleep
 Signal: Final = threading.Event
 
+MAX_IDLE: Final = 64
+"""Connections to one member that stay open between calls, so that a burst does not use up file descriptors for good."""
 READ_BYTES: Final = 16 * 1024
 """Asked for at first. A larger buffer would cost more than the whole call."""
 LONG_READ_BYTES: Final = 256 * 1024
@@ -341,6 +343,8 @@ class Member:
     def _give_back(self, connection: Connection, closed: int) -> None:
         """`closed`: as it was before the call."""
         self._idle.append(connection)
+        if len(self._idle) > MAX_IDLE and (surplus := self._take()) is not None:
+            surplus.close()
         if closed != self._closed:
             self._close_idle()
 
