@@ -25,7 +25,6 @@ below say what each metric means, and where raftkv differs from etcd. Metrics th
   counters, which start at 0 for every method and code.
 - Ids of members in labels are lower-case hex.
 - A scrape costs 1.4 ms of CPU, 0.9 ms of it on the event loop, in slices of a millisecond.
-- Counting costs less than 2 % of the throughput: see [What counting costs](#what-counting-costs).
 - `--metrics=extensive` adds `grpc_server_handling_seconds`, the duration of every call. That costs 0.6 µs of CPU for
   each call, two to three per cent of a small one, so it is off by default, as in etcd.
 
@@ -47,23 +46,6 @@ There are also `process_cpu_seconds_total`, `process_open_fds`, `process_max_fds
 `process_resident_memory_bytes` and `process_start_time_seconds`, as in every Prometheus client, and Python's
 `python_info` and `python_gc_*` instead of Go's `go_*`. Resident memory includes pages of the store that are mapped into
 memory. The kernel frees them when it needs memory.
-"""
-
-COST = """
-## What counting costs
-
-Requests and bytes below `/registry/` are counted by resource, which is the most expensive part: 0.07 µs of CPU to look
-at the key, and 0.3 µs more if it is below `/registry/`. [benchmarks.md](benchmarks.md) has the CPU time of whole
-requests. Measured with:
-
-```console
-$ setup='from raftkv.api.registry_counts import MethodCounts, ROOT; count = MethodCounts(); message = bytes(300)'
-$ python3 -m timeit -p -r 15 -s "$setup; key = b'bench/000123'" 'if key.startswith(ROOT): count.note(key, len(message))'
-5000000 loops, best of 15: 65.2 nsec per loop
-$ python3 -m timeit -p -r 15 -s "$setup; key = b'/registry/pods/default/web'" \\
-    'if key.startswith(ROOT): count.note(key, len(message))'
-500000 loops, best of 15: 376 nsec per loop
-```
 """
 
 ABSENT_HEAD = """
@@ -90,7 +72,6 @@ def _parts() -> Iterator[str]:
     yield ABSENT_HEAD
     for name, why in etcd_families.ABSENT:
         yield f"| `{name}` | {why} |\n"
-    yield COST
 
 
 def _table(families: Iterable[Family]) -> Iterator[str]:

@@ -484,8 +484,6 @@ class Node:
         """Seconds of the loop's monotonic clock, by which deadlines and leases are measured."""
         return self.loop.time()
 
-    # --- requests -----------------------------------------------------------------------------------------------------
-
     async def defragment(self) -> None:
         """Rewrite this member's store without its free pages. See `Defragmenter.run` for what it raises."""
         await self.defragmenter.run()

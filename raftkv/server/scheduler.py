@@ -98,7 +98,7 @@ class Scheduler:
         return task
 
     def stop(self) -> None:
-        """Close all jobs, because the member stops. Their requests are failed elsewhere."""
+        """Close all jobs, because the member stops. Their calls end when the connections are closed."""
         for task in list(self._tasks):
             task.cancel()
 
