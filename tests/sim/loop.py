@@ -48,6 +48,17 @@ class Handle:
         return self._when_s
 
 
+class Task(asyncio.Task):
+    """Hashed by its number and not by its address, because a TaskGroup cancels its tasks in the order of a set."""
+
+    def __init__(self, coro, loop, number):
+        self._number = number
+        super().__init__(coro, loop=loop)
+
+    def __hash__(self):
+        return self._number
+
+
 class Loop(asyncio.AbstractEventLoop):
     """Sockets are missing: the simulated network calls the members directly.
 
@@ -62,6 +73,7 @@ class Loop(asyncio.AbstractEventLoop):
         """What the network has brought. Looked at after the timers, as in a real event loop."""
         self._timers: list[tuple[float, int, Handle]] = []
         self._count = 0
+        self._task_count = 0
         self._waits = False
         self._wakes_at_s = float("inf")
         self._readers: dict[int, Callable[[], object]] = {}
@@ -139,7 +151,8 @@ class Loop(asyncio.AbstractEventLoop):
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Coroutine[Any, Any, Any], **_named: Any) -> asyncio.Task[Any]:  # type: ignore[override]
-        task = asyncio.Task(coro, loop=self)
+        self._task_count += 1
+        task = Task(coro, self, self._task_count)
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop)
         return task
