@@ -144,8 +144,8 @@ def test_every_planted_bug_still_fits() -> None:
 @pytest.mark.slow
 @pytest.mark.sources
 def test_a_failing_run_is_shrunk_to_a_short_story() -> None:
-    scenario = bugs.draw_with("event_dropped", 8)
-    story = shrink(run(scenario))
+    failed = next(each for seed in range(1, 31) if (each := run(bugs.draw_with("event_dropped", seed))).failure)
+    scenario, story = failed.scenario, shrink(failed)
     assert story.failure
     assert len(story.scenario.faults) <= 1
     assert story.scenario.until_s < scenario.until_s
