@@ -42,7 +42,7 @@ class ReadParts(NamedTuple):
 
 
 class Scan(Protocol):
-    """What is read in steps: a RangeScan or a ReadOnlyTxn."""
+    """A read that runs in steps: a RangeScan or a ReadOnlyTxn."""
 
     txn: ReadTxn
 

@@ -56,7 +56,7 @@ def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
 
 
 def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Steps[dict[bytes, Usage]]:
-    """What is below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
+    """Counts the usage below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
     prefixes = _Prefixes(len(prefix), depth)
     for number, (key, record) in enumerate(walk(txn, tables, prefix, prefix_end(prefix)), 1):
         if is_live(record):

@@ -391,7 +391,7 @@ def test_what_waited_for_a_leader_longer_than_its_client_is_not_proposed(followe
 
 
 def test_a_follower_whose_disk_hangs_applies_all_the_same(follower: Scene) -> None:
-    """What is committed and durable here is not kept from its clients."""
+    """Its clients still see the entries that are committed and durable here."""
     follower.hear(append(1, b"a"))
     follower.flushed()
     follower.hear(append(2, b"b", commit=1))
