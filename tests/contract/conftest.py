@@ -12,7 +12,8 @@ import pytest
 from contract_auth import CHEAP_HASHES, Guarded
 from contract_gateway import Gateway, Lines
 from contract_support import Client, new_prefix
-from helpers.grpc_calls import connect
+from helpers.endpoints import open_channel
+from helpers.grpc_calls import CHANNEL_OPTIONS, connect
 from helpers.processes import Program, Server
 
 _ETCD = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
@@ -65,6 +66,16 @@ def client(shared_client: Client) -> Iterator[Client]:
     for lease_id in shared_client.leases():
         with suppress(grpc.RpcError):  # it may run out at this moment
             shared_client.revoke(lease_id)
+
+
+@pytest.fixture
+def slow_client(shared_server: Server) -> Iterator[Client]:
+    """A client whose receive window stays small, so that the member notices when it does not read.
+
+    By default grpcio grows the window with the traffic of the connection, until it buffers tens of megabytes.
+    """
+    with open_channel(shared_server.endpoint, [*CHANNEL_OPTIONS, ("grpc.http2.bdp_probe", 0)]) as channel:
+        yield Client(channel)
 
 
 @pytest.fixture

@@ -224,9 +224,9 @@ def _put_many(client: Client, prefix: bytes, count: int, size: int) -> list[int]
     return sorted(each.result(timeout=20).header.revision for each in pending)
 
 
-def test_a_slow_reader_loses_nothing_and_delays_no_other(client: Client, prefix: bytes) -> None:
+def test_a_slow_reader_loses_nothing_and_delays_no_other(client: Client, slow_client: Client, prefix: bytes) -> None:
     """W-91: 12 MB, far more than any window or queue holds."""
-    with client.watch() as slow, client.watch() as fast:
+    with slow_client.watch() as slow, slow_client.watch() as fast:
         slow.create(prefix, prefix_end(prefix))
         fast.create(prefix, prefix_end(prefix))
         revisions = _put_many(client, prefix, 600, 20_000)
@@ -237,17 +237,17 @@ def test_a_slow_reader_loses_nothing_and_delays_no_other(client: Client, prefix:
         assert [event.kv.mod_revision for event in slow.events(1)] == [last]
 
 
-def test_a_slow_reader_is_overtaken_by_a_compaction(client: Client, prefix: bytes) -> None:
+def test_a_slow_reader_is_overtaken_by_a_compaction(client: Client, slow_client: Client, prefix: bytes) -> None:
     """W-41, W-54: what it gets has no gap, and then it is told."""
-    with client.watch() as stream:
+    with slow_client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))
         revisions = _put_many(client, prefix, 400, 100_000)
         client.compact(revisions[-1])
         told: list[int] = []
         while not (answer := stream.next()).canceled:
             told += [event.kv.mod_revision for event in answer.events]
+            assert len(told) < len(revisions)
         assert told == revisions[: len(told)]
-        assert len(told) < len(revisions)
         assert answer.compact_revision == revisions[-1]
         assert (answer.cancel_reason, answer.header.revision) == ("", 0)
 
