@@ -117,7 +117,7 @@ smoke: setup    ## Test the images, and a Compose cluster under faults (needs Do
 
 docs: setup     ## Generate docs/configuration.md, docs/metrics.md and the dashboard
 	@$(BIN)/python -m raftkv.config.docs > docs/configuration.md
-	@$(BIN)/python -m raftkv.metrics.docs > docs/metrics.md
+	@$(BIN)/python -m raftkv.observability.metrics.docs > docs/metrics.md
 	@$(BIN)/python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json
 
 clean:          ## Remove .venv and caches, but no data

@@ -20,11 +20,13 @@ from typing import Final
 
 from rich.console import Console
 
-from chaos import page, plan, record, report
 from chaos.errors import CannotRunError
-from chaos.names import MAX_MEMBERS
-from chaos.programs import REPOSITORY, program_of, subjects
-from chaos.results import Report
+from chaos.faults import plan
+from chaos.harness.names import MAX_MEMBERS
+from chaos.harness.programs import REPOSITORY, program_of, subjects
+from chaos.report import page, record
+from chaos.report import text as report
+from chaos.report.results import Report
 from chaos.run import ROUND, Options, new_report, run
 from chaos.workloads import DEFAULT, WORKLOADS
 

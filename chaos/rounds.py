@@ -11,16 +11,16 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from chaos import aftermath, plan
-from chaos.admin import Admin, GaveUpError
-from chaos.aftermath import Aftermath
-from chaos.checkers import revisions
+from chaos.checkers import aftermath, revisions
+from chaos.checkers.aftermath import Aftermath
 from chaos.checkers.verdict import Result, Verdict
-from chaos.cluster import Cluster
 from chaos.errors import CannotRunError
-from chaos.nemesis import Nemesis
-from chaos.results import Report
-from chaos.upkeep import Upkeep
+from chaos.faults import plan
+from chaos.faults.nemesis import Nemesis
+from chaos.faults.operator import Upkeep
+from chaos.harness.admin import Admin, GaveUpError
+from chaos.harness.cluster import Cluster
+from chaos.report.results import Report
 from chaos.workloads import WORKLOADS, Visitor, Workload, World
 from chaos.workloads.base import Connect
 

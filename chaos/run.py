@@ -14,23 +14,23 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from chaos import names, toxiproxy_server
-from chaos.access import access_of, connector, make_users
-from chaos.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
-from chaos.certificates import Authority
 from chaos.checkers.verdict import verdict
-from chaos.cluster import Cluster
 from chaos.errors import CannotRunError
-from chaos.launch import Launch
-from chaos.links import Links
-from chaos.machine import FairClock
-from chaos.member import State, free_ports
-from chaos.nemesis import Nemesis, leader_of
-from chaos.operations import Site
-from chaos.programs import Program
-from chaos.results import Report
+from chaos.faults.nemesis import Nemesis, leader_of
+from chaos.faults.operations import Site
+from chaos.faults.operator import Upkeep
+from chaos.harness import names, toxiproxy_server
+from chaos.harness.access import access_of, connector, make_users
+from chaos.harness.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
+from chaos.harness.certificates import Authority
+from chaos.harness.cluster import Cluster
+from chaos.harness.launch import Launch
+from chaos.harness.links import Links
+from chaos.harness.machine import FairClock
+from chaos.harness.member import State, free_ports
+from chaos.harness.programs import Program
+from chaos.report.results import Report
 from chaos.rounds import Round, Stage
-from chaos.upkeep import Upkeep
 
 START_WITHIN_S: Final = 40.0
 START_ANSWER_S: Final = 5.0

@@ -17,7 +17,7 @@ import zstandard
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
 
-TARGET = Path(__file__).parent.parent / "raftkv" / "decoding" / "kubernetes.binpb.zst"
+TARGET = Path(__file__).parent.parent / "raftkv" / "display" / "kube" / "kubernetes.binpb.zst"
 MODULES = ("api", "apimachinery", "apiextensions-apiserver", "kube-aggregator")
 
 

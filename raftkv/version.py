@@ -15,7 +15,7 @@ CLUSTER_VERSION: Final = "3.7.0"
 """The highest cluster version that clients can see."""
 
 LOCAL_RESPONSES_VERSION: Final = "3.7.1"
-"""From this protocol version on, only the member that serves a client builds its response (apply/batch.py)."""
+"""From this protocol version on, only the member that serves a client builds its response (state/apply/batch.py)."""
 
 PROTOCOL_VERSION: Final = LOCAL_RESPONSES_VERSION
 """The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last

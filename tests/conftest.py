@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from raftkv.compiled import IS_COMPILED
+from raftkv.system.compiled import IS_COMPILED
 
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
     from helpers.processes import Program, Server

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, NoReturn
 from bench.harness.certificate import Files, make
 from bench.harness.errors import ServerError
 from bench.revision import version_of_checkout
-from raftkv.compiled import IS_COMPILED
+from raftkv.system.compiled import IS_COMPILED
 
 HOST: Final = "127.0.0.1"
 REPOSITORY: Final = Path(__file__).resolve().parents[2]

@@ -13,8 +13,8 @@ from typing import Final, TypeAlias, cast
 
 import hpack
 
-from raftkv.rpc.calls.grpc_protocol import PREFIX, PREFIX_BYTES, percent_decode
 from raftkv.rpc.codes import Code
+from raftkv.rpc.grpc.protocol import PREFIX, PREFIX_BYTES, percent_decode
 from raftkv.rpc.http2 import frames
 
 RECEIVE_BYTES: Final = 1 << 18

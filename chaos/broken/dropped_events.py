@@ -10,8 +10,8 @@ import sys
 from collections.abc import Sequence
 
 from chaos.broken._launch import launch
-from raftkv.backend import ReadTxn
-from raftkv.mvcc.watch import RevisionEvents, WatchHub
+from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
+from raftkv.storage.backend import ReadTxn
 
 ONE_IN = 50
 

@@ -12,8 +12,8 @@ from collections import deque
 from time import monotonic
 
 from chaos.broken._launch import launch
-from raftkv.wal import wal
-from raftkv.wal.files import write_at
+from raftkv.storage.wal import wal
+from raftkv.storage.wal.files import write_at
 
 LAG_S = 0.2
 

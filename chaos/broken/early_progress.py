@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.mvcc.watch import Sink, WatchHub
+from raftkv.state.mvcc.watch import Sink, WatchHub
 
 AHEAD = 4
 

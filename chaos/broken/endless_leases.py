@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.lease.expiry import ExpiryClock
+from raftkv.state.lease.expiry import ExpiryClock
 
 
 def expired_never(_clock: ExpiryClock, _now_s: float, _limit: int) -> list[int]:

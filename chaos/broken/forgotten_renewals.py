@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.expiry import ExpiryClock, Lease
 
 
 def renew_nothing(_clock: ExpiryClock, lease: Lease, now_s: float) -> bool:

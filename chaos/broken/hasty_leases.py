@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.expiry import ExpiryClock, Lease
 
 LASTS_S = 1.5
 

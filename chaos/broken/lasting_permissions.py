@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.auth import AuthStore, Identity, PermissionDenied
+from raftkv.state.auth import AuthStore, Identity, PermissionDenied
 
 _check_write = AuthStore.check_write
 _allowed: set[tuple[str, bytes]] = set()

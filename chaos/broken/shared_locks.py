@@ -9,7 +9,7 @@ import sys
 from typing import Any
 
 from chaos.broken._launch import launch
-from raftkv.api.lock_queue import Claim
+from raftkv.api.concurrency.lock_queue import Claim
 
 PATIENCE_S = 0.3
 

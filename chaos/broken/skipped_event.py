@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable
 
 from chaos.broken._launch import launch
-from raftkv.mvcc.watch import Sink, Watcher, WatchHub
+from raftkv.state.mvcc.watch import Sink, Watcher, WatchHub
 
 _watch = WatchHub.watch
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from chaos.broken._launch import launch
-from raftkv.backend import ReadTxn
-from raftkv.mvcc.watch import WatchHub
+from raftkv.state.mvcc.watch import WatchHub
+from raftkv.storage.backend import ReadTxn
 
 _publish = WatchHub._publish_revision
 

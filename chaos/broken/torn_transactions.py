@@ -11,8 +11,8 @@ import zlib
 from typing import Any
 
 from chaos.broken._launch import launch
-from raftkv.apply import txn as transactions
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import txn as transactions
 from raftkv.steps import Steps
 
 ONE_IN = 30

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
 
-from chaos.admin import Admin
 from chaos.checkers.verdict import Verdict
+from chaos.harness.admin import Admin
 from chaos.history import Counts, History, Kind, Op, Outcome, write_jsonl
 from raftkv.client import AsyncClient, Key, TxnResult
 from raftkv.client import Op as TxnOp

@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
-from chaos.admin import Admin, GaveUpError
 from chaos.checkers import permissions
 from chaos.checkers.permissions import Attempt, Change
 from chaos.checkers.verdict import Verdict
+from chaos.harness.admin import Admin, GaveUpError
 from chaos.history import Counts
 from chaos.workloads.base import Workload, World
 from raftkv.client import AsyncClient, Code, EtcdError, OutcomeUnknown

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Final
 
-from chaos.checkers import watching
+from chaos.checkers import watches
 from chaos.checkers.verdict import Result, Verdict
-from chaos.checkers.watching import Batch, Event, Past, Watched
+from chaos.checkers.watches import Batch, Event, Past, Watched
 from chaos.history import Kind, Op, Outcome
 from chaos.workloads.base import AFTER_FAILURE_S, FINAL_READERS, TIMEOUT_S, Workload, World
 from raftkv.client import AsyncClient, EtcdError, Refused, WatchAnswer
@@ -238,9 +238,9 @@ class Watch(Workload):
         streams = f"{sum(watcher.moves for watcher in self._watchers)} moves"
         result = Result.FAILED if refusals else Result.PASSED
         return [
-            watching.check_order(self.name, watched),
-            watching.check_agreement(self.name, watched, self._end_revision),
-            watching.check_truth(self.name, watched, self.history.ops, self._past),
+            watches.check_order(self.name, watched),
+            watches.check_agreement(self.name, watched, self._end_revision),
+            watches.check_truth(self.name, watched, self.history.ops, self._past),
             Verdict(self.name, "no watch is cancelled by a member", result, streams, tuple(refusals)),
             Verdict(
                 self.name,

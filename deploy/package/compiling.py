@@ -15,27 +15,27 @@ from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 
 BUILD_REQUIRES = ["mypy>=2.5,<3", "lmdb>=3.0,<4"]
-"""mypyc needs lmdb's stubs: it crashes on an alias of a type that it cannot resolve (backend/handles.py)."""
+"""mypyc needs lmdb's stubs: it crashes on an alias of a type that it cannot resolve (storage/backend/handles.py)."""
 GROUP = "raftkv_compiled"
 
 # One group: calls between these modules are plain calls in C. A module that does not gain by it stays out.
 COMPILED = (
-    "raftkv/compiled.py",
-    "raftkv/histogram.py",
+    "raftkv/system/compiled.py",
+    "raftkv/observability/histogram.py",
     "raftkv/api/admission.py",
-    "raftkv/api/kv.py",
+    "raftkv/api/grpc/kv.py",
     "raftkv/api/txn_check.py",
-    "raftkv/apply/applier.py",
-    "raftkv/apply/batch.py",
-    "raftkv/apply/growth.py",
-    "raftkv/apply/handlers.py",
-    "raftkv/apply/quota.py",
-    "raftkv/apply/responder.py",
-    "raftkv/apply/results.py",
-    "raftkv/apply/state_hash.py",
-    "raftkv/apply/txn.py",
-    "raftkv/apply/work.py",
-    "raftkv/mvcc/*.py",
+    "raftkv/state/apply/applier.py",
+    "raftkv/state/apply/batch.py",
+    "raftkv/state/apply/growth.py",
+    "raftkv/state/apply/handlers.py",
+    "raftkv/state/apply/quota.py",
+    "raftkv/state/apply/responder.py",
+    "raftkv/state/apply/results.py",
+    "raftkv/state/apply/state_hash.py",
+    "raftkv/state/apply/txn.py",
+    "raftkv/state/apply/work.py",
+    "raftkv/state/mvcc/*.py",
     "raftkv/pb/responses.py",
     "raftkv/raft/*.py",
     "raftkv/rpc/codes.py",
@@ -44,12 +44,12 @@ COMPILED = (
     "raftkv/rpc/listener.py",
     "raftkv/rpc/service.py",
     "raftkv/rpc/stats.py",
-    "raftkv/rpc/calls/*.py",
+    "raftkv/rpc/grpc/*.py",
     "raftkv/rpc/http2/*.py",
     "raftkv/server/consensus/*.py",
-    "raftkv/wal/files.py",
-    "raftkv/wal/records.py",
-    "raftkv/wal/wal.py",
+    "raftkv/storage/wal/files.py",
+    "raftkv/storage/wal/records.py",
+    "raftkv/storage/wal/wal.py",
 )
 PURE = (
     "__init__.py",

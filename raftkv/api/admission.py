@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
 from raftkv.api.leader_watch import HasLeader
 from raftkv.api.methods import MethodRow, OnLearner, Right, method_rows
-from raftkv.auth import AuthError, AuthStore, Identity
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
+from raftkv.state.auth import AuthError, AuthStore, Identity
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers

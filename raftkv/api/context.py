@@ -9,25 +9,25 @@ from raftkv.api import errors
 from raftkv.api.errors import refuse, status_of
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
-from raftkv.apply import Kind, Response, Result, check_access, encode_as_user
-from raftkv.apply.access import Caller
-from raftkv.auth import NO_IDENTITY, AuthError, Identity
 from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
-from raftkv.server.upkeep.list_budget import LARGE_BYTES
+from raftkv.server.maintenance.list_budget import LARGE_BYTES
+from raftkv.state.apply import Kind, Response, Result, check_access, encode_as_user
+from raftkv.state.apply.access import Caller
+from raftkv.state.auth import NO_IDENTITY, AuthError, Identity
 
 if TYPE_CHECKING:
     from raftkv.api.identity import Identifier
-    from raftkv.apply import Applier
-    from raftkv.auth import AuthStore
-    from raftkv.backend import Backend
-    from raftkv.lease import Lessor
-    from raftkv.mvcc import Store
     from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
     from raftkv.server.callbacks import Finish, Linearizable, Propose
-    from raftkv.server.upkeep.list_budget import ListBudget
-    from raftkv.server.upkeep.space_watch import SpaceWatch
+    from raftkv.server.maintenance.list_budget import ListBudget
+    from raftkv.server.maintenance.space_watch import SpaceWatch
+    from raftkv.state.apply import Applier
+    from raftkv.state.auth import AuthStore
+    from raftkv.state.lease import Lessor
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
 
 Request = TypeVar("Request")
 """A protobuf message."""

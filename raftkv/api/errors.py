@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv import apply, auth, backend, lease, membership, mvcc
-from raftkv.apply.read_only_txn import TooManyRanges
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
+from raftkv.state import apply, auth, lease, membership, mvcc
+from raftkv.state.apply.read_only_txn import TooManyRanges
+from raftkv.storage import backend
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call

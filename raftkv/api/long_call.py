@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from raftkv.api.errors import refuse, status_of
-from raftkv.apply.read_only_txn import TooManyRanges
-from raftkv.backend import BackendError, SchemaError
-from raftkv.mvcc import MvccError
 from raftkv.server.errors import TooManyRequests
+from raftkv.state.apply.read_only_txn import TooManyRanges
+from raftkv.state.mvcc import MvccError
+from raftkv.storage.backend import BackendError, SchemaError
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from google.protobuf.message import Message
 
-from raftkv.api.cluster import check_peer_urls
-from raftkv.api.election import check_leader_key
+from raftkv.api.concurrency.election import check_leader_key
+from raftkv.api.concurrency.lock import check_unlock
 from raftkv.api.errors import Status
-from raftkv.api.lock import check_unlock
-from raftkv.api.range_stream import check_range_stream
+from raftkv.api.grpc.cluster import check_peer_urls
+from raftkv.api.grpc.range_stream import check_range_stream
 from raftkv.api.txn_check import check_delete_range, check_put, check_range, check_txn
 from raftkv.config import Config
 from raftkv.pb import backup_pb2, election_pb2, health_pb2, history_pb2, inspect_pb2, lock_pb2, reflection_pb2, rpc_pb2

@@ -9,29 +9,29 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.admission import Admission
-from raftkv.api.auth import Auth
-from raftkv.api.backup import Backup
-from raftkv.api.cluster import Cluster
+from raftkv.api.concurrency.election import Election
+from raftkv.api.concurrency.local_client import LocalClient
+from raftkv.api.concurrency.lock import Lock
+from raftkv.api.concurrency.lock_queue import Claims
 from raftkv.api.context import ApiContext
-from raftkv.api.downgrade import Downgrade
-from raftkv.api.election import Election
-from raftkv.api.hash import Hashes
-from raftkv.api.health import Health
-from raftkv.api.history import History
+from raftkv.api.grpc.auth import Auth
+from raftkv.api.grpc.backup import Backup
+from raftkv.api.grpc.cluster import Cluster
+from raftkv.api.grpc.downgrade import Downgrade
+from raftkv.api.grpc.hash import Hashes
+from raftkv.api.grpc.health import Health
+from raftkv.api.grpc.history import History
+from raftkv.api.grpc.kv import KV
+from raftkv.api.grpc.lease import LeaseService
+from raftkv.api.grpc.long_read import ReadParts
+from raftkv.api.grpc.maintenance import Maintenance
+from raftkv.api.grpc.snapshot import Snapshots
+from raftkv.api.grpc.snapshot_sender import SnapshotSender
+from raftkv.api.grpc.status import Status
+from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
-from raftkv.api.kv import KV
 from raftkv.api.leader_watch import LeaderWatch
-from raftkv.api.lease import LeaseService
-from raftkv.api.local_client import LocalClient
-from raftkv.api.lock import Lock
-from raftkv.api.lock_queue import Claims
-from raftkv.api.long_read import ReadParts
-from raftkv.api.maintenance import Maintenance
-from raftkv.api.snapshot import Snapshots
-from raftkv.api.snapshot_sender import SnapshotSender
-from raftkv.api.status import Status
-from raftkv.api.watch import WatchService
 from raftkv.pb.responses import HeaderEncoder
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class Services:
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
             # Imported here, because few members need it.
-            from raftkv.api.reflection import Reflection
+            from raftkv.api.grpc.reflection import Reflection
 
             names = dict.fromkeys(method.partition("/")[0] for handlers in services for method in handlers)
             reflection = Reflection(context, names)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftkv.api.forwarded_call import ForwardedCall, WatchedCall, WatchedReceiver
-from raftkv.mvcc.usage import prefix_of
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import has_succeeded
+from raftkv.state.mvcc.usage import prefix_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

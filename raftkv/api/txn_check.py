@@ -13,8 +13,8 @@ from typing import Final
 
 from raftkv.api import errors
 from raftkv.api.errors import Status
-from raftkv.apply.txn import needs_value
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply.txn import needs_value
 
 _Range = rpc_pb2.RangeRequest
 

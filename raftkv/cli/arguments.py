@@ -9,8 +9,8 @@ from typing import Any, NoReturn
 
 from raftkv.cli.base.flags import SWITCH, TEXT, Flag
 from raftkv.cli.command import EXIT_OK
-from raftkv.config.errors import UsageError
 from raftkv.config.nearest import nearest
+from raftkv.errors import UsageError
 
 
 class _HelpPrinted(Exception):

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.cli.main import COMMANDS, command_first, find, listing
-from raftkv.config.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError
 
 _SERVE_DEFAULTS: Final = ("--convert-etcd-data", "--log-format=json")
 
@@ -63,7 +63,7 @@ def dispatch(argv: Sequence[str]) -> int:
 
 
 def _etcd(argv: Sequence[str]) -> int:
-    from raftkv.cli import serve
+    from raftkv.cli.commands import serve
 
     _reject_unsupported(argv[0] if argv else "")
     _set_process_title(["etcd", *argv])
@@ -110,7 +110,7 @@ def _etcdctl_command(name: str) -> Callable[[Sequence[str]], int] | None:
 
 def _etcdutl_command(name: str) -> Callable[[Sequence[str]], int] | None:
     if name == "defrag":
-        from raftkv.cli import defrag
+        from raftkv.cli.commands import defrag
 
         return defrag.run
     if name == "hashkv":
@@ -121,8 +121,8 @@ def _etcdutl_command(name: str) -> Callable[[Sequence[str]], int] | None:
 def _sections() -> dict[str, list[tuple[str, str]]]:
     if program_name() == "etcdutl":
         return {"Commands": list(_ETCDUTL_COMMANDS.items())}
-    from raftkv.cli.verbs.tables import SECTIONS
-    from raftkv.cli.verbs.verb import Group
+    from raftkv.cli.commands.tables import SECTIONS
+    from raftkv.cli.commands.verb import Group
 
     sections = {
         title: [(verb.name, f"{verb.summary}.") for verb in verbs if isinstance(verb, Group) or not verb.is_own]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftkv.config.errors import UsageError
-from raftkv.encryption import EncryptionError, Identities, Recipients, read_recipients
+from raftkv.errors import UsageError
+from raftkv.storage.encryption import EncryptionError, Identities, Recipients, read_recipients
 
 if TYPE_CHECKING:
     import argparse

@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, error_text, program_name
-from raftkv.config.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError
 
 if TYPE_CHECKING:
     from raftkv.cli.base.flags import Flag
-    from raftkv.cli.verbs.verb import Group, Verb
+    from raftkv.cli.commands.verb import Group, Verb
 
 _OVERVIEW: Final = """\
 raftkv: a Raft-replicated key-value store that speaks etcd's v3 API.
@@ -47,7 +47,7 @@ def _help(argv: Sequence[str]) -> int:
 
 def overview() -> str:
     """In a pipe, where something may search it, a line for each command."""
-    from raftkv.cli.verbs.tables import SECTIONS
+    from raftkv.cli.commands.tables import SECTIONS
 
     sections = {"Commands": [(command.name, command.summary) for command in COMMANDS.values()]}
     for title, verbs in SECTIONS.items():
@@ -76,7 +76,7 @@ def _late(name: str, summary: str, module_name: str = "") -> Command:
     """A command whose module is imported only when it runs: `get` needs no server, and a server needs no `get`."""
 
     def module() -> Any:
-        return importlib.import_module(f"raftkv.cli.{module_name or name}")
+        return importlib.import_module(module_name or f"raftkv.cli.commands.{name}")
 
     return Command(name, summary, lambda argv: int(module().run(argv)), lambda: str(module().usage()))
 
@@ -90,7 +90,7 @@ COMMANDS: Final[Mapping[str, Command]] = {
         _late("backup", "Keep a backup that is seconds old, and restore any moment of it."),
         _late("rebuild", "Replace the damaged store of a member by a copy of another member's."),
         _late("doctor", "Check whether a disk or a network is fit for a member."),
-        _late("completion", "Let a shell complete commands, flags and keys.", "completion.command"),
+        _late("completion", "Let a shell complete commands, flags and keys.", "raftkv.cli.completion.command"),
         _late("version", "Print the versions."),
         Command("help", "Explain a command.", _help, overview),
     )
@@ -130,7 +130,7 @@ def run(argv: Sequence[str], dispatch: Callable[[Sequence[str]], int] = _dispatc
     except BrokenPipeError:  # for example `raftkv serve --help | head`
         return code
     except OSError as failure:
-        from raftkv.config.remedies import remedy_for
+        from raftkv.system.remedies import remedy_for
 
         remedy = remedy_for(failure)
         if not remedy:
@@ -180,11 +180,11 @@ def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 def _flags_of(name: str) -> Mapping[str, Flag]:
     """The flags that may come before a command of this name."""
     from raftkv.cli.base.connection import SHARED
-    from raftkv.cli.verbs.tables import VERBS
-    from raftkv.cli.verbs.verb import find_by_beginning, flags_of
+    from raftkv.cli.commands.tables import VERBS
+    from raftkv.cli.commands.verb import find_by_beginning, flags_of
 
     if name == "snapshot" or program_name() == "etcdutl":  # its commands take flags of `snapshot`
-        from raftkv.cli.snapshot import all_flags
+        from raftkv.cli.commands.snapshot import all_flags
 
         return all_flags()
     verb = None if name in COMMANDS else find_by_beginning(name, VERBS.values())
@@ -201,8 +201,8 @@ def find(name: str) -> Command:
         return Command(name, "", lambda argv: answer(COMMANDS, argv), overview)
     if name.startswith("-"):
         raise UsageError(f"{name} is given before a command", f"To start a member, write: raftkv serve {name} …")
-    from raftkv.cli.verbs.tables import KV, VERBS
-    from raftkv.cli.verbs.verb import find_by_beginning
+    from raftkv.cli.commands.tables import KV, VERBS
+    from raftkv.cli.commands.verb import find_by_beginning
 
     verb = KV if name == KV.name else find_by_beginning(name, VERBS.values())
     if verb is not None:
@@ -215,12 +215,12 @@ def find(name: str) -> Command:
 
 def _of_verb(verb: Verb | Group) -> Command:
     def run_verb(argv: Sequence[str]) -> int:
-        from raftkv.cli.verbs.running import run as run_it
+        from raftkv.cli.commands.runner import run as run_it
 
         return run_it(verb, argv)
 
     def usage() -> str:
-        from raftkv.cli.verbs.helptext import usage as usage_of
+        from raftkv.cli.commands.helptext import usage as usage_of
 
         return usage_of(verb)
 

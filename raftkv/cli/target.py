@@ -12,8 +12,8 @@ from raftkv.cli.base.connection import SHARED
 from raftkv.cli.base.flags import LIST, SWITCH
 from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
 from raftkv.config.durations import parse_seconds
-from raftkv.config.errors import UsageError
 from raftkv.config.urls import Url, with_scheme
+from raftkv.errors import UsageError
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser

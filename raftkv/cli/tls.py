@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from raftkv.config.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final, Self
 
 from raftkv.client._errors import EtcdError
-from raftkv.part_file import open_part
 from raftkv.rpc.codes import Code
+from raftkv.system.part_file import open_part
 
 HASH_BYTES: Final = 32
 

@@ -11,10 +11,10 @@ if TYPE_CHECKING:
     from raftkv.config.bootstrap import Resolver, reach_same_place, resolve, same_places, verify_bootstrap
     from raftkv.config.capabilities import Capability
     from raftkv.config.compound import parse_initial_cluster
-    from raftkv.config.errors import ConfigError, StartError, UsageError
-    from raftkv.config.loading import load
+    from raftkv.config.loader import load
     from raftkv.config.model import AuthToken, AutoCompaction, Config, Discovery, LogConfig, LogRotation, TlsFiles
     from raftkv.config.urls import Url
+    from raftkv.errors import ConfigError, StartError, UsageError
 
 __all__ = [
     "AuthToken",

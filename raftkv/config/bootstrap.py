@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from raftkv.config.errors import ConfigError
 from raftkv.config.lookup import look_up
 from raftkv.config.model import Config
 from raftkv.config.urls import Url, join_urls
+from raftkv.errors import ConfigError
 
 Resolver = Callable[[str], frozenset[str]]
 """Host name or address -> its addresses; empty if it has none."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from raftkv.config.capabilities import Unsupported
-from raftkv.config.errors import ConfigError
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.settings import MIB, Status
 from raftkv.config.tables import SETTINGS
 from raftkv.config.urls import Url, is_wildcard, join_urls, listen_problem
+from raftkv.errors import ConfigError
 from raftkv.rpc.tls.names import OPENSSL_NAMES, openssl_list, unknown_suites
 
 MAX_ELECTION_MS: Final = 50_000

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from raftkv.config.durations import parse_duration
-from raftkv.config.errors import ConfigError
 from raftkv.config.inputs import Given
 from raftkv.config.kinds import parse_bool, parse_list
 from raftkv.config.model import AuthToken, AutoCompaction, LogRotation
@@ -21,6 +20,7 @@ from raftkv.config.settings import MIB, SECOND_NS
 from raftkv.config.tables import FEATURE_GATES
 from raftkv.config.tidy import tidy
 from raftkv.config.urls import Url, with_scheme
+from raftkv.errors import ConfigError
 
 _HOUR_S: Final = 3600
 

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv.config.errors import ConfigError, UsageError
 from raftkv.config.inputs import SPELLINGS, Inputs, Spelling, unknown_name_hint
 from raftkv.config.kinds import BOOL
 from raftkv.config.nearest import nearest
 from raftkv.config.tidy import tidy
+from raftkv.errors import ConfigError, UsageError
 
 _HELP = frozenset({"h", "help"})
 _LONG_DASHES: Final = "\u2010\u2011\u2012\u2013\u2014\u2212"

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from raftkv.config.errors import ConfigError
 from raftkv.config.kinds import BOOL, Kind
 from raftkv.config.nearest import nearest
 from raftkv.config.problems import Problems
@@ -19,6 +18,7 @@ from raftkv.config.settings import FeatureGate, Setting, env_name
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import has_placeholder, tidy
+from raftkv.errors import ConfigError
 
 
 class Notice(NamedTuple):

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.config.errors import StartError
 from raftkv.config.inputs import Notice
-from raftkv.config.remedies import remedy_for
 from raftkv.config.urls import Url
+from raftkv.errors import StartError
+from raftkv.system.remedies import remedy_for
 
 RECV_OVERHEAD_BYTES: Final = 512 * 1024
 """How much larger a gRPC message may be than the largest request, as in etcd."""

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raftkv.config.errors import ConfigError, UsageError
+from raftkv.errors import ConfigError, UsageError
 
 _FLAG: Final = re.compile(r"--([a-z0-9]+(?:-[a-z0-9]+)*)")
 

@@ -15,7 +15,6 @@ from typing import Any, Final
 import yaml
 
 from raftkv.config.durations import parse_duration
-from raftkv.config.errors import ConfigError
 from raftkv.config.inputs import SPELLINGS, Inputs, Notice, Spelling, unknown_name_hint
 from raftkv.config.kinds import COMMAS, DURATION, JSON, LIST, Kind, parse_bool
 from raftkv.config.nearest import nearest
@@ -24,6 +23,7 @@ from raftkv.config.problems import Problems
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import tidy
 from raftkv.config.yamltext import compose, mistake
+from raftkv.errors import ConfigError
 
 _NULL, _INT, _BOOL = (f"tag:yaml.org,2002:{name}" for name in ("null", "int", "bool"))
 _NODE_NAMES: Final[Mapping[type, str]] = {yaml.SequenceNode: "a list", yaml.MappingNode: "a map"}

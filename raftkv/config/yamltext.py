@@ -13,7 +13,7 @@ from typing import Final
 
 import yaml
 
-from raftkv.config.errors import ConfigError
+from raftkv.errors import ConfigError
 
 _MARKS: Final = (  # longer marks first: that of UTF-32 begins like that of UTF-16
     (codecs.BOM_UTF32_LE, "utf-32"),

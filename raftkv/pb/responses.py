@@ -1,7 +1,7 @@
 """Builds responses from parts that are encoded already, where a generated message would parse or copy them.
 
-This module and `mvcc/frames.py` are the only ones that know field tags. A response is its header field followed by a
-*body*, the other fields. A *frame* is a KeyValue as it is stored: encoded as field 2.
+This module and `state/mvcc/codec.py` are the only ones that know field tags. A response is its header field followed by
+a *body*, the other fields. A *frame* is a KeyValue as it is stored: encoded as field 2.
 
 The state hash of old log entries includes the bodies that apply builds, so these must never change by a byte.
 """

@@ -2,7 +2,7 @@
 
 Messages concatenated are messages merged (protobuf encoding, "Last One Wins"), so a response is its header's bytes
 followed by its body's bytes, and a stored KeyValue enters a response without being parsed.
-Knows the encoding only; field tags are in `responses.py` and `mvcc/frames.py`.
+Knows the encoding only; field tags are in `responses.py` and `state/mvcc/codec.py`.
 """
 
 from typing import Final

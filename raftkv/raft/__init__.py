@@ -14,8 +14,8 @@ Read `types` first, above all `Ready`; then `rawnode`, the interface; then `raft
     read_only   reads that wait for a quorum
 
 There are no leader leases for reads, because safety would then depend on clocks. Other packages encode the messages
-(`raftkv.wire`), write the log to disk (`raftkv.wal`), and know the names and addresses of members
-(`raftkv.membership`).
+(`raftkv.raft.codec`), write the log to disk (`raftkv.storage.wal`), and know the names and addresses of members
+(`raftkv.state.membership`).
 """
 
 from .confchange import decode_conf_change, encode_conf_change

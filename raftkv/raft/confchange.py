@@ -132,8 +132,8 @@ def check(conf: ConfState) -> None:
 #
 #     version u8 = 1 | transition u8 | count u16 | count x (type u8, node id u64) | context: the rest
 #
-# Big endian. Empty data is the change that leaves a joint configuration. This is not in `raftkv.wire`, because the
-# leader reads the changes that followers forward: it lets only one at a time into the log (thesis §4.1).
+# Big endian. Empty data is the change that leaves a joint configuration. This is not in `raftkv.raft.codec`, because
+# the leader reads the changes that followers forward: it lets only one at a time into the log (thesis §4.1).
 
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct(">BBH")

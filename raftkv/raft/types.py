@@ -1,7 +1,7 @@
 """The data types of Raft: entries, messages, hard state, configurations, and Ready.
 
-They only hold data. `raftkv.wire` encodes them, except for a configuration change, which is the data of an entry and is
-encoded in `confchange`.
+They only hold data. `raftkv.raft.codec` encodes them, except for a configuration change, which is the data of an entry
+and is encoded in `confchange`.
 
 No value is changed after it has been passed on. The types that are created often are not frozen all the same, because a
 frozen dataclass takes three times as long to create.
@@ -104,7 +104,7 @@ class ConfChange(NamedTuple):
     changes: tuple[ConfChangeSingle, ...] = ()
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
     context: bytes = b""
-    """Not read by this package. It holds names, URLs and the request id for `raftkv.membership`."""
+    """Not read by this package. It holds names, URLs and the request id for `raftkv.state.membership`."""
 
     @property
     def leaves_joint(self) -> bool:

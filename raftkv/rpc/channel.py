@@ -17,11 +17,11 @@ from enum import Enum
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from raftkv.rpc.calls.client_call import ClientCall, Metadata, OnDone, StreamCall, StreamClient, UnaryCall
-from raftkv.rpc.calls.client_connection import TEXT_CLOSING, ClientConnection
-from raftkv.rpc.calls.request_heads import RequestHeads
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.deadlines import TICK_S, Deadlines
+from raftkv.rpc.grpc.client_call import ClientCall, Metadata, OnDone, StreamCall, StreamClient, UnaryCall
+from raftkv.rpc.grpc.client_connection import TEXT_CLOSING, ClientConnection
+from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
 

@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftkv.rpc.addresses import address_of
-from raftkv.rpc.calls.server_connection import ServerConnection
-from raftkv.rpc.calls.server_context import ServerContext
 from raftkv.rpc.deadlines import TICK_S
+from raftkv.rpc.grpc.server_connection import ServerConnection
+from raftkv.rpc.grpc.server_context import ServerContext
 from raftkv.rpc.http1.connection import Http1Connection
 from raftkv.rpc.http2.frames import PREFACE
 from raftkv.rpc.http2.in_flight import BytesInFlight

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.histogram import Histogram
+from raftkv.observability.histogram import Histogram
 from raftkv.rpc.codes import Code
 
 MAX_VERSIONS: Final = 32

@@ -3,8 +3,8 @@
 Below `api` only this package uses asyncio's tasks; everything that it calls runs to completion.
 """
 
+from raftkv.server.bootstrap.data_dir import Booted, boot
+from raftkv.server.bootstrap.initial_cluster import Founding, find_founding
 from raftkv.server.node import Node
-from raftkv.server.startup.bootstrap import Booted, boot
-from raftkv.server.startup.joining import Founding, find_founding
 
 __all__ = ["Booted", "Founding", "Node", "boot", "find_founding"]

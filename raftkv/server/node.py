@@ -11,29 +11,25 @@ import random
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import Growth, Policy
-from raftkv.backend import BackendError
-from raftkv.lease import min_ttl_s
-from raftkv.mvcc import times
-from raftkv.mvcc.watch import WatchHub
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
+from raftkv.server.bootstrap.force_new_cluster import settle_flag
 from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
-from raftkv.server.cluster.installer import Installer
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.cluster.leadership import Leadership
-from raftkv.server.cluster.peering import Peering
+from raftkv.server.cluster.peer_manager import Peering
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
+from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.consensus import apply_queue
 from raftkv.server.consensus.apply_queue import ApplyQueue
-from raftkv.server.consensus.applying import Applying, ApplyMetrics
-from raftkv.server.consensus.batching import Batcher
+from raftkv.server.consensus.apply_stage import Applying, ApplyMetrics
+from raftkv.server.consensus.batcher import Batcher
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, Proposals
 from raftkv.server.consensus.raft_node import RaftNode
@@ -46,39 +42,43 @@ from raftkv.server.durations import Durations
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.server.hooks import Hook
 from raftkv.server.lifecycle import Lifecycle
-from raftkv.server.peers import PeerService
+from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
+from raftkv.server.maintenance.checkpoints import Checkpoints
+from raftkv.server.maintenance.compactor import Compactor
+from raftkv.server.maintenance.converter import Converter
+from raftkv.server.maintenance.defragment import Defragmenter
+from raftkv.server.maintenance.free_memory import FreeMemory
+from raftkv.server.maintenance.full_members import FullMembers
+from raftkv.server.maintenance.lease_keeper import LeaseKeeper
+from raftkv.server.maintenance.list_budget import ListBudget
+from raftkv.server.maintenance.loop_lag import LoopLag
+from raftkv.server.maintenance.quota import Quota
+from raftkv.server.maintenance.space_watch import SpaceWatch
+from raftkv.server.maintenance.store_space import StoreSpace
+from raftkv.server.maintenance.watch_catchup import WatchCatchUp
 from raftkv.server.scheduler import Scheduler
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
-from raftkv.server.startup.force_new_cluster import settle_flag
-from raftkv.server.upkeep.autocompact import AutoCompactor, make_plan
-from raftkv.server.upkeep.checkpoints import Checkpoints
-from raftkv.server.upkeep.compactor import Compactor
-from raftkv.server.upkeep.converter import Converter
-from raftkv.server.upkeep.defragment import Defragmenter
-from raftkv.server.upkeep.free_memory import FreeMemory
-from raftkv.server.upkeep.full_members import FullMembers
-from raftkv.server.upkeep.lease_keeper import LeaseKeeper
-from raftkv.server.upkeep.list_budget import ListBudget
-from raftkv.server.upkeep.loop_lag import LoopLag
-from raftkv.server.upkeep.quota import Quota
-from raftkv.server.upkeep.space_watch import SpaceWatch
-from raftkv.server.upkeep.store_space import StoreSpace
-from raftkv.server.upkeep.watch_catchup import WatchCatchUp
-from raftkv.wal import WalError
+from raftkv.server.transport import PeerService
+from raftkv.state.apply import Growth, Policy
+from raftkv.state.lease import min_ttl_s
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.watch import WatchHub
+from raftkv.storage.backend import BackendError
+from raftkv.storage.wal import WalError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.apply import Batch
     from raftkv.config import Config
     from raftkv.raft import Status as RaftStatus
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.cluster.leader_calls import Status
+    from raftkv.server.maintenance.defragment import Pausable
     from raftkv.server.security.authenticator import SignedTokens
-    from raftkv.server.startup.bootstrap import Booted
-    from raftkv.server.upkeep.defragment import Pausable
-    from raftkv.wal import FlushResult
+    from raftkv.state.apply import Batch
+    from raftkv.storage.wal import FlushResult
 
 MAX_PROGRESS_JITTER: Final = 0.1
 """Spreads the progress notifications of many watchers over time."""

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
-from raftkv.paths import exists
+from raftkv.system.paths import exists
 from raftkv.testing._ports import HOST, HeldPort
 from raftkv.testing._reaper import DIRECTORY_FLAG
 

@@ -14,29 +14,29 @@ from google.protobuf.message import Message
 
 from raftkv.api.admission import Admission
 from raftkv.api.context import ApiContext
+from raftkv.api.grpc.kv import KV
+from raftkv.api.grpc.lease import LeaseService
+from raftkv.api.grpc.long_read import ReadParts
 from raftkv.api.identity import Identifier
-from raftkv.api.kv import KV
 from raftkv.api.leader_watch import LeaderWatch
-from raftkv.api.lease import LeaseService
-from raftkv.api.long_read import ReadParts
 from raftkv.api.registry_counts import new_registry_counts
-from raftkv.apply import Alarms, Applier, Kind, encode_batch
-from raftkv.auth import AuthStore
-from raftkv.backend import Backend
-from raftkv.lease import Lessor
-from raftkv.membership import Members
-from raftkv.mvcc import Store
-from raftkv.mvcc.watch import WatchHub
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import HeaderEncoder
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
+from raftkv.server.maintenance.compaction_hashes import CompactionHashes
+from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.scheduler import Scheduler, Task
 from raftkv.server.slow_requests import SlowRequests
-from raftkv.server.upkeep.compaction_hashes import CompactionHashes
-from raftkv.server.upkeep.list_budget import ListBudget
+from raftkv.state.apply import Alarms, Applier, Kind, encode_batch
+from raftkv.state.auth import AuthStore
+from raftkv.state.lease import Lessor
+from raftkv.state.membership import Members
+from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.watch import WatchHub
+from raftkv.storage.backend import Backend
 
 MEMBER_ID, CLUSTER_ID, TERM = 7, 8, 3
 

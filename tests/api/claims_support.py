@@ -9,15 +9,15 @@ from api_support import MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 from google.protobuf.message import Message
 
 from raftkv.api.admission import Admission
-from raftkv.api.election import Election, Observer
-from raftkv.api.local_client import LocalClient
-from raftkv.api.lock import Lock
-from raftkv.api.lock_queue import Claims, oldest_claim
-from raftkv.apply import Kind, encode_batch
-from raftkv.mvcc import RangeQuery
+from raftkv.api.concurrency.election import Election, Observer
+from raftkv.api.concurrency.local_client import LocalClient
+from raftkv.api.concurrency.lock import Lock
+from raftkv.api.concurrency.lock_queue import Claims, oldest_claim
 from raftkv.pb import election_pb2, kv_pb2, lock_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.mvcc import RangeQuery
 
 Refusal = tuple[Code, str]
 

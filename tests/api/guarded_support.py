@@ -10,19 +10,19 @@ from typing import Any
 from api_support import FakeCall, FakeNode, Late, raw
 
 from raftkv.api.admission import Admission
-from raftkv.api.auth import Auth
-from raftkv.api.cluster import Cluster
-from raftkv.api.downgrade import Downgrade
-from raftkv.api.hash import Hashes
-from raftkv.api.maintenance import Maintenance
-from raftkv.api.snapshot import Snapshots
-from raftkv.api.snapshot_sender import SnapshotSender
-from raftkv.api.status import Status
-from raftkv.api.watch import WatchService
-from raftkv.apply import Kind, Response, encode_as_user
-from raftkv.auth import Identity, InvalidAuthToken
+from raftkv.api.grpc.auth import Auth
+from raftkv.api.grpc.cluster import Cluster
+from raftkv.api.grpc.downgrade import Downgrade
+from raftkv.api.grpc.hash import Hashes
+from raftkv.api.grpc.maintenance import Maintenance
+from raftkv.api.grpc.snapshot import Snapshots
+from raftkv.api.grpc.snapshot_sender import SnapshotSender
+from raftkv.api.grpc.status import Status
+from raftkv.api.grpc.watch import WatchService
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.state.apply import Kind, Response, encode_as_user
+from raftkv.state.auth import Identity, InvalidAuthToken
 
 EMPTY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")

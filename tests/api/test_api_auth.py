@@ -13,13 +13,13 @@ from api_support import FakeCall, FakeNode, raw
 from guarded_support import BOTH, DENIED, EMPTY, INVALID, OLD, READ, WRITE, Guarded
 
 from raftkv.api.errors import EMPTY_KEY
-from raftkv.api.range_stream import NO_FILTERS
-from raftkv.apply import CLIENT_KINDS, Kind, decode_as_user
-from raftkv.auth import AuthFailed, AuthStore, Identity
+from raftkv.api.grpc.range_stream import NO_FILTERS
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
 from raftkv.server.security.authenticator import PasswordTooLong
+from raftkv.state.apply import CLIENT_KINDS, Kind, decode_as_user
+from raftkv.state.auth import AuthFailed, AuthStore, Identity
 
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
 TOO_LARGE = (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
@@ -506,7 +506,7 @@ def test_what_was_held_back_makes_no_watcher_once_the_stream_is_over(guarded: Gu
 
 
 def test_a_stream_does_not_hold_back_without_end(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.api.watch.MAX_HELD", 3)
+    monkeypatch.setattr("raftkv.api.grpc.watch.MAX_HELD", 3)
     guarded.tokens.slow.add("alice")
     call, stream = guarded.open("Watch/Watch", "alice")
     for _ in range(4):
@@ -718,7 +718,7 @@ def test_a_snapshot_is_for_root(guarded: Guarded, monkeypatch: pytest.MonkeyPatc
 def test_a_stream_is_judged_when_its_request_comes(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
     """Contract section 6.8, AU-13: auth may have been turned on, or off, since it was opened."""
     copied: list[Any] = []
-    monkeypatch.setattr("raftkv.api.etcd_snapshot.EtcdSnapshotStream.on_message", lambda *_: copied.append(1))
+    monkeypatch.setattr("raftkv.api.grpc.etcd_snapshot.EtcdSnapshotStream.on_message", lambda *_: copied.append(1))
     for user, failure in ((None, EMPTY), ("bob", DENIED), ("nobody", INVALID)):
         guarded.turn_off()
         call, stream = guarded.open("Maintenance/Snapshot", user)

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from api_support import CLUSTER_ID, MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 
-from raftkv.api.cluster import Cluster, are_peer_urls
-from raftkv.apply import Kind, Response
-from raftkv.membership import Member, MemberNotFound, NotEnoughStarted, PeerURLExists, UnhealthyCluster
+from raftkv.api.grpc.cluster import Cluster, are_peer_urls
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import Forwarded, NoLeader, RequestTimedOut
+from raftkv.state.apply import Kind, Response
+from raftkv.state.membership import Member, MemberNotFound, NotEnoughStarted, PeerURLExists, UnhealthyCluster
 
 BAD_URLS = (Code.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
 

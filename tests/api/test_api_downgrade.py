@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode
 
-from raftkv.api.downgrade import Downgrade
+from raftkv.api.grpc.downgrade import Downgrade
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import NoLeader

@@ -10,11 +10,11 @@ from claims_support import Scene, WaitingCall, delete, elected, key_value, put, 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import Kind
 from raftkv.pb import election_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import Kind
 
 NOT_LEADER = (Code.UNKNOWN, "election: not leader")
 NO_LEADER = (Code.UNKNOWN, "election: no leader")

@@ -12,13 +12,13 @@ import pytest
 from api_support import FakeCall, FakeNode, raw
 from helpers.error_rows import BY_CALL, BY_NAME, BY_TABLE, ROWS
 
-from raftkv import membership
 from raftkv.api import errors
-from raftkv.api.downgrade import Downgrade
 from raftkv.api.errors import Status, refuse, status_of
-from raftkv.apply import Kind
+from raftkv.api.grpc.downgrade import Downgrade
 from raftkv.pb import rpc_pb2
 from raftkv.server import errors as node_errors
+from raftkv.state import membership
+from raftkv.state.apply import Kind
 
 
 def _proposal(error: Exception) -> Callable[[FakeNode], Any]:

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from api_support import FakeCall
 
-from raftkv import apply, auth, lease, membership, mvcc
 from raftkv.api import errors
 from raftkv.api.errors import Status, refuse, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server import errors as node
+from raftkv.state import apply, auth, lease, membership, mvcc
 
 TABLE = {
     "EMPTY_KEY": (3, "etcdserver: key is not provided"),

@@ -15,13 +15,13 @@ import pytest
 from api_support import FakeCall, FakeNode
 from helpers.async_waiting import until
 
-from raftkv.api import etcd_snapshot
-from raftkv.api.snapshot import Snapshots
-from raftkv.api.snapshot_sender import SnapshotSender
-from raftkv.backend import BackendError
-from raftkv.bbolt.writer import file_start
+from raftkv.api.grpc import etcd_snapshot
+from raftkv.api.grpc.snapshot import Snapshots
+from raftkv.api.grpc.snapshot_sender import SnapshotSender
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.state.etcdfiles.bbolt.writer import file_start
+from raftkv.storage.backend import BackendError
 
 FILE = file_start() + os.urandom(100_000)
 DIGEST = hashlib.sha256(FILE).digest()

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode, raw
 
-from raftkv.api.hash import Hashes
-from raftkv.apply import Kind, store_hash
-from raftkv.backend import Meta
-from raftkv.backend.schema import pack_u64
+from raftkv.api.grpc.hash import Hashes
 from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.state.apply import Kind, store_hash
+from raftkv.storage.backend import Meta
+from raftkv.storage.backend.schema import pack_u64
 
 LONG = b"long" * 400
 

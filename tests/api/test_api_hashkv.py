@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 from api_support import MEMBER_ID, FakeCall, FakeNode, raw
 
-from raftkv.api.hash import Hashes
-from raftkv.apply import Kind, Policy, Response, encode_batch
-from raftkv.backend.backend import MAX_PINS
-from raftkv.mvcc import hashkv
+from raftkv.api.grpc.hash import Hashes
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
-from raftkv.server.upkeep.compaction_hashes import KEPT, MAX_OVERTAKEN
+from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_OVERTAKEN
+from raftkv.state.apply import Kind, Policy, Response, encode_batch
+from raftkv.state.mvcc import hashkv
 from raftkv.steps import run_to_end
+from raftkv.storage.backend.backend import MAX_PINS
 
 
 def ask(node: FakeNode, revision: int = 0) -> Any:

@@ -8,13 +8,13 @@ import pytest
 from api_support import MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 
 from raftkv.api.context import REQUEST_HEADER_BYTES
-from raftkv.apply import Kind
-from raftkv.apply import txn as transactions
-from raftkv.backend.backend import MAX_PINS
-from raftkv.mvcc import scan as scan_module
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import Kind
+from raftkv.state.apply import txn as transactions
+from raftkv.state.mvcc import scan as scan_module
+from raftkv.storage.backend.backend import MAX_PINS
 
 EMPTY_KEY = (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode, Served, raw
 
-from raftkv.api import lease as module
-from raftkv.apply import Kind
+from raftkv.api.grpc import lease as module
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import Forwarded, NoLeader
+from raftkv.state.apply import Kind
 
 
 class SlowLeader:

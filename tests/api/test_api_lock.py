@@ -13,13 +13,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.api.admission import Admission
-from raftkv.api.lock_queue import RETRIES, claim_key
-from raftkv.apply import Kind
-from raftkv.auth import AuthOldRevision, Identity, InvalidAuthToken
+from raftkv.api.concurrency.lock_queue import RETRIES, claim_key
 from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.server.errors import ProposalLost, RequestTimedOut, Stopped
+from raftkv.state.apply import Kind
+from raftkv.state.auth import AuthOldRevision, Identity, InvalidAuthToken
 
 EXPIRED = (Code.UNKNOWN, "mutex: session is expired")
 STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
@@ -196,7 +196,7 @@ def test_an_owner_that_goes_while_a_long_queue_is_read(scene: Scene, monkeypatch
     for call in calls[1:3]:
         call.cancel()
     scene.settle()
-    monkeypatch.setattr("raftkv.mvcc.scan.SLICE_KEYS", 1)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.SLICE_KEYS", 1)
     last = scene.ask_lock(lease=scene.lease())
     scene.node.commit()
     assert scene.node.tasks, "the queue is being read in slices"
@@ -425,7 +425,7 @@ def test_a_member_that_stops_while_a_long_queue_is_read(scene: Scene, monkeypatc
     """ER-03."""
     for _ in range(2):
         scene.lock(lease=scene.lease())
-    monkeypatch.setattr("raftkv.mvcc.scan.SLICE_KEYS", 1)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.SLICE_KEYS", 1)
     call = scene.ask_lock(lease=scene.lease())
     scene.node.commit()
     assert scene.node.tasks

@@ -9,13 +9,13 @@ import pytest
 from api_support import FakeCall, FakeNode, raw
 from guarded_support import DENIED, EMPTY, OLD, Guarded
 
-from raftkv.apply import Kind
-from raftkv.backend.backend import MAX_PINS
-from raftkv.mvcc import pages, scan
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import NoLeader
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import pages, scan
+from raftkv.storage.backend.backend import MAX_PINS
 
 KEYS = [b"k%d" % digit for digit in range(9)]
 

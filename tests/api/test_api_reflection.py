@@ -7,7 +7,7 @@ from typing import Any
 from api_support import FakeCall, FakeNode, raw
 
 from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS
-from raftkv.api.reflection import Reflection
+from raftkv.api.grpc.reflection import Reflection
 from raftkv.pb import reflection_pb2
 from raftkv.rpc.codes import Code
 

@@ -8,9 +8,9 @@ import logging
 import pytest
 from api_support import FakeCall, FakeNode
 
-from raftkv.api import etcd_snapshot, snapshot, snapshot_sender
-from raftkv.api.snapshot import Snapshots
-from raftkv.api.snapshot_sender import SnapshotSender
+from raftkv.api.grpc import etcd_snapshot, snapshot, snapshot_sender
+from raftkv.api.grpc.snapshot import Snapshots
+from raftkv.api.grpc.snapshot_sender import SnapshotSender
 
 
 @pytest.mark.parametrize(("took_s", "lines"), [(29.0, 0), (31.0, 1)])

@@ -9,12 +9,12 @@ from api_support import CLUSTER_ID, MEMBER_ID, TERM, FakeCall, FakeNode, Served,
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftkv.api.watch import NO_WATCH_ID, WatchService, WatchStream
-from raftkv.apply import Kind
-from raftkv.mvcc.watch import EventBatch
+from raftkv.api.grpc.watch import NO_WATCH_ID, WatchService, WatchStream
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.splice import framed
 from raftkv.rpc.codes import Code
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc.watch import EventBatch
 
 DUPLICATE = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY = "mvcc: watcher range is empty"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from test_listen_pages import ALL, FakeNode, ask
 
-from raftkv.api.pages.pages import Guard, Pages, health_pages
+from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.raft import PeerStatus, ProgressState, Role
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.server.errors import RequestTimedOut
@@ -136,7 +136,7 @@ def test_what_belongs_to_go_is_not_there(target: str) -> None:
 
 
 def test_every_role_and_state_has_its_name() -> None:
-    from raftkv.api.pages import debug_vars
+    from raftkv.api.http import debug_vars
 
     assert set(debug_vars._ROLES) == set(Role)
     assert set(debug_vars._PROGRESS) == set(ProgressState)

@@ -14,10 +14,10 @@ from api_support import FakeCall, FakeNode, raw
 from raftkv.api.inspect import cluster as module
 from raftkv.api.inspect.cluster import ClusterCheck
 from raftkv.api.inspect.relay import TIMEOUT_S, Relay
-from raftkv.checkup.view import EARLIER
-from raftkv.membership import Member
+from raftkv.observability.health.view import EARLIER
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.state.membership import Member
 
 OWN, OTHER = 7, 9
 

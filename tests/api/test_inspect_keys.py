@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 
 from raftkv.api.inspect import keys as module
 from raftkv.api.inspect.keys import Keys
-from raftkv.apply import Kind
-from raftkv.mvcc import children
-from raftkv.mvcc.usage import prefix_of
 from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.scheduler import Scheduler
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import children
+from raftkv.state.mvcc.usage import prefix_of
 
 
 def keys_of(node: FakeNode, loop: Any = None) -> Keys:

@@ -12,9 +12,9 @@ from raftkv.api import traffic as module
 from raftkv.api.admission import RefusedStream
 from raftkv.api.inspect.requests import Requests
 from raftkv.api.traffic import Tally, Traffic
-from raftkv.auth import Identity
 from raftkv.pb import inspect_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.state.auth import Identity
 
 HEADER = pb.ResponseHeader(cluster_id=1, member_id=2, revision=3)
 

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.api.inspect.usage import Usage
-from raftkv.apply import Kind
-from raftkv.mvcc import usage
 from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import usage
 
 LONG = b"long" * 1000
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from raftkv.api import serving
-from raftkv.api.serving import BoundUrl, Purpose, Serving
+from raftkv.api import listeners
+from raftkv.api.listeners import BoundUrl, Purpose, Serving
 from raftkv.config import StartError, load
 from raftkv.server.security.tls import MemberTls
 from raftkv.testing._ports import free_port
@@ -22,12 +22,12 @@ def doors() -> Iterator[list[BoundUrl]]:
     """What a test binds into this list is closed after it."""
     bound: list[BoundUrl] = []
     yield bound
-    serving.close(bound)
+    listeners.close(bound)
 
 
 def bind(*argv: str) -> list[BoundUrl]:
     """With a peer URL of its own: the door that a member always has, and the last."""
-    return serving.bind(load([ADVERTISED, f"--listen-peer-urls={ANY}", *argv], {}))
+    return listeners.bind(load([ADVERTISED, f"--listen-peer-urls={ANY}", *argv], {}))
 
 
 ADVERTISED = "--advertise-client-urls=http://127.0.0.1:2379"
@@ -57,7 +57,7 @@ def test_a_peer_port_in_use_is_named(doors: list[BoundUrl]) -> None:
         url, client_url = (f"http://127.0.0.1:{each.getsockname()[1]}" for each in (other, probe))
         probe.close()
         with pytest.raises(StartError) as caught:
-            serving.bind(load([ADVERTISED, f"--listen-peer-urls={url}", f"--listen-client-urls={client_url}"], {}))
+            listeners.bind(load([ADVERTISED, f"--listen-peer-urls={url}", f"--listen-client-urls={client_url}"], {}))
         doors += bind(f"--listen-client-urls={client_url}")
     assert caught.value.text == f"cannot listen on {url}: Address already in use"
     assert caught.value.hint.endswith("--listen-peer-urls")
@@ -69,7 +69,7 @@ def test_a_port_that_was_taken_after_it_was_bound_is_named(doors: list[BoundUrl]
     url = doors[0].url
     argv = [ADVERTISED, f"--listen-peer-urls={ANY}", f"--listen-client-urls={url}"]
     config = load(argv, {})
-    late = serving.bind(config)
+    late = listeners.bind(config)
     doors += late
     doors[0].sock.listen()
 
@@ -86,7 +86,7 @@ def test_a_limit_is_not_taken_for_another_server(monkeypatch: pytest.MonkeyPatch
     def no_more(*_arguments: object) -> socket.socket:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
-    monkeypatch.setattr(serving, "_bound_socket", no_more)
+    monkeypatch.setattr(listeners, "_bound_socket", no_more)
     with pytest.raises(StartError, match="Too many open files") as caught:
         bind(f"--listen-client-urls={ANY}")
     assert caught.value.hint.startswith("Raise `ulimit -n`")
@@ -123,7 +123,7 @@ def test_unix_sockets(tmp_path: Path, doors: list[BoundUrl]) -> None:
     with pytest.raises(StartError, match="Address already in use"):
         bind(*argv)
     assert path.is_socket(), "the one that failed leaves the other's file alone"
-    serving.close(doors)
+    listeners.close(doors)
     assert not path.exists()
 
 

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftkv.api.pages.pages import Guard, Pages, health_pages
-from raftkv.apply import CORRUPT, NOSPACE
+from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import CORRUPT, NOSPACE
 
 ALL = Guard(("*",), ("*",))
 

@@ -11,7 +11,7 @@ import pytest
 from helpers.grpc_calls import Calls, connect
 from helpers.processes import RAFTKV, Server, free_port
 
-from raftkv.api.serving import _connections, _limits
+from raftkv.api.listeners import _connections, _limits
 from raftkv.config import load
 from raftkv.pb import rpc_pb2
 

@@ -12,14 +12,14 @@ from helpers.grpc_calls import Calls, connect
 from helpers.processes import RAFTKV, Server
 
 from raftkv.api.errors import status_of
-from raftkv.apply import Kind
-from raftkv.backend import Meta
 from raftkv.config import load
-from raftkv.membership import Member
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
+from raftkv.raft.codec import encode_conf_state
 from raftkv.server import Node, boot
-from raftkv.wire import encode_conf_state
+from raftkv.state.apply import Kind
+from raftkv.state.membership import Member
+from raftkv.storage.backend import Meta
 
 
 @asynccontextmanager

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.pages import member_page
-from raftkv.api.pages.pages import Guard, Pages
-from raftkv.apply import CORRUPT
-from raftkv.membership import Member
+from raftkv.api.http import member_page
+from raftkv.api.http.router import Guard, Pages
 from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.state.apply import CORRUPT
+from raftkv.state.membership import Member
 from raftkv.version import RAFTKV_VERSION
 
 OWN, OTHER, AWAY = 0x8E9E05C52164694D, 0xA1, 0xB2

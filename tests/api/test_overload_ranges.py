@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from api_support import FakeCall, FakeNode, Served, raw
 
-from raftkv.apply import Kind, read_only_txn
-from raftkv.mvcc import pages, scan
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.upkeep import list_budget
+from raftkv.server.maintenance import list_budget
+from raftkv.state.apply import Kind, read_only_txn
+from raftkv.state.mvcc import pages, scan
 
 VALUE = bytes(10_000)
 KEYS = [b"k%02d" % number for number in range(20)]

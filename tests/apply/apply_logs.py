@@ -25,9 +25,9 @@ from apply_support import (
 )
 from hypothesis import strategies as st
 
-from raftkv.apply import CORRUPT, NOSPACE, Kind
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfChangeTransition, Entry
+from raftkv.state.apply import CORRUPT, NOSPACE, Kind
 
 KEYS = st.sampled_from([b"a", b"b", b"b\x00", b"c", b"l" * 600 + b"1", b"l" * 600 + b"2"])
 ENDS = st.sampled_from([b"", b"", b"\x00", b"b", b"m"])

@@ -13,18 +13,27 @@ from typing import Any, TypeAlias
 from google.protobuf.message import Message
 from helpers.store_check import check
 
-from raftkv.apply import Alarms, Applied, Applier, Growth, Kind, encode_batch, encode_member_change, reserve_record
-from raftkv.auth import AuthStore
-from raftkv.backend import Backend
-from raftkv.backend.copies.received import Expected, ReceivedStore
-from raftkv.backend.schema import Meta, Tables, pack_u64
-from raftkv.lease import Lessor
-from raftkv.membership import Member, Members
-from raftkv.mvcc import RangeQuery, Store
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
+from raftkv.raft.codec import decode_conf_state, encode_conf_state
+from raftkv.state.apply import (
+    Alarms,
+    Applied,
+    Applier,
+    Growth,
+    Kind,
+    encode_batch,
+    encode_member_change,
+    reserve_record,
+)
+from raftkv.state.auth import AuthStore
+from raftkv.state.lease import Lessor
+from raftkv.state.membership import Member, Members
+from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.steps import run_to_end
-from raftkv.wire import decode_conf_state, encode_conf_state
+from raftkv.storage.backend import Backend
+from raftkv.storage.backend.schema import Meta, Tables, pack_u64
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedStore
 
 MEMBER_ID = 7
 CLUSTER_ID = 77

@@ -6,9 +6,9 @@ from base64 import b64encode
 
 from apply_support import Machine, Request, raw
 
-from raftkv.apply import Kind, encode_as_user
-from raftkv.auth import ROOT, Identity
 from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
+from raftkv.state.apply import Kind, encode_as_user
+from raftkv.state.auth import ROOT, Identity
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 EVER = 1 << 60

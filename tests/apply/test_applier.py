@@ -30,14 +30,14 @@ from apply_support import (
 )
 from google.protobuf.message import DecodeError
 
-from raftkv.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
-from raftkv.apply.growth import COPIES_OF_VALUE, PAGES_PER_REQUEST, batch_growth
-from raftkv.backend import BackendError, Meta, NoSpaceError
-from raftkv.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
-from raftkv.membership import DataDirectoryChanged, MemberNotFound
-from raftkv.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, times
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
+from raftkv.state.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
+from raftkv.state.apply.growth import COPIES_OF_VALUE, PAGES_PER_REQUEST, batch_growth
+from raftkv.state.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
+from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
+from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, times
+from raftkv.storage.backend import BackendError, Meta, NoSpaceError
 
 # --- each entry once --------------------------------------------------------------------------------------------------
 

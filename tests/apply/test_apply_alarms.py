@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from apply_support import Machine, alarm, disarm, raise_alarm
 
-from raftkv.apply import CORRUPT, NOSPACE
-from raftkv.backend.schema import pack_alarm
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.state.apply import CORRUPT, NOSPACE
+from raftkv.storage.backend.schema import pack_alarm
 
 NONE = rpc_pb2.NONE
 GET = rpc_pb2.AlarmRequest.GET

@@ -45,7 +45,8 @@ from auth_requests import (
     turn_on,
 )
 
-from raftkv.apply import (
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.state.apply import (
     AUTH_CHANGES,
     CLIENT_KINDS,
     CORRUPT,
@@ -56,7 +57,7 @@ from raftkv.apply import (
     NoSpaceAlarm,
     Response,
 )
-from raftkv.auth import (
+from raftkv.state.auth import (
     ROOT,
     AuthError,
     AuthFailed,
@@ -71,8 +72,7 @@ from raftkv.auth import (
     UserExists,
     UserNotFound,
 )
-from raftkv.lease import LeaseNotFound, Lessor
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.state.lease import LeaseNotFound, Lessor
 
 Op = rpc_pb2.RequestOp
 GET = rpc_pb2.AlarmRequest.GET

@@ -30,7 +30,9 @@ from auth_requests import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.auth import (
+from raftkv.pb import rpc_pb2
+from raftkv.raft import Entry
+from raftkv.state.auth import (
     ROOT,
     AuthError,
     AuthFailed,
@@ -48,8 +50,6 @@ from raftkv.auth import (
     UserExists,
     UserNotFound,
 )
-from raftkv.pb import rpc_pb2
-from raftkv.raft import Entry
 
 KEYS = [b"a", b"b", b"c", b"d"]
 BEYOND = b"e"

@@ -10,8 +10,8 @@ from apply_support import Machine, plain
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import Applied
 from raftkv.raft import Entry
+from raftkv.state.apply import Applied
 
 
 @contextmanager

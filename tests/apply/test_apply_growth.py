@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.apply import Kind, encode_as_user, encode_batch
-from raftkv.apply.batch import CLIENT_KINDS
-from raftkv.apply.growth import KeyCounter
-from raftkv.auth import Identity
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
+from raftkv.state.apply import Kind, encode_as_user, encode_batch
+from raftkv.state.apply.batch import CLIENT_KINDS
+from raftkv.state.apply.growth import KeyCounter
+from raftkv.state.auth import Identity
 
 ONE = rpc_pb2.DeleteRangeRequest(key=b"a")
 MANY = rpc_pb2.DeleteRangeRequest(key=b"a", range_end=b"z")

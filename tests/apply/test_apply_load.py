@@ -31,10 +31,10 @@ from apply_support import (
 from helpers.store_check import check
 from hypothesis import given, settings
 
-from raftkv.apply import CORRUPT, NOSPACE, Applier, Kind, NoSpaceAlarm
-from raftkv.backend import Meta, SchemaError
-from raftkv.lease import NotPrimaryLessor
 from raftkv.raft import ConfState, Entry
+from raftkv.state.apply import CORRUPT, NOSPACE, Applier, Kind, NoSpaceAlarm
+from raftkv.state.lease import NotPrimaryLessor
+from raftkv.storage.backend import Meta, SchemaError
 
 CONF_STATE = ConfState((7, 8), (6,))
 

@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from test_apply_determinism import assert_same_state, machines
 
-from raftkv.apply import Applied, Kind, Policy, ReadOnlyTxn, applier
-from raftkv.apply import txn as transactions
-from raftkv.lease import lessor
-from raftkv.mvcc import frame_cache, writer
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
+from raftkv.state.apply import Applied, Kind, Policy, ReadOnlyTxn, applier
+from raftkv.state.apply import txn as transactions
+from raftkv.state.lease import lessor
+from raftkv.state.mvcc import range_cache, writer
 from raftkv.steps import run_to_end
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c", b"l" * 600 + b"1", b"l" * 600 + b"2", b"z"]
@@ -66,7 +66,7 @@ def small_slices() -> object:
         for module in (writer, lessor, transactions):
             patch.setattr(module, "SLICE_KEYS", 1)
         patch.setattr(applier, "STEP_WORK", 2)
-        patch.setattr(frame_cache, "SMALLEST_RUN_BYTES", 1)
+        patch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
         yield
 
 
@@ -75,7 +75,7 @@ def small_slices() -> object:
 def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> None:
     with machines(2) as (one, other):
         in_one_go = one.applier.apply(entries).applied
-        other.store.frame_cache = frame_cache.FrameCache(10_000)
+        other.store.frame_cache = range_cache.FrameCache(10_000)
         assert plain(apply_in_steps(other, entries, max_work)) == plain(in_one_go)
         assert_same_state(one, other)
         assert one.store.follows_36 == other.store.follows_36

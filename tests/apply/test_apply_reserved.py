@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from apply_support import Machine, Request, delete, grant, put, raw, revoke, txn
 
-from raftkv.apply import Kind, batch_growth
-from raftkv.mvcc.blocks import Blocks
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import Kind, batch_growth
+from raftkv.state.mvcc.blocks import Blocks
 
 
 @pytest.mark.parametrize("key_bytes", [8, 300], ids=["short keys", "long keys"])

@@ -3,7 +3,9 @@
 import pytest
 from apply_support import MEMBER_ID, TERM, Machine, delete, put, txn
 
-from raftkv.apply import (
+from raftkv.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from raftkv.raft import Entry
+from raftkv.state.apply import (
     HASHED_RESPONSES,
     LOCAL_RESPONSES,
     Kind,
@@ -14,13 +16,11 @@ from raftkv.apply import (
     encode_batch,
     work,
 )
-from raftkv.apply import applier as applier_module
-from raftkv.apply.read_only_txn import TooManyRanges
-from raftkv.apply.responder import UNLIMITED
-from raftkv.apply.txn import SLICE_KEYS
-from raftkv.mvcc import FutureRevisionError, Writer
-from raftkv.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from raftkv.raft import Entry
+from raftkv.state.apply import applier as applier_module
+from raftkv.state.apply.read_only_txn import TooManyRanges
+from raftkv.state.apply.responder import UNLIMITED
+from raftkv.state.apply.txn import SLICE_KEYS
+from raftkv.state.mvcc import FutureRevisionError, Writer
 from raftkv.steps import run_to_end
 
 VALUE_BYTES = 100_000

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from txn_model import Model
 
 from raftkv.api.txn_check import TxnSummary, check_txn
-from raftkv.apply import ReadOnlyTxn
-from raftkv.apply import read_only_txn as module
-from raftkv.apply import txn as txn_module
-from raftkv.mvcc import MvccError
-from raftkv.mvcc import scan as scan_module
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import ReadOnlyTxn
+from raftkv.state.apply import read_only_txn as module
+from raftkv.state.apply import txn as txn_module
+from raftkv.state.mvcc import MvccError
+from raftkv.state.mvcc import scan as scan_module
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d", b"l" * 600])
 ENDS = st.sampled_from([b"", b"", b"\x00", b"a", b"c", b"m"])

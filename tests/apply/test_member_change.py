@@ -25,20 +25,6 @@ from apply_support import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, Response, encode_member_change
-from raftkv.apply.member_change import decode_member_change
-from raftkv.backend import BackendError, Meta
-from raftkv.membership import (
-    ImpossibleChange,
-    Member,
-    MemberExists,
-    MemberNotFound,
-    MemberNotLearner,
-    MemberRemoved,
-    MembershipError,
-    PeerURLExists,
-    TooManyLearners,
-)
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import (
     ConfChange,
@@ -52,6 +38,20 @@ from raftkv.raft import (
     encode_conf_change,
 )
 from raftkv.raft.confchange import apply_change, check
+from raftkv.state.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, Response, encode_member_change
+from raftkv.state.apply.member_change import decode_member_change
+from raftkv.state.membership import (
+    ImpossibleChange,
+    Member,
+    MemberExists,
+    MemberNotFound,
+    MemberNotLearner,
+    MemberRemoved,
+    MembershipError,
+    PeerURLExists,
+    TooManyLearners,
+)
+from raftkv.storage.backend import BackendError, Meta
 
 SELF_URL = "http://127.0.0.1:2380"
 EIGHT = "http://eight:2380"

@@ -29,16 +29,16 @@ from apply_support import (
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.apply import NoSpaceAlarm, RecentHashes, Response, first_difference
-from raftkv.apply.state_hash import NO_EVENTS, mix, sum_of
-from raftkv.backend import Meta
-from raftkv.backend.schema import REVISION_BYTES, pack_u64
-from raftkv.lease import LeaseNotFound
-from raftkv.membership import Member
-from raftkv.mvcc import Writer
-from raftkv.mvcc.userkeys import get_record
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
+from raftkv.state.apply import NoSpaceAlarm, RecentHashes, Response, first_difference
+from raftkv.state.apply.state_hash import NO_EVENTS, mix, sum_of
+from raftkv.state.lease import LeaseNotFound
+from raftkv.state.membership import Member
+from raftkv.state.mvcc import Writer
+from raftkv.state.mvcc.userkeys import get_record
+from raftkv.storage.backend import Meta
+from raftkv.storage.backend.schema import REVISION_BYTES, pack_u64
 
 U64 = st.integers(0, 2**64 - 1)
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from raftkv.lease import LeaseNotFound
-from raftkv.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.lease import LeaseNotFound
+from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError
 
 Compare = rpc_pb2.Compare
 KeyValue = kv_pb2.KeyValue

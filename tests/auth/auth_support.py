@@ -8,9 +8,9 @@ from typing import Any
 
 import lmdb
 
-from raftkv.auth import ROOT, AuthStore, Identity, PermissionDenied
-from raftkv.backend.schema import Tables
 from raftkv.pb import auth_pb2
+from raftkv.state.auth import ROOT, AuthStore, Identity, PermissionDenied
+from raftkv.storage.backend.schema import Tables
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 EVER = 1 << 60

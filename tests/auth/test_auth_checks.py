@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from auth_support import EVER, READ, READWRITE, WRITE, Disk, allows, by, permission
 
-from raftkv.auth import (
+from raftkv.state.auth import (
     NO_IDENTITY,
     ROOT,
     AuthError,

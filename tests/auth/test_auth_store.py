@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from auth_support import READ, READWRITE, WRITE, Disk, listed, permission
 
-from raftkv.auth import (
+from raftkv.pb import auth_pb2
+from raftkv.state.auth import (
     ROOT,
     AuthError,
     AuthFailed,
@@ -27,9 +28,8 @@ from raftkv.auth import (
     UserExists,
     UserNotFound,
 )
-from raftkv.backend import SchemaError
-from raftkv.backend.schema import Meta, short_key
-from raftkv.pb import auth_pb2
+from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.schema import Meta, short_key
 
 LONG = "é" * 5000
 """A name that is no table key."""

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.auth.permissions import KeyRanges, is_interval
+from raftkv.state.auth.permissions import KeyRanges, is_interval
 
 LETTERS = (b"\x00", b"a", b"b", b"\xff")
 KEYS = sorted(b"".join(letters) for size in range(1, 4) for letters in product(LETTERS, repeat=size))

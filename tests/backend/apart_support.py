@@ -7,7 +7,7 @@ import os
 import signal
 from pathlib import Path
 
-from raftkv.backend import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend import BackendError, DamagedError, NoSpaceError
 
 
 def die(*_arguments: str) -> None:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from raftkv.backend import Backend, NoSpaceError
+from raftkv.storage.backend import Backend, NoSpaceError
 
 _NAME_STEPS = ("rename", "link", "unlink", "mkdir", "rmdir", "open")
 _FILE_STEPS = ("fsync", "fdatasync", "ftruncate", "posix_fallocate", "pwrite")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from backend_support import Stores, fill
 
-from raftkv.backend import Backend, Expected, HotCopy, Meta, ReceivedStore, settle_received
-from raftkv.backend.schema import pack_consistent_index, pack_u64
-from raftkv.paths import sync_directory
+from raftkv.storage.backend import Backend, Expected, HotCopy, Meta, ReceivedStore, settle_received
+from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.system.paths import sync_directory
 
 POSITION = (100, 7)
 """(index, term) of the sender's store."""

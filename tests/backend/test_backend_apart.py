@@ -10,8 +10,8 @@ from pathlib import Path
 import apart_support
 import pytest
 
-from raftkv.backend import BackendError, DamagedError, NoSpaceError
-from raftkv.backend.copies.child_process import EndedBySignal, run_in_child
+from raftkv.storage.backend import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
 
 
 @pytest.fixture(autouse=True)

@@ -10,10 +10,10 @@ import lmdb
 import pytest
 from backend_support import Stores, content, fill
 
-from raftkv.backend import Backend, BackendError, NoSpaceError, Tables
-from raftkv.backend.copies import defragmentation
-from raftkv.backend.copies.child_process import EndedBySignal
-from raftkv.backend.schema import DUP_TABLES, pack_revision
+from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
+from raftkv.storage.backend.schema import DUP_TABLES, pack_revision
+from raftkv.storage.backend.snapshot import defragmentation
+from raftkv.storage.backend.snapshot.child_process import EndedBySignal
 
 
 def everything(backend: Backend) -> dict[str, tuple[dict[str, bool], list[tuple[bytes, bytes]]]]:

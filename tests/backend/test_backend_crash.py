@@ -15,9 +15,9 @@ from typing import NamedTuple
 import pytest
 from backend_support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 
-from raftkv.backend import Backend, Meta, NoSpaceError, install
-from raftkv.backend.copies.new_store import NewStore
-from raftkv.backend.schema import pack_consistent_index
+from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
+from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.snapshot.new_store import NewStore
 
 
 def test_a_kill_leaves_the_last_checkpoint(tmp_path: Path, stores: Stores) -> None:
@@ -183,7 +183,7 @@ def test_install_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) -
 FILL_THE_DISK = """
 import sys
 from pathlib import Path
-from raftkv.backend import Backend, NoSpaceError
+from raftkv.storage.backend import Backend, NoSpaceError
 backend = Backend.open(Path(sys.argv[1]), reserve_step_bytes=1 << 20)
 done = 0
 try:

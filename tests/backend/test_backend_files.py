@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from backend_support import Stores, checkpoint, content, fill
 
-from raftkv.backend import Backend, NoSpaceError, install
-from raftkv.backend.pins import MAX_PINS
-from raftkv.backend.space import volume
-from raftkv.backend.space.extents import blocks_end, has_shared_blocks
-from raftkv.server.upkeep.quota import AHEAD_BYTES, Quota
+from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
+from raftkv.storage.backend import Backend, NoSpaceError, install
+from raftkv.storage.backend.pins import MAX_PINS
+from raftkv.storage.backend.space import volume
+from raftkv.storage.backend.space.extents import blocks_end, has_shared_blocks
 
 MIB = 1 << 20
 
@@ -118,7 +118,7 @@ def test_every_slot_of_the_reader_table_has_a_block(tmp_path: Path, stores: Stor
 _READ_ON_A_FULL_DISK = """
 import sys
 from pathlib import Path
-from raftkv.backend import Backend, TooManyPinsError
+from raftkv.storage.backend import Backend, TooManyPinsError
 disk = Path(sys.argv[1])
 def eat():
     with open(disk / "others", "ab", buffering=0) as file:

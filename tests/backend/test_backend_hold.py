@@ -8,7 +8,7 @@ import lmdb
 import pytest
 from backend_support import Stores, checkpoint, content, fill
 
-from raftkv.backend import Backend, BackendError, TooManyPinsError
+from raftkv.storage.backend import Backend, BackendError, TooManyPinsError
 
 BEFORE = {b"a": b"1"}
 AFTER = {b"a": b"2", b"b": b"2"}

@@ -26,7 +26,7 @@ from received_support import (
     sender,
 )
 
-from raftkv.backend import (
+from raftkv.storage.backend import (
     Backend,
     BackendError,
     Meta,
@@ -36,8 +36,8 @@ from raftkv.backend import (
     settle_received,
     store_facts,
 )
-from raftkv.backend.durability import datadir
-from raftkv.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.durability import datadir
+from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
 
 
 class Scene:

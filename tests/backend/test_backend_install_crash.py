@@ -34,8 +34,8 @@ from received_support import (
     sender,
 )
 
-from raftkv.backend import Backend, Meta, ReceivedStore
-from raftkv.backend.schema import pack_u64
+from raftkv.storage.backend import Backend, Meta, ReceivedStore
+from raftkv.storage.backend.schema import pack_u64
 
 pytestmark = pytest.mark.usefixtures("no_waiting")
 

@@ -8,9 +8,9 @@ import pytest
 from backend_support import Stores, checkpoint, fill
 from received_support import POSITION, SENDER_ID, all_of, behind, identify, receive, sender
 
-from raftkv.backend import Backend, Meta, forget_commits, last_applied
-from raftkv.backend.copies.saved_store import SavedStore
-from raftkv.backend.schema import pack_consistent_index
+from raftkv.storage.backend import Backend, Meta, forget_commits, last_applied
+from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
 
 PAGE_BYTES = 4096
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from backend_support import Stores, content, fill, in_child
 
-from raftkv.backend import Backend, DamagedError, LimitError
-from raftkv.backend.copies.saved_store import check_by_reading
-from raftkv.backend.space.map_size import MAX_BYTES, USUAL_BYTES, choose_map_size
+from raftkv.storage.backend import Backend, DamagedError, LimitError
+from raftkv.storage.backend.snapshot.saved_store import check_by_reading
+from raftkv.storage.backend.space.map_size import MAX_BYTES, USUAL_BYTES, choose_map_size
 
 GIB = 1 << 30
 
@@ -43,7 +43,7 @@ def test_the_map_holds_the_quota_and_free_pages_beside_it(tmp_path: Path) -> Non
 
 
 def test_without_a_quota_the_store_may_fill_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.backend.space.map_size._disk_bytes", lambda _directory: 700 * GIB)
+    monkeypatch.setattr("raftkv.storage.backend.space.map_size._disk_bytes", lambda _directory: 700 * GIB)
     assert choose_map_size(tmp_path, None, 0) == 700 * GIB
 
 

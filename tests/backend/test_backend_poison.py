@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backend import Backend, BackendError, Meta
-from raftkv.backend.schema import pack_consistent_index
+from raftkv.storage.backend import Backend, BackendError, Meta
+from raftkv.storage.backend.schema import pack_consistent_index
 
 
 def _put(backend: Backend, key: bytes) -> None:

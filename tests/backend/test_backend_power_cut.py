@@ -12,18 +12,18 @@ import pytest
 from backend_support import Stores, checkpoint, content, fill
 from power_disk import PowerDisk
 
-from raftkv.backend import Backend, BackendError, DamagedError, Meta, install
-from raftkv.backend.durability import checkpoint_file as checkpoint_module
-from raftkv.backend.durability import checkpoints as durability_module
-from raftkv.backend.durability import datadir as datadir_module
-from raftkv.backend.durability.checkpoint_file import (
+from raftkv.storage.backend import Backend, BackendError, DamagedError, Meta, install
+from raftkv.storage.backend.durability import checkpoint_file as checkpoint_module
+from raftkv.storage.backend.durability import checkpoints as durability_module
+from raftkv.storage.backend.durability import datadir as datadir_module
+from raftkv.storage.backend.durability.checkpoint_file import (
     CHECKPOINT_NAME,
     CheckpointRecord,
     encode_checkpoint,
     read_checkpoint,
     write_checkpoint,
 )
-from raftkv.backend.schema import pack_consistent_index
+from raftkv.storage.backend.schema import pack_consistent_index
 
 PAGE_BYTES = 4096
 DATA = "data.mdb"

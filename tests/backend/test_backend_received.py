@@ -29,7 +29,7 @@ from received_support import (
     sender,
 )
 
-from raftkv.backend import (
+from raftkv.storage.backend import (
     BackendError,
     DamagedError,
     Expected,
@@ -41,9 +41,9 @@ from raftkv.backend import (
     settle_received,
     store_facts,
 )
-from raftkv.backend.copies import received as received_module
-from raftkv.backend.copies.received import received_name
-from raftkv.backend.schema import SCHEMA_VERSION, pack_u64
+from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
+from raftkv.storage.backend.snapshot import received as received_module
+from raftkv.storage.backend.snapshot.received import received_name
 
 NAME = "received-0000000000000064-0000000000000007.mdb"
 
@@ -273,7 +273,7 @@ import sys
 from pathlib import Path
 sys.path[:0] = sys.argv[4:]
 from received_support import EXPECTED
-from raftkv.backend import NoSpaceError, ReceivedStore
+from raftkv.storage.backend import NoSpaceError, ReceivedStore
 data = Path(sys.argv[2]).read_bytes()
 received = ReceivedStore(Path(sys.argv[1]) / "snap", len(data))
 received.write(0, data)

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backend import schema
-from raftkv.backend.errors import SchemaError
+from raftkv.storage.backend import schema
+from raftkv.storage.backend.errors import SchemaError
 
 I64_MAX = (1 << 63) - 1
 U64_MAX = (1 << 64) - 1

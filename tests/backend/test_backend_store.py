@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from backend_support import Stores, checkpoint, content, fill
 
-from raftkv.backend import (
+from raftkv.storage.backend import (
     Backend,
     DamagedError,
     LockedError,
@@ -22,9 +22,9 @@ from raftkv.backend import (
     TooManyPinsError,
     install,
 )
-from raftkv.backend.lmdb_file import count_free_pages, free_pages, read_metas
-from raftkv.backend.pins import MAX_PINS
-from raftkv.backend.schema import SCHEMA_VERSION, pack_consistent_index, pack_u64
+from raftkv.storage.backend.lmdb_file import count_free_pages, free_pages, read_metas
+from raftkv.storage.backend.pins import MAX_PINS
+from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_consistent_index, pack_u64
 
 
 def test_a_new_store_is_empty_and_says_so(tmp_path: Path, stores: Stores) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backend.durability import write_back as module
-from raftkv.backend.durability.write_back import STEP_BYTES, write_back
+from raftkv.storage.backend.durability import write_back as module
+from raftkv.storage.backend.durability.write_back import STEP_BYTES, write_back
 
 
 class Kernel:

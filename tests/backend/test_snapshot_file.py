@@ -16,9 +16,9 @@ import pytest
 import zstandard
 from helpers.stored_data import tar_of
 
-from raftkv.backend import Backend, DamagedError
-from raftkv.backend.copies.saved_store import SavedStore, check_by_reading
-from raftkv.backend.copies.snapshot_file import (
+from raftkv.storage.backend import Backend, DamagedError
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
+from raftkv.storage.backend.snapshot.snapshot_file import (
     SnapshotFile,
     SnapshotWriter,
     open_snapshot,

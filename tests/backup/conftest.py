@@ -41,9 +41,9 @@ def backup(raftkv_server: Server, client: Client, tmp_path: Path) -> Iterator[Ba
 def local_backup(
     raftkv_server: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[LocalBackup]:
-    monkeypatch.setattr("raftkv.backup.service.FIRST_PAUSE_S", 0.05)
-    monkeypatch.setattr("raftkv.backup.service.JOINED_FILES", 3)
-    monkeypatch.setattr("raftkv.backup.scratch.remove_when_ended", lambda: None)  # it would take pytest's signals
+    monkeypatch.setattr("raftkv.tools.backup.service.FIRST_PAUSE_S", 0.05)
+    monkeypatch.setattr("raftkv.tools.backup.service.JOINED_FILES", 3)
+    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_when_ended", lambda: None)  # it would take pytest's signals
     made = LocalBackup(tmp_path, raftkv_server.endpoint)
     yield made
     made.kill()

@@ -13,13 +13,13 @@ from pathlib import Path
 from helpers.processes import Server
 from helpers.waiting import wait_until
 
-from raftkv.backup.health import Health
-from raftkv.backup.service import Schedule, Service
-from raftkv.backup.targets.directory import DirectoryTarget
-from raftkv.cli import backup as backup_command
-from raftkv.cli import snapshot as snapshot_command
+from raftkv.cli.commands import backup as backup_command
+from raftkv.cli.commands import snapshot as snapshot_command
 from raftkv.client import AsyncClient, Client
-from raftkv.server.offline.backup import snapshot_hash
+from raftkv.tools.backup.health import Health
+from raftkv.tools.backup.service import Schedule, Service
+from raftkv.tools.backup.targets.directory import DirectoryTarget
+from raftkv.tools.snapshot.save import snapshot_hash
 
 HOUR_S = 3600
 

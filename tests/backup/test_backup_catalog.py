@@ -30,25 +30,25 @@ from helpers.async_waiting import PATIENCE_S, until
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.apply import Kind, encode_batch
-from raftkv.backup import logfile
-from raftkv.backup import service as service_module
-from raftkv.backup.catalog import Base, Generation, LogName, Status, expired, plan, read_catalog, read_restorable
-from raftkv.backup.errors import BackupError, DamagedBackup, TargetError
-from raftkv.backup.health import HEALTHY_S, Health, serve_health
-from raftkv.backup.position import Position, position_after
-from raftkv.backup.replay import Moment, _check_reached, _taken_back, make_snapshot
-from raftkv.backup.service import Schedule, Service
-from raftkv.backup.targets import Target, open_target
-from raftkv.backup.verify import verify
-from raftkv.cli import backup as backup_command
+from raftkv.cli.commands import backup as backup_command
 from raftkv.client import Code, Unavailable
-from raftkv.config.errors import StartError
-from raftkv.encryption import NO_IDENTITIES
+from raftkv.errors import StartError
 from raftkv.pb import backup_pb2, peer_pb2
 from raftkv.raft import Entry, EntryType
+from raftkv.raft.codec import decode_entries, encode_entries
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.storage.encryption import NO_IDENTITIES
 from raftkv.testing._ports import free_port
-from raftkv.wire import decode_entries, encode_entries
+from raftkv.tools.backup import logfile
+from raftkv.tools.backup import service as service_module
+from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, plan, read_catalog, read_restorable
+from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
+from raftkv.tools.backup.position import Position, position_after
+from raftkv.tools.backup.replay import Moment, _check_reached, _taken_back, make_snapshot
+from raftkv.tools.backup.service import Schedule, Service
+from raftkv.tools.backup.targets import Target, open_target
+from raftkv.tools.backup.verify import verify
 
 DAY_S = 86400
 GENERATION = "20261221T000000Z-00000000"
@@ -577,7 +577,7 @@ def test_a_member_whose_clock_was_ahead_hides_no_backup_that_stands_still(
     asyncio.run(run())
     assert read_catalog(target)[0].status.revision == 8
     later_s = time.monotonic() + 300
-    monkeypatch.setattr("raftkv.backup.health.time", SimpleNamespace(monotonic=lambda: later_s, time=time.time))
+    monkeypatch.setattr("raftkv.tools.backup.health.time", SimpleNamespace(monotonic=lambda: later_s, time=time.time))
     assert service._health.behind_s > HEALTHY_S
 
 
@@ -800,7 +800,7 @@ def test_a_restore_that_is_ended_leaves_no_copy_of_the_store(tmp_path: Path, num
     """SIGHUP comes when the connection to the machine is lost."""
     work = (
         "import sys, time, pathlib\n"
-        "from raftkv.backup import scratch\n"
+        "from raftkv.tools.backup import scratch\n"
         "scratch.remove_when_ended()\n"
         "with scratch.scratch_directory('restore', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"

@@ -17,12 +17,19 @@ from helpers.forked_cli import ForkedCli
 from helpers.processes import Server
 from helpers.waiting import wait_until
 
-from raftkv.backup import logfile
-from raftkv.cli import backup as backup_command
-from raftkv.cli import snapshot as snapshot_command
+from raftkv.cli.commands import backup as backup_command
+from raftkv.cli.commands import snapshot as snapshot_command
 from raftkv.client import Client
-from raftkv.config.errors import UsageError
-from raftkv.encryption import CorruptCiphertext, EncryptionError, Encryptor, Identities, encrypt, read_recipients
+from raftkv.errors import UsageError
+from raftkv.storage.encryption import (
+    CorruptCiphertext,
+    EncryptionError,
+    Encryptor,
+    Identities,
+    encrypt,
+    read_recipients,
+)
+from raftkv.tools.backup import logfile
 
 pyrage = pytest.importorskip("pyrage")
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from raftkv.backup.health import Health, serve_health
+from raftkv.tools.backup.health import Health, serve_health
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this kernel has no IPv6")

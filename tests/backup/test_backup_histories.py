@@ -15,20 +15,20 @@ from helpers.processes import Server, clean_environment
 from helpers.waiting import wait_until
 from histories_support import Lives, LocalBackup
 
-from raftkv.apply import encode_batch
-from raftkv.backup import logfile
-from raftkv.backup.catalog import Base, Generation, LogName, Status, expired, restorable
-from raftkv.backup.errors import BackupError, DamagedBackup
-from raftkv.backup.health import Health
-from raftkv.backup.position import Position
-from raftkv.backup.service import Schedule, Service
-from raftkv.cli import backup as backup_command
+from raftkv.cli.commands import backup as backup_command
 from raftkv.client import Code, Refused
-from raftkv.config.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError
 from raftkv.pb import backup_pb2
 from raftkv.raft import Entry, EntryType
-from raftkv.server.offline.backup import snapshot_hash
-from raftkv.wire import encode_entries
+from raftkv.raft.codec import encode_entries
+from raftkv.state.apply import encode_batch
+from raftkv.tools.backup import logfile
+from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, restorable
+from raftkv.tools.backup.errors import BackupError, DamagedBackup
+from raftkv.tools.backup.health import Health
+from raftkv.tools.backup.position import Position
+from raftkv.tools.backup.service import Schedule, Service
+from raftkv.tools.snapshot.save import snapshot_hash
 
 
 def _service(hashes: dict[int, int], batch: int | None = None, log_begins: int = 0) -> Service:
@@ -204,7 +204,7 @@ def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the
         program = first_release(tmp_path / "release", SECOND_COMMIT)
     except HistoryMissingError as why:
         pytest.skip(str(why))
-    monkeypatch.setattr("raftkv.backup.scratch.remove_when_ended", lambda: None)
+    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_when_ended", lambda: None)
     server = Server(program, tmp_path / "member").start()
     backup = LocalBackup(tmp_path, server.endpoint)
     old_run = [*program.command[:-1], "backup", "run", str(backup.path), "--once", f"--endpoints={server.endpoint}"]

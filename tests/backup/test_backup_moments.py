@@ -13,18 +13,18 @@ import pytest
 from helpers.backup_service import Backup, hashes_of
 from helpers.waiting import wait_until
 
-from raftkv.apply import Kind, encode_batch
-from raftkv.backend import Backend, Meta
-from raftkv.backend.copies.saved_store import SavedStore
-from raftkv.backup import logfile
-from raftkv.backup.catalog import read_restorable
-from raftkv.backup.position import Position
-from raftkv.backup.replay import Moment, make_snapshot
-from raftkv.backup.targets import open_target
 from raftkv.client import Client
 from raftkv.pb import backup_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
-from raftkv.wire import decode_entries, encode_entries
+from raftkv.raft.codec import decode_entries, encode_entries
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.storage.backend import Backend, Meta
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
+from raftkv.tools.backup import logfile
+from raftkv.tools.backup.catalog import read_restorable
+from raftkv.tools.backup.position import Position
+from raftkv.tools.backup.replay import Moment, make_snapshot
+from raftkv.tools.backup.targets import open_target
 
 
 def _users(snapshot: Path) -> int:

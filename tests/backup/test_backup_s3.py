@@ -14,10 +14,10 @@ from helpers.backup_service import S3_KEYS, Backup, hashes_of
 from helpers.http_server import serving
 from helpers.processes import Server
 
-from raftkv.backup.errors import TargetError, TargetFull
-from raftkv.backup.targets import s3
 from raftkv.client import Client
 from raftkv.testing._ports import free_port
+from raftkv.tools.backup.errors import TargetError, TargetFull
+from raftkv.tools.backup.targets import s3
 
 
 def target_at(endpoint: str) -> s3.S3Target:

@@ -18,10 +18,10 @@ from helpers.backup_service import S3_KEYS
 from helpers.certificates import Authority
 from helpers.http_server import serving
 
-from raftkv.backup.errors import BackupError, TargetError
-from raftkv.backup.targets import s3
-from raftkv.backup.targets.s3_settings import read_settings
 from raftkv.testing._ports import free_port
+from raftkv.tools.backup.errors import BackupError, TargetError
+from raftkv.tools.backup.targets import s3
+from raftkv.tools.backup.targets.s3_settings import read_settings
 
 pytest.importorskip("obstore")
 

@@ -14,7 +14,7 @@ import pytest
 from helpers.waiting import wait_until
 from histories_support import HOUR_S, Lives, LocalBackup
 
-from raftkv.backup.errors import BackupError
+from raftkv.tools.backup.errors import BackupError
 
 SEEDS = [int(each) for each in os.environ.get("RAFTKV_BACKUP_SEEDS", "1,2").split(",")]
 SHORT_KEEP_S = 1

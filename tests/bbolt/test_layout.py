@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.bbolt.layout import META_BYTES, NO_FREELIST, BboltError, Meta, pack_meta, unpack_meta
+from raftkv.state.etcdfiles.bbolt.layout import META_BYTES, NO_FREELIST, BboltError, Meta, pack_meta, unpack_meta
 
 OF_ETCD = bytes.fromhex(
     "edda0ced02000000001000000000000004000000000000000000000000000000ffffffffffffffff05000000000000000800000000000000"

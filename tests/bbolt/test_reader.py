@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from helpers.stored_data import unpack
 
-from raftkv.bbolt.layout import (
+from raftkv.state.etcdfiles.bbolt.layout import (
     BRANCH,
     BRANCH_PAGE,
     BUCKET,
@@ -23,7 +23,7 @@ from raftkv.bbolt.layout import (
     Meta,
     pack_meta,
 )
-from raftkv.bbolt.reader import BboltReader, is_bbolt
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader, is_bbolt
 
 ARCHIVES = sorted((Path(__file__).parents[1] / "etcdfiles").glob("etcd-*.tar.xz"))
 Content = dict[bytes, dict[bytes, bytes]]

@@ -10,10 +10,10 @@ import pytest
 from helpers.etcd_tools import ToolMissingError, program_of
 
 from bench.etcd import VERSION
-from raftkv.bbolt import writer
-from raftkv.bbolt.layout import PAGE_BYTES, BboltError
-from raftkv.bbolt.reader import BboltReader
-from raftkv.bbolt.writer import LEAF_BYTES, FileWriter, Item, SmallBucket, file_start
+from raftkv.state.etcdfiles.bbolt import writer
+from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES, BboltError
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.state.etcdfiles.bbolt.writer import LEAF_BYTES, FileWriter, Item, SmallBucket, file_start
 
 MOST_CHILDREN = 113
 """In a branch of one page, with keys of 20 bytes."""

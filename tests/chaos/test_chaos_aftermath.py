@@ -8,7 +8,7 @@ from typing import ClassVar, Self
 
 import pytest
 
-from chaos import aftermath
+from chaos.checkers import aftermath
 from chaos.checkers.verdict import Result
 from raftkv.client import HashKV, Header, OutcomeUnknown, Unavailable
 

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from chaos import cli, names, plan, programs, toxiproxy_server
+from chaos import cli
 from chaos.errors import CannotRunError
+from chaos.faults import plan
+from chaos.harness import names, programs, toxiproxy_server
 from chaos.workloads import DEFAULT, WORKLOADS
 from raftkv.version import RAFTKV_VERSION
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from chaos import names
-from chaos.cluster import Cluster
-from chaos.faults import FAULTS, Scene, both_ways, into, out_of
-from chaos.links import CUT, Direction, Links, Placed, Toxic, places
-from chaos.plan import Step, Target
+from chaos.faults.kinds import FAULTS, Scene, both_ways, into, out_of
+from chaos.faults.plan import Step, Target
+from chaos.harness import names
+from chaos.harness.cluster import Cluster
+from chaos.harness.links import CUT, Direction, Links, Placed, Toxic, places
 
 
 def test_data_from_one_to_another_runs_in_connections_that_either_dialled() -> None:

@@ -9,8 +9,8 @@ from time import monotonic
 
 import pytest
 
-from chaos import machine
-from chaos.machine import FairClock
+from chaos.harness import machine
+from chaos.harness.machine import FairClock
 
 
 def test_a_clock_of_members_that_run_is_a_plain_one(monkeypatch: pytest.MonkeyPatch) -> None:

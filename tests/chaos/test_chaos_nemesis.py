@@ -11,15 +11,15 @@ from time import monotonic
 import pytest
 from helpers.member_status import status_of
 
-from chaos import nemesis
-from chaos.certificates import Authority
-from chaos.cluster import Cluster
-from chaos.launch import Launch
-from chaos.links import Direction, Links, Toxic
-from chaos.member import Member, State, free_ports
-from chaos.nemesis import Nemesis
-from chaos.plan import Step, Target
-from chaos.programs import Program
+from chaos.faults import nemesis
+from chaos.faults.nemesis import Nemesis
+from chaos.faults.plan import Step, Target
+from chaos.harness.certificates import Authority
+from chaos.harness.cluster import Cluster
+from chaos.harness.launch import Launch
+from chaos.harness.links import Direction, Links, Toxic
+from chaos.harness.member import Member, State, free_ports
+from chaos.harness.programs import Program
 from raftkv.client import AsyncClient, Status
 
 SLEEP = Program("sleep", "1", ("sh", "-c", "exec sleep 60"))

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from chaos import operations
-from chaos.admin import GaveUpError
-from chaos.cluster import Cluster
-from chaos.member import Member
+from chaos.faults import operations
+from chaos.harness.admin import GaveUpError
+from chaos.harness.cluster import Cluster
+from chaos.harness.member import Member
 from raftkv.client import Member as Part
 
 SLEEP = ("sh", "-c", "exec sleep 60")

@@ -1,7 +1,7 @@
 """What the seed decides."""
 
-from chaos import faults, plan, upkeep
-from chaos.plan import Target
+from chaos.faults import kinds, operator, plan
+from chaos.faults.plan import Target
 
 
 def test_the_same_seed_draws_the_same_plan() -> None:
@@ -30,8 +30,8 @@ def test_only_the_groups_that_were_asked_for() -> None:
 
 def test_every_group_is_explained_and_every_fault_is_known() -> None:
     assert {card.group for card in (*plan.DECK, *plan.OPERATIONS)} == set(plan.ABOUT)
-    assert {card.fault for card in plan.DECK} == set(faults.FAULTS)
-    assert {card.fault for card in plan.OPERATIONS} == set(upkeep.OPERATIONS)
+    assert {card.fault for card in plan.DECK} == set(kinds.FAULTS)
+    assert {card.fault for card in plan.OPERATIONS} == set(operator.OPERATIONS)
 
 
 def test_all_members_are_killed_at_once_in_every_minute() -> None:

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from chaos import record
 from chaos.checkers.verdict import Result, Verdict
 from chaos.errors import CannotRunError
-from chaos.results import Report
+from chaos.report import record
+from chaos.report.results import Report
 
 REPOSITORY = Path(__file__).parents[2]
 

@@ -12,10 +12,12 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from chaos import cli, programs, report
+from chaos import cli
 from chaos.checkers.verdict import Result, Verdict, verdict
+from chaos.harness import programs
 from chaos.history import Counts
-from chaos.results import Injected, Report
+from chaos.report import text as report
+from chaos.report.results import Injected, Report
 from chaos.run import Options
 
 PASSED = Verdict("register", "every key is linearizable", Result.PASSED, "3 keys")

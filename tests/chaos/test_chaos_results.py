@@ -9,10 +9,11 @@ from html.parser import HTMLParser
 import pytest
 from chaos_support import failed, read, unknown, write
 
-from chaos import page, plan
 from chaos.checkers.verdict import Result, Verdict
+from chaos.faults import plan
 from chaos.history import Counts
-from chaos.results import Injected, Moment, Report, joined
+from chaos.report import page
+from chaos.report.results import Injected, Moment, Report, joined
 
 NASTY = "</text></pre><script>alert(1)</script><img src='http://example.test/x'> & \"quoted\""
 

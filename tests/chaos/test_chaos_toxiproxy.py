@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from chaos import toxiproxy_server
-from chaos.cluster import free_ports
 from chaos.errors import CannotRunError
-from chaos.links import CUT, Links, Toxic
-from chaos.names import link_address, own_address
+from chaos.harness import toxiproxy_server
+from chaos.harness.cluster import free_ports
+from chaos.harness.links import CUT, Links, Toxic
+from chaos.harness.names import link_address, own_address
 
 WAIT_S = 2.0
 NOTHING_S = 0.3

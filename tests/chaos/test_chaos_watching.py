@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import pytest
 from chaos_support import delete, failed, unknown, write
 
-from chaos.checkers import watching
+from chaos.checkers import watches
 from chaos.checkers.verdict import Result
-from chaos.checkers.watching import Batch, Event, Past, Watched
+from chaos.checkers.watches import Batch, Event, Past, Watched
 
 A2 = Event(2, "a", "v1", 1, 2, 0)
 B3 = Event(3, "b", "v2", 1, 3, 0)
@@ -31,7 +31,7 @@ def one_by_one(events: Sequence[Event], name: str = "w1") -> Watched:
 
 
 def order(*each: Watched) -> Result:
-    return watching.check_order("test", each).result
+    return watches.check_order("test", each).result
 
 
 def test_the_whole_story_is_in_order() -> None:
@@ -73,7 +73,7 @@ def test_a_header_behind_its_events() -> None:
 
 def test_watchers_agree_to_the_end() -> None:
     def agreement(*each: Watched, end: int = 6) -> Result:
-        return watching.check_agreement("test", each, end).result
+        return watches.check_agreement("test", each, end).result
 
     assert agreement(one_by_one(STORY), watched(STORY, name="w2")) is Result.PASSED
     assert agreement(one_by_one(STORY), one_by_one(STORY[:-1], name="w2")) is Result.FAILED
@@ -101,7 +101,7 @@ PAST = (
 
 
 def truth(events: Sequence[Event] = STORY, writes=WRITES, past=PAST) -> Result:  # type: ignore[no-untyped-def]
-    return watching.check_truth("test", [one_by_one(events)], writes, past).result
+    return watches.check_truth("test", [one_by_one(events)], writes, past).result
 
 
 def test_events_are_what_was_written_and_what_the_past_holds() -> None:

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli import serve
+from raftkv.cli.commands import serve
 from raftkv.cli.main import COMMANDS, run
-from raftkv.compiled import IS_COMPILED
 from raftkv.config import Config, StartError
 from raftkv.config.capabilities import UNSUPPORTED
-from raftkv.config.errors import UsageError
 from raftkv.config.settings import Group
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.errors import UsageError
+from raftkv.system.compiled import IS_COMPILED
 
 Capture = pytest.CaptureFixture[str]
 

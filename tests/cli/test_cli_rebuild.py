@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from raftkv.cli.main import run
-from raftkv.server.offline.rebuild import Rebuilt
-from raftkv.wal import LogPosition
+from raftkv.storage.wal import LogPosition
+from raftkv.tools.snapshot.rebuild import Rebuilt
 
 Capture = pytest.CaptureFixture[str]
 
@@ -56,7 +56,7 @@ def test_report(rebuilt: Rebuilt, log: str, monkeypatch: pytest.MonkeyPatch, cap
         asked.append(args)
         return rebuilt
 
-    monkeypatch.setattr("raftkv.server.offline.rebuild.rebuild", rebuild)
+    monkeypatch.setattr("raftkv.tools.snapshot.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--from=http://Peer:2380/"]) == 0
     assert asked == [(Path("/d"), Path("/d/member/wal"), "http://Peer:2380", None, None)]
     out = capsys.readouterr().out
@@ -71,6 +71,6 @@ def test_a_log_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
         asked.append(args)
         return KEPT
 
-    monkeypatch.setattr("raftkv.server.offline.rebuild.rebuild", rebuild)
+    monkeypatch.setattr("raftkv.tools.snapshot.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--wal-dir=/w", "--from=http://p:2380"]) == 0
     assert asked[0][:2] == (Path("/d"), Path("/w"))

@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING
 import pytest
 from helpers.processes import free_port
 
-from raftkv.backup.replay import Replayed
-from raftkv.backup.verify import Verified
-from raftkv.bbolt.writer import file_start
-from raftkv.cli import backup
+from raftkv.cli.commands import backup
+from raftkv.cli.commands.snapshot import _describe_offline, _describe_restored, make_parser
 from raftkv.cli.main import run
-from raftkv.cli.snapshot import _describe_offline, _describe_restored, make_parser
 from raftkv.cli.target import _urls_of, credentials_of, targets_of, use_environment
-from raftkv.config.errors import StartError, UsageError
-from raftkv.membership import Member
-from raftkv.server.offline.backup import SavedOffline, SnapshotStatus
-from raftkv.server.offline.restore import Restored
+from raftkv.errors import StartError, UsageError
+from raftkv.state.etcdfiles.bbolt.writer import file_start
+from raftkv.state.membership import Member
 from raftkv.testing import Cluster
+from raftkv.tools.backup.replay import Replayed
+from raftkv.tools.backup.verify import Verified
+from raftkv.tools.snapshot.restore import Restored
+from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
 
 if TYPE_CHECKING:
     from helpers.forked_cli import ForkedCli
@@ -253,14 +253,14 @@ def test_a_backup_is_as_old_as_it_was_when_verify_began(tmp_path: Path, monkeypa
     fields |= {"taken": 1000, "sha256": ""}
     name.with_suffix(".json").write_text(json.dumps(fields))
     now_s = 1060
-    monkeypatch.setattr("raftkv.cli.backup.time", SimpleNamespace(time=lambda: now_s))
+    monkeypatch.setattr("raftkv.cli.commands.backup.time", SimpleNamespace(time=lambda: now_s))
 
     def takes_long(*_: object, **_options: object) -> Verified:
         nonlocal now_s
         now_s += 3600
         return Verified(1, 5)
 
-    monkeypatch.setattr("raftkv.backup.verify.verify", takes_long)
+    monkeypatch.setattr("raftkv.tools.backup.verify.verify", takes_long)
     assert run(["backup", "verify", str(tmp_path), "--max-age=5m"]) == 0
     assert run(["backup", "verify", str(tmp_path), "--max-age=5m"]) == 1
 
@@ -276,7 +276,7 @@ def test_a_backup_is_replayed_beside_the_new_member(tmp_path: Path, monkeypatch:
         places.append(Path(str(arguments[3])).parent.parent)
         raise StartError("no more is needed")
 
-    monkeypatch.setattr("raftkv.backup.replay.make_snapshot", make_snapshot)
+    monkeypatch.setattr("raftkv.tools.backup.replay.make_snapshot", make_snapshot)
     for flags in ((), ("--data-dir=member",), ("--snapshot=file",)):
         assert run(["backup", "restore", str(tmp_path / "target"), *flags]) == 1
         assert places.pop().absolute() == tmp_path / "here"
@@ -287,7 +287,7 @@ def test_a_file_of_a_moment_says_that_it_has_its_own_revisions(
 ) -> None:
     """Otherwise clients of the new cluster would go on with outdated data, although both flags were given."""
     made = Replayed(revision=7, time_s=0, entries=1, is_final=True)
-    monkeypatch.setattr("raftkv.backup.replay.make_snapshot", lambda *_arguments: made)
+    monkeypatch.setattr("raftkv.tools.backup.replay.make_snapshot", lambda *_arguments: made)
     command = ["backup", "restore", str(tmp_path), f"--snapshot={tmp_path / 'moment.db'}"]
     assert run(command) == 0
     assert capsys.readouterr().err == ""
@@ -324,13 +324,13 @@ def test_status_as_etcdutl_prints_it(
     flags: Sequence[str], expected: str, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     """CT-21. The expected lines are those of etcdutl 3.6 for these figures."""
-    monkeypatch.setattr("raftkv.server.offline.backup.snapshot_status", lambda _path, _progress: STATUS)
+    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
     assert run(["snapshot", "status", "f", *flags]) == 0
     assert capsys.readouterr() == (expected, "")
 
 
 def test_status_as_a_table(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    monkeypatch.setattr("raftkv.server.offline.backup.snapshot_status", lambda _path, _progress: STATUS)
+    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
     assert run(["snapshot", "status", "f", "-w", "table"]) == 0
     headings, _, row = capsys.readouterr().out.splitlines()[:3]
     assert [each.strip() for each in headings.split("|")] == [
@@ -341,7 +341,7 @@ def test_status_as_a_table(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> 
 
 def test_a_table_without_a_reader_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `raftkv snapshot status FILE -w table | true`."""
-    monkeypatch.setattr("raftkv.server.offline.backup.snapshot_status", lambda _path, _progress: STATUS)
+    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w") as stdout:
@@ -353,7 +353,7 @@ def test_numbers_in_a_table_are_complete(monkeypatch: pytest.MonkeyPatch, capsys
     """Also in a pipe or a narrow window."""
     monkeypatch.setenv("COLUMNS", "60")
     status = SnapshotStatus(7, 123_456_789_012, 123_456_789_001, 1, 2000, "3.7.0", True)
-    monkeypatch.setattr("raftkv.server.offline.backup.snapshot_status", lambda *_: status)
+    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda *_: status)
     assert run(["snapshot", "status", "f", "-w", "table"]) == 0
     shown = capsys.readouterr().out
     assert "123456789012" in shown
@@ -362,7 +362,7 @@ def test_numbers_in_a_table_are_complete(monkeypatch: pytest.MonkeyPatch, capsys
 
 def test_status_warns_about_a_missing_checksum(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     unverified = STATUS._replace(verified=False)
-    monkeypatch.setattr("raftkv.server.offline.backup.snapshot_status", lambda _path, _progress: unverified)
+    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: unverified)
     assert run(["snapshot", "status", "f"]) == 0
     out, err = capsys.readouterr()
     assert out == "faf7b940, 8, 4, 20 kB, 3.6.0\n"

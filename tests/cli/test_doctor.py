@@ -19,14 +19,15 @@ from helpers.processes import RAFTKV
 from helpers.secure import SecureServer, ctl_flags
 from helpers.small_disk import small_file_system
 
-from raftkv.backend.space.volume import Mount, Volume
-from raftkv.cli import doctor, doctor_disk
-from raftkv.cli.doctor_disk import Timing
-from raftkv.cli.doctor_latency import Latencies
-from raftkv.cli.doctor_network import NoAnswer, RoundTrips
+from raftkv.cli.commands import doctor
 from raftkv.cli.main import run
 from raftkv.config.urls import Url
-from raftkv.wal import WalFullError
+from raftkv.storage.backend.space.volume import Mount, Volume
+from raftkv.storage.wal import WalFullError
+from raftkv.tools.doctor import disk as doctor_disk
+from raftkv.tools.doctor.disk import Timing
+from raftkv.tools.doctor.latency import Latencies
+from raftkv.tools.doctor.network import NoAnswer, RoundTrips
 
 if TYPE_CHECKING:
     from helpers.processes import Server
@@ -87,8 +88,8 @@ def test_durations(text: str, seconds: float) -> None:
 
 def judge(monkeypatch: pytest.MonkeyPatch, directory: Path, timing: Timing, *argv: str) -> int:
     """`doctor disk` on a volume with these figures."""
-    monkeypatch.setattr("raftkv.backend.space.volume.volume_of", lambda _directory: DISK)
-    monkeypatch.setattr("raftkv.cli.doctor_disk.measure", lambda *_arguments: timing)
+    monkeypatch.setattr("raftkv.storage.backend.space.volume.volume_of", lambda _directory: DISK)
+    monkeypatch.setattr("raftkv.tools.doctor.disk.measure", lambda *_arguments: timing)
     return run(["doctor", "disk", f"--dir={directory}", *argv])
 
 
@@ -266,7 +267,7 @@ def test_answers(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
             return NoAnswer(url, "Connection refused")
         return RoundTrips(url, 0.001, Latencies(200, 0.000_4, 0.000_6, 0.002, 0.003))
 
-    monkeypatch.setattr("raftkv.cli.doctor_network.measure", measure)
+    monkeypatch.setattr("raftkv.tools.doctor.network.measure", measure)
     assert run(network("near:2380")) == 0
     assert capsys.readouterr().out == (
         "http://near:2380  connected in 1.00 ms; 200 round trips: p50 0.400 ms, p90 0.600 ms, p99 2.00 ms, "
@@ -301,7 +302,7 @@ def test_schemes(
         asked.append((url, context is not None))
         return NoAnswer(url, "")
 
-    monkeypatch.setattr("raftkv.cli.doctor_network.measure", measure)
+    monkeypatch.setattr("raftkv.tools.doctor.network.measure", measure)
     run(network("h:1", *(flag.format(ca=ca) for flag in flags)))
     assert asked == [(Url(scheme, "h", 1), scheme == "https")]
 

@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 from helpers.certificates import Authority
 
-from raftkv.backend.space.volume import Mount, Volume, find_mount, volume_of
-from raftkv.cli import doctor_disk, doctor_network
-from raftkv.cli.doctor_disk import Timing
-from raftkv.cli.doctor_latency import Finding, Latencies, milliseconds
-from raftkv.cli.doctor_network import NoAnswer, RoundTrips
 from raftkv.config.urls import Url
 from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+from raftkv.storage.backend.space.volume import Mount, Volume, find_mount, volume_of
+from raftkv.tools.doctor import disk, network
+from raftkv.tools.doctor.disk import Timing
+from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
+from raftkv.tools.doctor.network import NoAnswer, RoundTrips
 
 FAST = Latencies(20_000, 0.000_15, 0.000_3, 0.002, 0.011)
 
@@ -91,7 +91,7 @@ def volume(filesystem: str = "ext4", options: str = "rw", free_gb: int = 80, rot
 
 
 def judged(volume: Volume, fsync: Latencies = FAST) -> list[Finding]:
-    return doctor_disk.findings(volume, Timing(fsync, 10.0))
+    return disk.findings(volume, Timing(fsync, 10.0))
 
 
 @pytest.mark.parametrize("filesystem", ["ext4", "xfs", "f2fs", "ext3"])
@@ -163,14 +163,14 @@ HERE = Url("http", "127.0.0.1", 2380)
     ],
 )
 def test_a_slow_network(p99_s: float, advice: str) -> None:
-    (finding,) = doctor_network.findings([RoundTrips(HERE, 0.001, FAST._replace(p99_s=p99_s))])
+    (finding,) = network.findings([RoundTrips(HERE, 0.001, FAST._replace(p99_s=p99_s))])
     assert finding.problem
     assert finding.advice.endswith(advice)
 
 
 def test_a_fast_network() -> None:
-    assert doctor_network.findings([RoundTrips(HERE, 0.001, FAST)]) == []
-    (note,) = doctor_network.findings([RoundTrips(HERE, 0.001, FAST._replace(samples=99))])
+    assert network.findings([RoundTrips(HERE, 0.001, FAST)]) == []
+    (note,) = network.findings([RoundTrips(HERE, 0.001, FAST._replace(samples=99))])
     assert not note.problem
 
 
@@ -181,7 +181,7 @@ def listener() -> Iterator[socket.socket]:
 
 
 def measured(port: int, host: str = "127.0.0.1") -> RoundTrips | NoAnswer:
-    return doctor_network.measure(Url("http", host, port), 0.05, None)
+    return network.measure(Url("http", host, port), 0.05, None)
 
 
 def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoAnswer:
@@ -216,7 +216,7 @@ def test_not_a_member(listener: socket.socket, reply: bytes, why: str) -> None:
 
 
 def test_silence(listener: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doctor_network, "TIMEOUT_S", 0.6)
+    monkeypatch.setattr(network, "TIMEOUT_S", 0.6)
     result = measured(listener.getsockname()[1])
     assert isinstance(result, NoAnswer)
     assert result.why == "no answer within 1 s"
@@ -266,7 +266,7 @@ def tls_server(tmp_path: Path) -> Iterator[int]:
 
 def over_tls(port: int, ca: Path) -> RoundTrips | NoAnswer:
     context = client_tls(TlsSettings(ca_file=str(ca))).current().context
-    return doctor_network.measure(Url("https", "127.0.0.1", port), 0.05, context)
+    return network.measure(Url("https", "127.0.0.1", port), 0.05, context)
 
 
 def test_over_tls(tls_server: int, tmp_path: Path) -> None:

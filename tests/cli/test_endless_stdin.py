@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.cli.base.failures import VerbError
-from raftkv.cli.verbs import stdin
+from raftkv.cli.commands import stdin
 
 
 class Endless(io.RawIOBase):

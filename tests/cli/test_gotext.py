@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.cli.output.gotable import table_lines
 from raftkv.cli.output.gotext import duration, quoted, size
-from raftkv.decoding.characters import visible
+from raftkv.display.escape import visible
 
 
 @pytest.mark.parametrize(

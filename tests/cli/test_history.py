@@ -15,9 +15,9 @@ from helpers.processes import RAFTKV, Server
 from helpers.waiting import wait_until
 
 from raftkv.cli.base.failures import VerbError
+from raftkv.cli.commands import undelete
+from raftkv.cli.commands.authors import in_files
 from raftkv.cli.main import run as run_command
-from raftkv.cli.verbs import undelete
-from raftkv.cli.verbs.authors import in_files
 from raftkv.client import Client, Compacted, EtcdError, OutcomeUnknown
 
 

@@ -10,10 +10,10 @@ from helpers.forked_cli import Run
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.decoding.objects import last_manager, stored_object
-from raftkv.decoding.schema import message_type
-from raftkv.decoding.secrets import LAST_APPLIED, Mask
-from raftkv.decoding.text import readable
+from raftkv.display.kube.objects import last_manager, stored_object
+from raftkv.display.kube.schema import message_type
+from raftkv.display.kube.secrets import LAST_APPLIED, Mask
+from raftkv.display.text import readable
 from raftkv.pb import kubernetes_pb2 as pb
 
 KEY = b"/registry/x/default/web"

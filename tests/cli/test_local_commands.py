@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.local import hints
-from raftkv.cli.local.directory import LocalCluster
 from raftkv.cli.main import run
+from raftkv.tools.devcluster import hints
+from raftkv.tools.devcluster.directory import LocalCluster
 
 Capture = pytest.CaptureFixture[str]
 WATCH = [sys.executable, "-m", "raftkv", "cluster", "status", "--watch"]
@@ -207,7 +207,7 @@ def test_a_port_in_use(capsys: Capture) -> None:
 
 
 def test_a_directory_that_cannot_be_created(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.cli.cluster.refuse_taken_ports", lambda _members, _instead: None)
+    monkeypatch.setattr("raftkv.cli.commands.cluster.refuse_taken_ports", lambda _members, _instead: None)
     Path("here").symlink_to("nowhere/at/all")
     assert run(["cluster", "start", "--dir=here"]) == 1
     assert capsys.readouterr().err.splitlines() == [

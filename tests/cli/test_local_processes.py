@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from helpers.waiting import wait_until
 
-from raftkv.cli.local.processes import DetachedProcess, State
+from raftkv.tools.devcluster.processes import DetachedProcess, State
 
 SLEEP = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"]
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.local import table
-from raftkv.cli.local.directory import LocalCluster
-from raftkv.cli.local.story import MAX_LINES, Story
-from raftkv.cli.local.view import Answer, View, make_view
+from raftkv.cli.devcluster import table
+from raftkv.cli.devcluster.changes import MAX_LINES, Story
+from raftkv.tools.devcluster.directory import LocalCluster
+from raftkv.tools.devcluster.view import Answer, View, make_view
 
 IDS = {"m1": "a1", "m2": "b2", "m3": "c3"}
 

@@ -13,7 +13,7 @@ from helpers.cluster import Cluster
 from helpers.forked_cli import ForkedCli
 from helpers.processes import RAFTKV, Server, clean_environment, free_port
 
-from raftkv.cli.verbs import member_replace
+from raftkv.cli.commands import member_replace
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 

@@ -8,14 +8,14 @@ import pytest
 from helpers.processes import RAFTKV, Server
 from helpers.views import seen, silent, view
 
-from raftkv.checkup.commands import Caller, Commands, Supervisor
-from raftkv.cli.checkup.look import _settings
-from raftkv.cli.verbs.member_start import Newcomer, instructions
+from raftkv.cli.status.collector import _settings
 from raftkv.client import Client, PermissionDenied
 from raftkv.config import Url, load
 from raftkv.config.settings import Group
 from raftkv.config.shared import PLAIN, SENSITIVE, redacted
 from raftkv.config.tables import SETTINGS
+from raftkv.observability.health.commands import Caller, Commands, Supervisor
+from raftkv.tools.replace.start_command import Newcomer, instructions
 
 
 def printed(*members, url="http://10.0.0.9:2380", supervisor=None) -> tuple[str, str]:

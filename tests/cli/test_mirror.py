@@ -10,8 +10,8 @@ import pytest
 from helpers.processes import Server
 
 from raftkv.cli.base.failures import VerbError
-from raftkv.cli.verbs import mirror
-from raftkv.cli.verbs.mirror import _Copy
+from raftkv.cli.commands import mirror
+from raftkv.cli.commands.mirror import _Copy
 from raftkv.client import Client
 
 

@@ -10,13 +10,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftkv.bbolt.writer import file_start
 from raftkv.cli.main import run
-from raftkv.client._io.connecting import open_channel
+from raftkv.client._io.dial import open_channel
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
+from raftkv.state.etcdfiles.bbolt.writer import file_start
 
 STORE = bytes(range(256)) * 4
 DIGEST = hashlib.sha256(STORE).digest()
@@ -118,15 +118,15 @@ def serve():
 
 @pytest.fixture
 def file(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 60.0)
-    monkeypatch.setattr("raftkv.cli.snapshot_online.HEAD_START_S", 0.05)
+    monkeypatch.setattr("raftkv.tools.snapshot.download.REQUEST_S", 60.0)
+    monkeypatch.setattr("raftkv.tools.snapshot.download.HEAD_START_S", 0.05)
     return tmp_path / "backup.db"
 
 
 @pytest.fixture
 def impatient(file, monkeypatch):
     """For tests that wait until a confirmation has timed out."""
-    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 1.0)
+    monkeypatch.setattr("raftkv.tools.snapshot.download.REQUEST_S", 1.0)
 
 
 def save(file, members, *flags):
@@ -182,7 +182,7 @@ def test_on_a_full_disk(serve, file, monkeypatch, capsys):
     def no_space(_fd, _data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr("raftkv.backend.copies.snapshot_file.write_all", no_space)
+    monkeypatch.setattr("raftkv.storage.backend.snapshot.snapshot_file.write_all", no_space)
     assert save(file, [serve(*[STORE] * 1000)]) == 1
     assert "No space left" in capsys.readouterr().err
     assert list(file.parent.iterdir()) == []
@@ -235,7 +235,7 @@ def test_a_stale_snapshot_is_the_newest_one_and_has_a_warning(name, flags, serve
 @pytest.mark.parametrize("flag", ["--command-timeout", "--dial-timeout"])
 def test_a_server_that_never_responds(flag, file, monkeypatch, capsys):
     """Only the flag can end this."""
-    monkeypatch.setattr("raftkv.cli.snapshot_online.REQUEST_S", 3600.0)
+    monkeypatch.setattr("raftkv.tools.snapshot.download.REQUEST_S", 3600.0)
     monkeypatch.setattr(open_channel, "__defaults__", (3600.0,))
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoint = f"127.0.0.1:{silent.getsockname()[1]}"
@@ -265,7 +265,7 @@ def test_a_member_that_stops_sending_is_given_up(serve, file, monkeypatch, capsy
 
 
 def test_two_members_are_never_mixed_in_standard_output(serve, file, monkeypatch, capfdbinary):
-    monkeypatch.setattr("raftkv.cli.snapshot_online.HEAD_START_S", 60.0)
+    monkeypatch.setattr("raftkv.tools.snapshot.download.HEAD_START_S", 60.0)
     assert save("-", [serve(STORE, end=BREAKS_OFF), serve(snapshot_of(b"n"))]) == 1
     out, err = capfdbinary.readouterr()
     assert out == STORE

@@ -19,14 +19,14 @@ from helpers.terminal import on_terminal
 from helpers.views import NOW_S, only, seen, silent, view
 from helpers.waiting import wait_until
 
-from raftkv.checkup.commands import Caller
-from raftkv.checkup.findings import Level, findings
-from raftkv.checkup.metrics import Metrics
-from raftkv.checkup.verdict import as_json
-from raftkv.checkup.view import EARLIER, Alarm, NoAnswer, Pages, Seen, view_of
-from raftkv.cli import doctor
-from raftkv.cli.checkup.report import as_text
+from raftkv.cli.commands import doctor
+from raftkv.cli.status.report import as_text
 from raftkv.client import Client
+from raftkv.observability.health.commands import Caller
+from raftkv.observability.health.findings import Level, findings
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.summary import as_json
+from raftkv.observability.health.view import EARLIER, Alarm, NoAnswer, Pages, Seen, view_of
 from raftkv.pb import rpc_pb2
 
 

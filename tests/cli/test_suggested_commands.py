@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 from helpers.views import NOW_S, seen, silent, view
 
-from raftkv.checkup.commands import Caller, Commands, Supervisor
-from raftkv.checkup.findings import findings
-from raftkv.checkup.metrics import Metrics
-from raftkv.checkup.view import Alarm, View
 from raftkv.cli.base.connection import with_environment
 from raftkv.cli.base.flags import read
 from raftkv.cli.base.session import Session
-from raftkv.cli.checkup.caller import caller_of
-from raftkv.cli.checkup.report import as_text
+from raftkv.cli.commands.tables import VERBS
+from raftkv.cli.commands.verb import Group, flags_of
 from raftkv.cli.main import COMMANDS
-from raftkv.cli.verbs.tables import VERBS
-from raftkv.cli.verbs.verb import Group, flags_of
+from raftkv.cli.status.caller import caller_of
+from raftkv.cli.status.report import as_text
+from raftkv.observability.health.commands import Caller, Commands, Supervisor
+from raftkv.observability.health.findings import findings
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import Alarm, View
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 FLAGS = ("--endpoints=https://a:1", "--cacert=my ca.pem", "--user=root")
@@ -68,7 +68,7 @@ def troubled(supervisor: str | None, scheme: str) -> list[View]:
 
 def check_raftkv(name: str, *argv: str) -> None:
     if name in COMMANDS:
-        parsed = importlib.import_module(f"raftkv.cli.{name}").make_parser().parse_args(argv)
+        parsed = importlib.import_module(f"raftkv.cli.commands.{name}").make_parser().parse_args(argv)
         if any(word.startswith("https://") for word in argv):
             assert all((parsed.cacert, parsed.cert, parsed.key))
         return

@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
-from raftkv.cli.verbs.txn_text import comparison, operation
+from raftkv.cli.commands.txn_text import comparison, operation
 
 
 def test_backquotes_in_a_comparison() -> None:

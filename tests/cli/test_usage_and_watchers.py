@@ -19,8 +19,8 @@ from helpers.forked_cli import ForkedCli, Run
 from helpers.processes import Server, clean_environment, free_port
 from helpers.terminal import on_terminal
 
+from raftkv.cli.commands.top import Measured, Row, _ask_members, _lines, top
 from raftkv.cli.output.stream import Format, Output
-from raftkv.cli.verbs.top import Measured, Row, _ask_members, _lines, top
 from raftkv.client import Client, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftkv.cli.commands.helptext import usage
+from raftkv.cli.commands.tables import VERBS
+from raftkv.cli.commands.verb import Group, Verb, find_by_beginning, flags_of
 from raftkv.cli.main import COMMANDS, overview
-from raftkv.cli.verbs.helptext import usage
-from raftkv.cli.verbs.tables import VERBS
-from raftkv.cli.verbs.verb import Group, Verb, find_by_beginning, flags_of
 
 
 def all_verbs() -> Iterator[tuple[str, Verb]]:
@@ -24,7 +24,7 @@ def all_verbs() -> Iterator[tuple[str, Verb]]:
 @pytest.mark.parametrize(("words", "verb"), list(all_verbs()), ids=lambda each: each if isinstance(each, str) else "")
 def test_a_verb_can_run_and_explains_itself(words: str, verb: Verb) -> None:
     module, function = verb.run.split(":")
-    run = getattr(importlib.import_module(f"raftkv.cli.verbs.{module}"), function)
+    run = getattr(importlib.import_module(f"raftkv.cli.commands.{module}"), function)
     assert list(inspect.signature(run).parameters) == ["session"]
     text = usage(verb, words)
     assert text.startswith(f"Usage: raftkv {words} ")

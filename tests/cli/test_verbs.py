@@ -302,8 +302,8 @@ def test_a_get_loads_no_server(member: Server) -> None:
     look = (
         "import logging, sys; before = set(sys.modules); from raftkv.cli.main import run; run(sys.argv[1:]);"
         "print(sorted(m for m in set(sys.modules) - before if m.startswith("
-        "('raftkv.server', 'raftkv.api', 'raftkv.apply', 'raftkv.backend', 'raftkv.config.tables', 'asyncio', 'rich',"
-        " 'dataclasses', 'argparse', 'yaml', 'lmdb', 'uvloop'))))"
+        "('raftkv.server', 'raftkv.api', 'raftkv.state.apply', 'raftkv.storage.backend', "
+        "'raftkv.config.tables', 'asyncio', 'rich', 'dataclasses', 'argparse', 'yaml', 'lmdb', 'uvloop'))))"
     )
     argv = (sys.executable, "-c", look, "get", "no such key", f"--endpoints={member.endpoint}")
     done = subprocess.run(argv, capture_output=True, text=True, check=True, env=clean_environment())

@@ -19,9 +19,9 @@ from raftkv.client._endpoints import Endpoint
 from raftkv.client._io import aio
 from raftkv.client._io.blocking import Connection
 from raftkv.pb import rpc_pb2
-from raftkv.rpc.calls.request_heads import RequestHeads
 from raftkv.rpc.channel import MAX_PENDING_CALLS
 from raftkv.rpc.codes import Code
+from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.http2.frames import ping, settings
 
 SLOW_S = 0.7

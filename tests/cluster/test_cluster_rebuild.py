@@ -11,10 +11,10 @@ from helpers.cluster import Cluster, Member
 from helpers.processes import clean_environment
 from helpers.waiting import wait_until
 
-from raftkv.apply import CORRUPT
-from raftkv.backend import Backend
-from raftkv.backend.schema import REVISION_BYTES
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import CORRUPT
+from raftkv.storage.backend import Backend
+from raftkv.storage.backend.schema import REVISION_BYTES
 
 pytestmark = pytest.mark.beyond_etcd(
     "etcd 3.5.1 neither compares the states of its members as they apply, nor rebuilds one"

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.config import Config, ConfigError, load
 from raftkv.config.bootstrap import resolve, verify_bootstrap
-from raftkv.config.systemd import READY, notify
+from raftkv.system.systemd import READY, notify
 
 ADDRESSES = {
     "db1.example": frozenset({"10.0.0.1", "fd00::1"}),

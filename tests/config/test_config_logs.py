@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.config import LogConfig, LogRotation, StartError
-from raftkv.config.logfile import LogFile, RotatingFile
-from raftkv.config.logs import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour
+from raftkv.observability.logging.files import LogFile, RotatingFile
+from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour
 
 
 def record(msg: str = "a sentence", level: int = logging.INFO, **kv: object) -> logging.LogRecord:

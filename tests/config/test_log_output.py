@@ -12,8 +12,8 @@ from typing import TextIO
 
 import pytest
 
-from raftkv.config import logoutput
-from raftkv.config.logoutput import BackgroundHandler, StreamOutput
+from raftkv.observability.logging import output as logoutput
+from raftkv.observability.logging.output import BackgroundHandler, StreamOutput
 
 PATIENCE_S = 20.0
 LOST = "log lines were lost, because they could not be written in time"

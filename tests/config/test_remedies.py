@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from raftkv.config.remedies import remedy_for
+from raftkv.system.remedies import remedy_for
 
 
 @pytest.mark.parametrize(

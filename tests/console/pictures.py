@@ -13,7 +13,7 @@ sys.path.append(str(Path(__file__).parent))
 from browser_support import Browser, place_of
 
 from raftkv.client import Client
-from raftkv.decoding.schema import message_type
+from raftkv.display.kube.schema import message_type
 from raftkv.pb import kubernetes_pb2
 from raftkv.testing import Cluster
 

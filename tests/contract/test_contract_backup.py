@@ -11,9 +11,9 @@ from contract_auth import Guarded
 from contract_support import Client
 from helpers.grpc_calls import Service
 
-from raftkv.apply import Kind, decode_batch
 from raftkv.pb import backup_pb2
-from raftkv.wire import decode_entries
+from raftkv.raft.codec import decode_entries
+from raftkv.state.apply import Kind, decode_batch
 
 TIMEOUT_S = 30
 

@@ -13,7 +13,7 @@ from helpers.load import History, Load, check_nothing_lost, check_watch_tells_th
 from helpers.processes import Program, Server, ServerNotServingError
 
 from raftkv.pb import rpc_pb2
-from raftkv.wal import SegmentReport, verify
+from raftkv.storage.wal import SegmentReport, verify
 
 pytestmark = [pytest.mark.crash, pytest.mark.slow]
 

@@ -18,9 +18,9 @@ import yaml
 from helpers.processes import free_port
 from helpers.waiting import wait_until
 
-from raftkv.backup.health import _FAMILIES as OF_BACKUPS
-from raftkv.metrics import BY_NAME
-from raftkv.metrics.family import Kind
+from raftkv.observability.metrics import BY_NAME
+from raftkv.observability.metrics.family import Kind
+from raftkv.tools.backup.health import _FAMILIES as OF_BACKUPS
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "raftkv.rules.yaml"

@@ -55,7 +55,7 @@ def test_a_backup_leaves_no_copy_of_the_store(tmp_path: Path, namespaces: None, 
     work = (
         "import os, pathlib, signal, sys\n"
         "from raftkv import __main__\n"
-        "from raftkv.backup import scratch\n"
+        "from raftkv.tools.backup import scratch\n"
         "signal.signal(signal.SIGTERM, __main__._end)\n"
         "scratch.remove_when_ended()\n"
         "with scratch.scratch_directory('backup', pathlib.Path(sys.argv[1])) as made:\n"

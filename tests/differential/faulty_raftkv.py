@@ -9,7 +9,7 @@ from raftkv.api import errors  # before all that takes names from it
 
 def _value() -> None:
     """Empty values are not kept as they are."""
-    from raftkv.mvcc.writer import Writer
+    from raftkv.state.mvcc.writer import Writer
 
     put: Callable[..., Any] = Writer.put
 
@@ -31,7 +31,7 @@ def _text() -> None:
 
 def _event() -> None:
     """Events are told twice."""
-    from raftkv.api.watch import WatchStream
+    from raftkv.api.grpc.watch import WatchStream
 
     deliver: Callable[..., Any] = WatchStream.deliver
 

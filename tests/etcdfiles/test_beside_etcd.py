@@ -20,10 +20,10 @@ from helpers.processes import RAFTKV, Server
 from helpers.questions import ask
 
 from bench.etcd import VERSION
-from raftkv.backend import DamagedError
 from raftkv.pb import rpc_pb2
-from raftkv.server.offline.backup import snapshot_hash, snapshot_status
-from raftkv.server.offline.restore import restore
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
 
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
 

@@ -9,9 +9,9 @@ from helpers.member_client import MemberClient
 
 from raftkv.client import Client
 from raftkv.server import boot
-from raftkv.server.offline.backup import snapshot_hash, snapshot_status
-from raftkv.server.offline.in_place import convert_in_place
-from raftkv.server.offline.restore import restore
+from raftkv.tools.snapshot.in_place import convert_in_place
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
 
 
 @pytest.mark.parametrize("which", ["raftkv_server", pytest.param("etcd_server", marks=pytest.mark.slow)])

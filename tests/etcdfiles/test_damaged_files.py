@@ -8,13 +8,13 @@ from random import Random
 import pytest
 from etcd_files_support import EtcdFiles, copied
 
-from raftkv.backend import BackendError, DamagedError
-from raftkv.bbolt.layout import PAGE_ID
-from raftkv.bbolt.reader import BboltReader
-from raftkv.bbolt.writer import FileWriter, SmallBucket
-from raftkv.etcdfiles.conversion import convert
-from raftkv.etcdfiles.database import EtcdDatabase
-from raftkv.etcdfiles.directory import EtcdDirectory
+from raftkv.state.etcdfiles.bbolt.layout import PAGE_ID
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
+from raftkv.state.etcdfiles.conversion import convert
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.directory import EtcdDirectory
+from raftkv.storage.backend import BackendError, DamagedError
 
 SEEDS = 120
 

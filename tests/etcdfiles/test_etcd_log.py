@@ -16,10 +16,6 @@ from etcd_files_support import EtcdFiles, copied, settings
 from google.protobuf.message import Message
 from helpers.stopped_member import booted
 
-from raftkv.backend import DamagedError
-from raftkv.etcdfiles.database import EtcdDatabase
-from raftkv.etcdfiles.directory import EtcdDirectory
-from raftkv.etcdfiles.log import EtcdLog
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.pb.etcdfiles_pb2 import (
     ConfChange,
@@ -32,7 +28,11 @@ from raftkv.pb.etcdfiles_pb2 import (
     RequestHeader,
     SnapshotMark,
 )
-from raftkv.server.offline.restore import restore
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.directory import EtcdDirectory
+from raftkv.state.etcdfiles.wal import EtcdLog
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.restore import restore
 
 METADATA, ENTRY, STATE, CRC, SNAPSHOT = 1, 2, 3, 4, 5
 KINDS = {Metadata: METADATA, Entry: ENTRY, HardState: STATE, SnapshotMark: SNAPSHOT}

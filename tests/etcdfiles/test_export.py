@@ -8,9 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backend import Backend, Meta, SchemaError
-from raftkv.backend.copies.live_store import LiveStore
-from raftkv.backend.schema import (
+from raftkv.pb import auth_pb2, etcdfiles_pb2, rpc_pb2
+from raftkv.raft import ConfState
+from raftkv.raft.codec import encode_conf_state
+from raftkv.state.etcdfiles.export import etcd_buckets
+from raftkv.state.membership.members import Member
+from raftkv.storage.backend import Backend, Meta, SchemaError
+from raftkv.storage.backend.schema import (
     pack_alarm,
     pack_consistent_index,
     pack_lease,
@@ -19,11 +23,7 @@ from raftkv.backend.schema import (
     pack_u64,
     short_key,
 )
-from raftkv.etcdfiles.export import etcd_buckets
-from raftkv.membership.members import Member
-from raftkv.pb import auth_pb2, etcdfiles_pb2, rpc_pb2
-from raftkv.raft import ConfState
-from raftkv.wire import encode_conf_state
+from raftkv.storage.backend.snapshot.live_store import LiveStore
 
 Buckets = dict[bytes, dict[bytes, bytes]]
 EMPTY = {

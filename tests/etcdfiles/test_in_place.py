@@ -23,12 +23,12 @@ from small_life import log_in, turn_authentication_off
 from test_etcd_log import segment, since_the_beginning, with_log
 
 from raftkv.config import Config, StartError
-from raftkv.etcdfiles.directory import EtcdDirectory
-from raftkv.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directory
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
 from raftkv.server import boot
-from raftkv.server.offline.in_place import convert_in_place
+from raftkv.state.etcdfiles.directory import EtcdDirectory
+from raftkv.state.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directory
 from raftkv.steps import run_to_end
+from raftkv.tools.snapshot.in_place import convert_in_place
 
 
 def identity(data_dir: Path) -> tuple[int, int]:
@@ -150,7 +150,7 @@ def test_everything_is_durable_before_the_commit_point(
 def signalled_at(function: str, number: signal.Signals) -> Program:
     """`raftkv serve`, which gets this signal when the conversion calls the function."""
     script = (
-        "import os, runpy; from raftkv.server.offline import in_place; "
+        "import os, runpy; from raftkv.tools.snapshot import in_place; "
         f"in_place.{function} = lambda *_, **__: os.kill(os.getpid(), {int(number)}); "
         "runpy.run_module('raftkv', run_name='__main__')"
     )

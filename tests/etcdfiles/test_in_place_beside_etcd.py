@@ -16,9 +16,9 @@ from helpers.waiting import wait_until
 from test_beside_etcd import found
 
 from bench.etcd import VERSION
-from raftkv.etcdfiles.recognition import is_converted
 from raftkv.pb import rpc_pb2
-from raftkv.server.offline.in_place import convert_in_place
+from raftkv.state.etcdfiles.recognition import is_converted
+from raftkv.tools.snapshot.in_place import convert_in_place
 
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
 

@@ -19,13 +19,13 @@ from etcd_files_support import EtcdFiles, copied, settings
 from helpers.permissions import AS_ANYBODY
 from helpers.stored_data import tar_of
 
-from raftkv.backend import BackendError, DamagedError, LockedError
-from raftkv.bbolt.layout import PAGE_BYTES
-from raftkv.bbolt.reader import BboltReader
 from raftkv.config import StartError
-from raftkv.server.offline.backup import save_offline, snapshot_hash, snapshot_status
-from raftkv.server.offline.restore import restore
-from raftkv.server.startup.bootstrap import boot
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.storage.backend import BackendError, DamagedError, LockedError
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 
 
 def refused(path: Path, tmp_path: Path, text: str, **options: object) -> None:

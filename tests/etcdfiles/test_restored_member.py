@@ -11,7 +11,7 @@ from helpers.processes import RAFTKV, Server
 from helpers.questions import ask
 from small_life import log_in, turn_authentication_off
 
-from raftkv.server.offline.restore import restore
+from raftkv.tools.snapshot.restore import restore
 
 
 @pytest.mark.parametrize("source", ["snapshot", "directory"])

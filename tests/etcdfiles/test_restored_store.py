@@ -10,10 +10,10 @@ from helpers.stopped_member import booted
 from helpers.store_check import check
 
 from raftkv.config import Config, StartError
-from raftkv.mvcc import CompactedError
-from raftkv.server.offline import restore as restore_module
-from raftkv.server.offline.restore import restore
-from raftkv.server.startup.bootstrap import boot
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.state.mvcc import CompactedError
+from raftkv.tools.snapshot import restore as restore_module
+from raftkv.tools.snapshot.restore import restore
 
 NAMES = "m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from helpers.store_writes import new_writer
 
-from raftkv.backend import Backend
-from raftkv.bbolt.reader import BboltReader
-from raftkv.etcdfiles.snapshot import SnapshotProcess
-from raftkv.etcdfiles.snapshot_pipe import ArrivingSnapshot
-from raftkv.mvcc import Store
-from raftkv.mvcc.frames import parse_event
-from raftkv.mvcc.packing import unpack
 from raftkv.pb import kv_pb2
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.state.etcdfiles.snapshot import SnapshotProcess
+from raftkv.state.etcdfiles.snapshot_pipe import ArrivingSnapshot
+from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.codec import parse_event
+from raftkv.state.mvcc.compression import unpack
+from raftkv.storage.backend import Backend
 
 KEYS = 300
 VALUE_BYTES = 9000

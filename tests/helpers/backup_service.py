@@ -12,8 +12,8 @@ from pathlib import Path
 from helpers.processes import clean_environment
 from helpers.waiting import wait_until
 from raftkv.client import Client
-from raftkv.server.offline.backup import snapshot_hash
 from raftkv.testing._ports import free_port
+from raftkv.tools.snapshot.save import snapshot_hash
 
 # A library that finds no keys looks for them on the network. So no process here may be without.
 S3_KEYS = {"AWS_ACCESS_KEY_ID": "test-key", "AWS_SECRET_ACCESS_KEY": "test-secret-7261", "AWS_REGION": "us-east-1"}

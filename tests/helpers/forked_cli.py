@@ -62,8 +62,8 @@ def _environment() -> dict[str, str]:
 def _serve() -> None:
     import ast
 
+    from raftkv.cli.commands import keys, leases, maintenance, members, txn, users, watch  # noqa: F401  # loaded once
     from raftkv.cli.main import run
-    from raftkv.cli.verbs import keys, leases, maintenance, members, txn, users, watch  # noqa: F401  # loaded once
 
     for line in sys.stdin:
         order = ast.literal_eval(line)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from raftkv.config import Config
-from raftkv.server.startup.bootstrap import Booted, boot
+from raftkv.server.bootstrap.data_dir import Booted, boot
 
 
 def close(booted: Booted) -> None:

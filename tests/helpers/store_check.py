@@ -11,9 +11,13 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from raftkv.backend.errors import SchemaError
-from raftkv.backend.handles import ReadTxn
-from raftkv.backend.schema import (
+from raftkv.state.mvcc.blocks import COUNTERS
+from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, frame, parse_event
+from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.userkeys import FIRST_KEY
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import (
     KEY_CHUNK,
     LONGER_KEY_BYTES,
     NODE_ID_BYTES,
@@ -26,13 +30,9 @@ from raftkv.backend.schema import (
     unpack_revision,
     unpack_u64,
 )
-from raftkv.mvcc.blocks import COUNTERS
-from raftkv.mvcc.frames import DELETE_TYPE, KeyState, delete_event, frame, parse_event
-from raftkv.mvcc.packing import unpack
-from raftkv.mvcc.userkeys import FIRST_KEY
 
 if TYPE_CHECKING:
-    from raftkv.mvcc.store import Store
+    from raftkv.state.mvcc.store import Store
 
 
 def check(txn: ReadTxn, store: Store) -> list[str]:

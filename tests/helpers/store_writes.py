@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from raftkv.backend import WriteTxn
-from raftkv.lease import Lessor
-from raftkv.mvcc import Store, Writer
+from raftkv.state.lease import Lessor
+from raftkv.state.mvcc import Store, Writer
+from raftkv.storage.backend import WriteTxn
 
 
 def new_writer(store: Store, txn: WriteTxn) -> Writer:

@@ -1,10 +1,10 @@
-"""Made-up states of a cluster, as `raftkv.checkup` reads them."""
+"""Made-up states of a cluster, as `raftkv.observability.health` reads them."""
 
 from __future__ import annotations
 
-from raftkv.checkup.findings import Finding
-from raftkv.checkup.metrics import Metrics
-from raftkv.checkup.view import Alarm, Answer, Pages, Seen, View
+from raftkv.observability.health.findings import Finding
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import Alarm, Answer, Pages, Seen, View
 from raftkv.pb import rpc_pb2
 
 NOW_S = 1_800_000_000.0

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.importing import leases as leases_module
-from raftkv.cli.importing.leases import MARGIN_S, Leases
 from raftkv.client import NotFound
 from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
 from raftkv.pb import rpc_pb2
+from raftkv.tools.migrate import leases as leases_module
+from raftkv.tools.migrate.leases import MARGIN_S, Leases
 
 
 class Clock:

@@ -9,11 +9,11 @@ from helpers.stored_data import unpack
 from helpers.waiting import wait_until
 from import_support import Import, content, run_import
 
-from raftkv.bbolt.reader import BboltReader
-from raftkv.bbolt.writer import FileWriter, SmallBucket
 from raftkv.client import Client
 from raftkv.config import load
-from raftkv.server.offline.restore import restore
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
+from raftkv.tools.snapshot.restore import restore
 
 Sides = tuple[str, ...]
 

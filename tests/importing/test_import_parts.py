@@ -12,20 +12,20 @@ import pytest
 from helpers.processes import RAFTKV, Server
 from import_support import content
 
-from raftkv.cli.importing import conductor as conductor_module
-from raftkv.cli.importing import side as side_module
-from raftkv.cli.importing import users
-from raftkv.cli.importing.comparing import Comparison
-from raftkv.cli.importing.conductor import Conductor, Options, Result
-from raftkv.cli.importing.errors import ImportFailed, first_of
-from raftkv.cli.importing.journal import Journal, State
-from raftkv.cli.importing.leases import Leases
-from raftkv.cli.importing.progress import Progress
-from raftkv.cli.importing.side import Side
-from raftkv.cli.importing.writing import Changes, Writer
 from raftkv.client import AsyncClient, Client, Code, Unavailable
 from raftkv.client._aio.auth import AsyncAuth
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.tools.migrate import migration as conductor_module
+from raftkv.tools.migrate import side as side_module
+from raftkv.tools.migrate import users
+from raftkv.tools.migrate.comparison import Comparison
+from raftkv.tools.migrate.errors import ImportFailed, first_of
+from raftkv.tools.migrate.journal import Journal, State
+from raftkv.tools.migrate.leases import Leases
+from raftkv.tools.migrate.migration import Conductor, Options, Result
+from raftkv.tools.migrate.progress import Progress
+from raftkv.tools.migrate.side import Side
+from raftkv.tools.migrate.writer import Changes, Writer
 
 
 class Silent:

@@ -14,9 +14,9 @@ from helpers.http_server import serving
 from helpers.processes import RAFTKV, Server, clean_environment, free_port
 from import_support import RESERVED, content, run_import
 
-from raftkv.cli.importing.journal import State
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
+from raftkv.tools.migrate.journal import State
 
 
 class _Web(BaseHTTPRequestHandler):

@@ -88,9 +88,9 @@ def test_what_is_installed(kind, programs, tmp_path):
 import importlib.metadata, json, sys
 from importlib.resources import files
 import raftkv.client
-loaded = [name for name in sys.modules if name.startswith(("raftkv.server", "raftkv.api", "raftkv.backend"))]
+loaded = [name for name in sys.modules if name.startswith(("raftkv.server", "raftkv.api", "raftkv.storage.backend"))]
 about = importlib.metadata.metadata("raftkv").json
-data = ["api/pages/console/static/index.html", "api/pages/console/static/main.js", "decoding/kubernetes.binpb.zst"]
+data = ["api/http/console/static/index.html", "api/http/console/static/main.js", "display/kube/kubernetes.binpb.zst"]
 missing = [name for name in data if not (files("raftkv") / name).is_file()]
 print(json.dumps({"version": raftkv.__version__, "loaded": loaded, "about": about, "missing": missing}))
 """

@@ -12,9 +12,7 @@ from helpers.store_writes import revoke_lease
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backend.errors import SchemaError
-from raftkv.backend.schema import Tables
-from raftkv.lease import (
+from raftkv.state.lease import (
     MAX_TTL_S,
     LeaseExists,
     LeaseExpired,
@@ -26,7 +24,9 @@ from raftkv.lease import (
     granted_ttl_s,
     min_ttl_s,
 )
-from raftkv.lease import lessor as module
+from raftkv.state.lease import lessor as module
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import Tables
 
 
 class Disk:

@@ -15,9 +15,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from raftkv.backend.schema import Tables
-from raftkv.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
-from raftkv.lease.expiry import REVOKE_RETRY_S
+from raftkv.state.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
+from raftkv.state.lease.expiry import REVOKE_RETRY_S
+from raftkv.storage.backend.schema import Tables
 
 IDS = st.sampled_from([1, 2, 3, -1, -(2**63), 2**63 - 1])
 LONG = b"p" * 600

@@ -9,9 +9,8 @@ from typing import Any
 import lmdb
 import pytest
 
-from raftkv.backend import SchemaError
-from raftkv.backend.schema import Tables, pack_u64
-from raftkv.membership import (
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.state.membership import (
     DataDirectoryChanged,
     Member,
     MemberExists,
@@ -21,7 +20,8 @@ from raftkv.membership import (
     Members,
     PeerURLExists,
 )
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.schema import Tables, pack_u64
 
 ONE = Member(1, ("http://one:2380",))
 TWO = Member(2, ("http://two:2380", "http://two:2382"), "two", ("http://two:2379",), data_id=22)

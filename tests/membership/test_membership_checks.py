@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 
 import pytest
 
-from raftkv.membership import (
+from raftkv.state.membership import (
     LearnerNotReady,
     Links,
     Member,

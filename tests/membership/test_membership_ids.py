@@ -1,6 +1,6 @@
 """Ids that the members of a new cluster compute independently: CL-04, CL-05."""
 
-from raftkv.membership import added_member_id, cluster_id, member_id
+from raftkv.state.membership import added_member_id, cluster_id, member_id
 
 TOKEN = "etcd-cluster"
 

@@ -5,10 +5,10 @@ from helpers.effort import calls_during
 from prometheus_client.parser import text_string_to_metric_families
 from scrape_support import Page
 
-from raftkv.histogram import Histogram
-from raftkv.metrics import Exposition
-from raftkv.metrics.exposition import MAX_PREFIXES, Reader, go_number
-from raftkv.metrics.family import Family, counter, exponential, gauge, histogram
+from raftkv.observability.histogram import Histogram
+from raftkv.observability.metrics import Exposition
+from raftkv.observability.metrics.exposition import MAX_PREFIXES, Reader, go_number
+from raftkv.observability.metrics.family import Family, counter, exponential, gauge, histogram
 from raftkv.rpc.codes import Code
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.api.pages.metric_readers import _PORT_COUNTERS
+from raftkv.api.http.metric_readers import _PORT_COUNTERS
 from raftkv.rpc.http1.connection import MAX_PIPELINED_BYTES, Http1Connection
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import Limits

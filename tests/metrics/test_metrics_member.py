@@ -17,8 +17,8 @@ from helpers.processes import RAFTKV, Program, Server, free_port
 from helpers.waiting import wait_until
 from scrape_support import Page, get, listed, scrape
 
-from raftkv.metrics import BY_NAME
-from raftkv.metrics.exposition import go_number
+from raftkv.observability.metrics import BY_NAME
+from raftkv.observability.metrics.exposition import go_number
 from raftkv.pb import rpc_pb2
 from raftkv.version import ETCD_VERSION
 

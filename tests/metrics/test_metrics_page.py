@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from raftkv.api.pages import metrics_page as module
-from raftkv.api.pages.metrics_page import SLICE_S, _scrape
-from raftkv.metrics import Descriptors, process_text
+from raftkv.api.http import metrics_page as module
+from raftkv.api.http.metrics_page import SLICE_S, _scrape
+from raftkv.observability.metrics import Descriptors, process_text
 from raftkv.steps import Steps
 
 

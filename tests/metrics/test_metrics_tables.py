@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from scrape_support import listed
 
-from raftkv.metrics import ALL_FAMILIES, BY_NAME
-from raftkv.metrics.docs import render
-from raftkv.metrics.etcd_families import ABSENT, ETCD_FAMILIES, GRPC_EXTENSIVE
-from raftkv.metrics.own_families import OWN_FAMILIES
+from raftkv.observability.metrics import ALL_FAMILIES, BY_NAME
+from raftkv.observability.metrics.docs import render
+from raftkv.observability.metrics.etcd_families import ABSENT, ETCD_FAMILIES, GRPC_EXTENSIVE
+from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 
 DOCS = Path(__file__).parents[2] / "docs" / "metrics.md"
 FROM_CLIENT_LIBRARY = {

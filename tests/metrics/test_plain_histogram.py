@@ -1,6 +1,6 @@
-"""raftkv.histogram: which bucket a value falls into."""
+"""raftkv.observability.histogram: which bucket a value falls into."""
 
-from raftkv.histogram import Histogram
+from raftkv.observability.histogram import Histogram
 
 
 def test_a_bound_belongs_to_its_bucket() -> None:

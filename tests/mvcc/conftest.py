@@ -7,16 +7,16 @@ from collections.abc import Iterator
 import pytest
 from mvcc_support import Disk
 
-from raftkv.mvcc import frame_cache
+from raftkv.state.mvcc import range_cache
 
 
 @pytest.fixture(autouse=True)
 def small_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes many small runs in the cache from little data, and fills it."""
-    monkeypatch.setattr(frame_cache, "SMALLEST_RUN_BYTES", 1)
-    monkeypatch.setattr(frame_cache, "RUN_BYTES", 60)
-    monkeypatch.setattr(frame_cache, "RUN_FRAMES", 1)
-    monkeypatch.setattr(frame_cache, "ADMITTED", 2)
+    monkeypatch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
+    monkeypatch.setattr(range_cache, "RUN_BYTES", 60)
+    monkeypatch.setattr(range_cache, "RUN_FRAMES", 1)
+    monkeypatch.setattr(range_cache, "ADMITTED", 2)
 
 
 @pytest.fixture

@@ -13,14 +13,14 @@ import lmdb
 from helpers.store_check import check
 from helpers.store_writes import delete_range, new_writer
 
-from raftkv.backend.handles import ReadTxn, WriteTxn
-from raftkv.backend.schema import DUP_TABLES, Tables
-from raftkv.mvcc import RangeQuery, RangeResult, Store, Writer
-from raftkv.mvcc.frames import KeyState, parse_event
-from raftkv.mvcc.query import ASCEND, CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
-from raftkv.mvcc.scan import RangeScan
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.mvcc import RangeQuery, RangeResult, Store, Writer
+from raftkv.state.mvcc.codec import KeyState, parse_event
+from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
+from raftkv.state.mvcc.scan import RangeScan
 from raftkv.steps import run_to_end
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+from raftkv.storage.backend.schema import DUP_TABLES, Tables
 
 SORT_FIELDS = {KEY: "key", VERSION: "version", CREATE: "create", MOD: "mod", VALUE: "value"}
 
@@ -194,7 +194,7 @@ class Model:
         return answer
 
     def hash(self, revision: int) -> int:
-        """etcd's algorithm, on the full list: see raftkv.mvcc.hashkv."""
+        """etcd's algorithm, on the full list: see raftkv.state.mvcc.hashkv."""
         alive = {(s.mod, s.key) for s in self.at(revision).values()}
         alive_at_compact = {(s.mod, s.key) for s in self.at(self.compacted).values()}
         kept = alive or alive_at_compact

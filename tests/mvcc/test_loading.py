@@ -11,14 +11,14 @@ from helpers.store_check import check
 from helpers.store_writes import delete_range
 from mvcc_support import Disk
 
-from raftkv.backend.copies.new_store import NewStore
-from raftkv.backend.copies.saved_store import SavedStore
-from raftkv.backend.schema import unpack_revision
-from raftkv.mvcc import Store, loading
-from raftkv.mvcc.frames import DELETE_TYPE, key_value, parse_event
-from raftkv.mvcc.loading import HistoryItem, load_history, set_revisions
-from raftkv.mvcc.packing import unpack
-from raftkv.mvcc.userkeys import walk
+from raftkv.state.mvcc import Store, loader
+from raftkv.state.mvcc.codec import DELETE_TYPE, key_value, parse_event
+from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.storage.backend.schema import unpack_revision
+from raftkv.storage.backend.snapshot.new_store import NewStore
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
 
 KEYS = [b"k%02d" % number for number in range(30)] + [b"long/" + b"x" * size for size in (475, 476, 900, 2000)]
 
@@ -49,9 +49,9 @@ def test_a_loaded_store_equals_one_that_was_written(
     run_items: int, compaction: str, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Sorted in memory, and in files."""
-    monkeypatch.setattr(loading, "RUN_ITEMS", run_items)
-    monkeypatch.setattr(loading, "_BATCH_ITEMS", 7)
-    monkeypatch.setattr(loading, "_BATCH_BYTES", 3000)
+    monkeypatch.setattr(loader, "RUN_ITEMS", run_items)
+    monkeypatch.setattr(loader, "_BATCH_ITEMS", 7)
+    monkeypatch.setattr(loader, "_BATCH_BYTES", 3000)
     a_life(disk, Random(run_items))
     if compaction != "none":
         disk.compact(30, finish=compaction == "finished")

@@ -7,9 +7,9 @@ import random
 import pytest
 from mvcc_support import Disk
 
-from raftkv.backend.errors import SchemaError
-from raftkv.mvcc import RangeQuery, blocks
-from raftkv.mvcc.scan import RangeScan
+from raftkv.state.mvcc import RangeQuery, blocks
+from raftkv.state.mvcc.scan import RangeScan
+from raftkv.storage.backend.errors import SchemaError
 
 
 def fill(disk: Disk, numbers: list[int], batch: int = 50) -> None:
@@ -65,7 +65,7 @@ def test_what_a_count_walks_is_bounded_by_entries_not_by_tombstones(monkeypatch:
             walked.append(key)
             yield key, record
 
-    monkeypatch.setattr("raftkv.mvcc.scan.walk", watched_walk)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.walk", watched_walk)
     assert disk.range(b"k000050", b"k000495", count_only=True).count == 55
     assert len(walked) <= 2 * 2 * 8
     disk.close()
@@ -118,7 +118,7 @@ def test_counting_in_the_past_corrects_by_the_events_since(small_blocks: Disk, m
     expected = disk.range(b"k", b"l", revision=revision, limit=3)
     assert expected.count == 100
     # The same by walking, for a past too far away for the events.
-    monkeypatch.setattr("raftkv.mvcc.scan.FEW_EVENTS", 0)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.FEW_EVENTS", 0)
     monkeypatch.setattr(type(disk.store.blocks), "plan", lambda *_: (0, []))
     assert disk.range(b"k", b"l", revision=revision, limit=3) == expected
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 from mvcc_support import Disk
 
-from raftkv.backend.handles import WriteTxn
-from raftkv.backend.schema import LONGER, Meta, Tables, pack_current, pack_revision
-from raftkv.mvcc.frames import delete_event, frame
+from raftkv.state.mvcc.codec import delete_event, frame
+from raftkv.storage.backend.handles import WriteTxn
+from raftkv.storage.backend.schema import LONGER, Meta, Tables, pack_current, pack_revision
 
 LONG = b"l" * 500
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from mvcc_support import Disk
 
-from raftkv.mvcc import CompactedError, FutureRevisionError
-from raftkv.mvcc.frames import event_key
+from raftkv.state.mvcc import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.codec import event_key
 
 
 def kept(disk: Disk) -> list[tuple[int, bytes]]:

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 from mvcc_support import Disk
 
-from raftkv.apply.store_hash import hash_store
-from raftkv.backend.schema import CURRENT_HEADER_BYTES, REVISION_BYTES, Meta
-from raftkv.mvcc import Store, conversion, packing
+from raftkv.state.apply.store_hash import hash_store
+from raftkv.state.mvcc import Store, compression, conversion
 from raftkv.steps import run_to_end
+from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, REVISION_BYTES, Meta
 
 LONG_KEY = b"/registry/" + b"long/" * 300
 TEXT = b'{"kind": "Pod", "status": "Running"}, '
@@ -33,7 +33,7 @@ def make_format_1(disk: Disk) -> None:
     tables = disk.tables
     with disk.write() as txn:
         for key, stored in list(txn.cursor(tables.events)):
-            txn.put(key, packing.unpack(stored), db=tables.events)
+            txn.put(key, compression.unpack(stored), db=tables.events)
         for table in (tables.current, tables.current_ext):
             for key, record in list(txn.cursor(table)):
                 if len(record) > CURRENT_HEADER_BYTES:

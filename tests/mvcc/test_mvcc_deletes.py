@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from mvcc_support import Disk
 
-from raftkv.backend.schema import Tables
-from raftkv.mvcc import Writer, writer
+from raftkv.state.mvcc import Writer, writer
+from raftkv.storage.backend.schema import Tables
 
 KEYS = [b"%c%d" % (letter, number) for letter in b"ab" for number in range(6)]
 LONG_KEYS = [b"a3" + b"l" * 600, b"a3" + b"l" * 601]

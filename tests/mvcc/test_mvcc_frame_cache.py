@@ -6,9 +6,9 @@ from time import process_time
 import pytest
 from mvcc_support import Disk, response
 
-from raftkv.mvcc import RangeQuery, frame_cache, scan
-from raftkv.mvcc.frame_cache import FrameCache
-from raftkv.mvcc.frames import frame
+from raftkv.state.mvcc import RangeQuery, range_cache, scan
+from raftkv.state.mvcc.codec import frame
+from raftkv.state.mvcc.range_cache import FrameCache
 from raftkv.steps import run_to_end
 
 pytestmark = pytest.mark.sources
@@ -47,8 +47,8 @@ def test_a_whole_run_is_not_copied(cache: FrameCache) -> None:
 
 
 def test_large_objects_share_a_run(cache: FrameCache, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(frame_cache, "RUN_FRAMES", 3)
-    frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * frame_cache.RUN_BYTES))
+    monkeypatch.setattr(range_cache, "RUN_FRAMES", 3)
+    frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
     cache.add(b"a", None, frames, bytes(8))
     assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(frames[:3]), b"".join(frames[3:])]
     cache.forget(b"b")
@@ -107,7 +107,7 @@ def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cach
 
 
 def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(frame_cache, "ADMITTED", 1)
+    monkeypatch.setattr(range_cache, "ADMITTED", 1)
     cache = FrameCache(0)
     cache.add(b"a", None, frames_of(b"a"), bytes(8))
     assert len(cache) == 0

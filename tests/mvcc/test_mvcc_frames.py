@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.backend.errors import SchemaError
-from raftkv.mvcc.frames import (
+from raftkv.pb import kv_pb2
+from raftkv.pb.splice import varint
+from raftkv.state.mvcc.codec import (
     delete_event,
     event_key,
     frame,
@@ -16,8 +17,7 @@ from raftkv.mvcc.frames import (
     number,
     parse_event,
 )
-from raftkv.pb import kv_pb2
-from raftkv.pb.splice import varint
+from raftkv.storage.backend.errors import SchemaError
 
 revisions = st.integers(1, (1 << 63) - 1)
 leases = st.integers(-(1 << 63), (1 << 63) - 1)

@@ -10,8 +10,8 @@ import pytest
 from helpers.store_writes import delete_range
 from mvcc_support import Disk
 
-from raftkv.mvcc import CompactedError, FutureRevisionError
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.mvcc import CompactedError, FutureRevisionError
 
 if TYPE_CHECKING:
     from helpers.processes import Server

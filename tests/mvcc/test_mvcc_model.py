@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from mvcc_support import Disk, Model, Write, key_value, response, run
 
-from raftkv.backend.schema import pack_revision, unpack_revision
-from raftkv.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, RangeQuery, Writer
-from raftkv.mvcc import hashkv as hashkv_module
-from raftkv.mvcc import ordering as ordering_module
-from raftkv.mvcc import scan as scan_module
-from raftkv.mvcc.frames import KeyState, parse_event
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, RangeQuery, Writer
+from raftkv.state.mvcc import hashkv as hashkv_module
+from raftkv.state.mvcc import scan as scan_module
+from raftkv.state.mvcc import sort as ordering_module
+from raftkv.state.mvcc.codec import KeyState, parse_event
+from raftkv.storage.backend.schema import pack_revision, unpack_revision
 
 _P = b"p" * 480
 KEYS = sorted(

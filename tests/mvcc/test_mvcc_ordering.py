@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from mvcc_support import Disk, response
 
-from raftkv.mvcc import RangeQuery
-from raftkv.mvcc import ordering as module
-from raftkv.mvcc import scan as scan_module
-from raftkv.mvcc.ordering import LOOSE_FRAME_BYTES, Backwards, Ordering, SortedRuns
+from raftkv.state.mvcc import RangeQuery
+from raftkv.state.mvcc import scan as scan_module
+from raftkv.state.mvcc import sort as module
+from raftkv.state.mvcc.sort import LOOSE_FRAME_BYTES, Backwards, Ordering, SortedRuns
 
 RUNS = st.lists(st.lists(st.integers(0, 5), max_size=6), max_size=6)
 

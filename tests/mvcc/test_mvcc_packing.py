@@ -5,9 +5,9 @@ import random
 import pytest
 from mvcc_support import Disk
 
-from raftkv.backend.errors import SchemaError
-from raftkv.mvcc import packing
-from raftkv.mvcc.frames import parse_event, put_frame, put_head_bytes
+from raftkv.state.mvcc import compression
+from raftkv.state.mvcc.codec import parse_event, put_frame, put_head_bytes
+from raftkv.storage.backend.errors import SchemaError
 
 TEXT = b'{"kind": "Pod", "status": "Running"}, ' * 100
 
@@ -16,7 +16,7 @@ def event_of(value: bytes) -> tuple[bytes, int]:
     disk = Disk()
     try:
         disk.put(b"/registry/pods/default/web", value)
-        event = packing.unpack(disk.events()[-1][1])
+        event = compression.unpack(disk.events()[-1][1])
         return event, put_head_bytes(event, value, 0)
     finally:
         disk.close()
@@ -24,12 +24,12 @@ def event_of(value: bytes) -> tuple[bytes, int]:
 
 def test_what_compresses_is_compressed_and_comes_back() -> None:
     event, head = event_of(TEXT)
-    packed = packing.pack(event, head)
-    assert packed[0] == packing.PACKED
+    packed = compression.pack(event, head)
+    assert packed[0] == compression.PACKED
     assert len(packed) < len(event) / 4
-    assert packing.unpack(packed) == event
-    assert parse_event(packing.unpack(packed)).value == TEXT
-    assert packing.head(packed) == event[:head]
+    assert compression.unpack(packed) == event
+    assert parse_event(compression.unpack(packed)).value == TEXT
+    assert compression.head(packed) == event[:head]
 
 
 @pytest.mark.parametrize(
@@ -39,19 +39,19 @@ def test_what_compresses_is_compressed_and_comes_back() -> None:
 )
 def test_what_gains_nothing_stays_as_it_is(value: bytes) -> None:
     event, head = event_of(value)
-    assert packing.pack(event, head) == event
-    assert packing.unpack(event) == event
+    assert compression.pack(event, head) == event
+    assert compression.unpack(event) == event
 
 
 def test_values_are_compressed_and_restored_at_both_levels() -> None:
     chance = random.Random(1)
     words = [chance.randbytes(8).hex().encode() for _ in range(30)]
-    sizes = [packing.DENSE_BYTES + 1, 3000, packing.DENSE_BYTES, 40_000, packing.DENSE_BYTES - 1]
+    sizes = [compression.DENSE_BYTES + 1, 3000, compression.DENSE_BYTES, 40_000, compression.DENSE_BYTES - 1]
     values = [b" ".join(chance.choices(words, k=size))[:size] for size in sizes]
     for value in values:
-        packed = packing.pack(b"head" + value, 4)
+        packed = compression.pack(b"head" + value, 4)
         assert len(packed) < len(value)
-        assert packing.unpack(packed) == b"head" + value
+        assert compression.unpack(packed) == b"head" + value
 
 
 @pytest.mark.parametrize("value", [b"", b"v", bytes(5000)])
@@ -65,14 +65,14 @@ def test_the_head_of_a_put_ends_before_its_value_and_lease(value):
 def test_every_damage_is_an_error_of_its_own() -> None:
     """A flipped bit or a cut gives the same event, another event, or SchemaError, but no other error."""
     event, head = event_of(TEXT)
-    packed = packing.pack(event, head)
+    packed = compression.pack(event, head)
     rng = random.Random(2)
     for _ in range(2000):
         damaged = bytearray(packed)
         damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
         if rng.random() < 0.3:
             del damaged[rng.randrange(1, len(damaged)) :]
-        for read in (packing.unpack, packing.head):
+        for read in (compression.unpack, compression.head):
             try:
                 read(bytes(damaged))
             except SchemaError:
@@ -81,7 +81,7 @@ def test_every_damage_is_an_error_of_its_own() -> None:
 
 def test_a_claimed_size_takes_no_memory() -> None:
     event, head = event_of(TEXT)
-    packed = bytearray(packing.pack(event, head))
+    packed = bytearray(compression.pack(event, head))
     packed[3:7] = (1 << 31).to_bytes(4, "big")
     with pytest.raises(SchemaError, match="claims"):
-        packing.unpack(bytes(packed))
+        compression.unpack(bytes(packed))

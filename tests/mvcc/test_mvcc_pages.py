@@ -7,9 +7,9 @@ import random
 import pytest
 from mvcc_support import Disk
 
-from raftkv.mvcc import CompactedError, FutureRevisionError, RangePages, RangeQuery
-from raftkv.mvcc import pages as pages_module
 from raftkv.pb import rpc_pb2
+from raftkv.state.mvcc import CompactedError, FutureRevisionError, RangePages, RangeQuery
+from raftkv.state.mvcc import pages as pages_module
 
 LONG = b"k" * 1200
 """Keys with this prefix are cut into nodes."""

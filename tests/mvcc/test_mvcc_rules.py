@@ -8,9 +8,9 @@ import pytest
 from helpers.store_writes import delete_range
 from mvcc_support import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION, Disk, response
 
-from raftkv.mvcc import CompactedError, Filters, FutureRevisionError, KeyNotFoundError, RangeQuery
-from raftkv.mvcc.frames import parse_event
 from raftkv.pb import rpc_pb2
+from raftkv.state.mvcc import CompactedError, Filters, FutureRevisionError, KeyNotFoundError, RangeQuery
+from raftkv.state.mvcc.codec import parse_event
 
 A_TO_Z = (b"a", b"z")
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from mvcc_support import Disk, response
 
-from raftkv.mvcc import Filters, RangeQuery, frame_cache, pages
-from raftkv.mvcc import scan as scan_module
-from raftkv.mvcc.query import DESCEND, VALUE
+from raftkv.state.mvcc import Filters, RangeQuery, pages, range_cache
+from raftkv.state.mvcc import scan as scan_module
+from raftkv.state.mvcc.query import DESCEND, VALUE
 
 
 def fill(disk: Disk, count: int, value: bytes = b"v") -> None:
@@ -79,7 +79,7 @@ def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: p
 @pytest.mark.sources
 def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """A queue may have thousands of them between any two keys that are left."""
-    monkeypatch.setattr(frame_cache, "SMALLEST_RUN_BYTES", 1)
+    monkeypatch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
     passed = 0
 
     def walk(*args: Any) -> Iterator[tuple[bytes, bytes]]:

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from mvcc_support import Disk
 
-from raftkv.backend.errors import SchemaError
-from raftkv.backend.schema import KEY_CHUNK, LONGER
-from raftkv.mvcc.userkeys import delete_record, get_record, put_record, walk
+from raftkv.state.mvcc.userkeys import delete_record, get_record, put_record, walk
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import KEY_CHUNK, LONGER
 
 RECORD = b"r" * 36
 

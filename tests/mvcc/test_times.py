@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from mvcc_support import Disk
 
-from raftkv.mvcc import times
+from raftkv.state.mvcc import times
 
 NOON_S = 1_800_000_000
 NEVER = -1

@@ -6,16 +6,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from raftkv.backend.errors import SchemaError
-from raftkv.mvcc.frames import is_creation, locate_key
-from raftkv.mvcc.watch.events import (
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.mvcc.codec import is_creation, locate_key
+from raftkv.state.mvcc.watch.events import (
     NODELETE,
     NOPUT,
     WITH_PREV,
     SharedEvent,
     make_batch,
 )
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.storage.backend.errors import SchemaError
 
 REVISIONS = st.integers(1, 2**63 - 1)
 

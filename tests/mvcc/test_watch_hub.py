@@ -9,9 +9,9 @@ from time import process_time
 import pytest
 from watch_history import DELETE, PUT, RecordingSink, WatchedHistory, parsed_events
 
-from raftkv.mvcc.watch import RevisionEvents, WatchHub, WatchRangeEmptyError, WatchStartError, catchup, watchers
-from raftkv.mvcc.watch import hub as hub_module
-from raftkv.mvcc.watch.events import SharedEvent, encode_events
+from raftkv.state.mvcc.watch import RevisionEvents, WatchHub, WatchRangeEmptyError, WatchStartError, catchup, watchers
+from raftkv.state.mvcc.watch import hub as hub_module
+from raftkv.state.mvcc.watch.events import SharedEvent, encode_events
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from raftkv.mvcc.watch import range_index
-from raftkv.mvcc.watch.interval_tree import IntervalTree
-from raftkv.mvcc.watch.range_index import (
+from raftkv.state.mvcc.watch import range_index
+from raftkv.state.mvcc.watch.interval_tree import IntervalTree
+from raftkv.state.mvcc.watch.range_index import (
     EVERYTHING,
     Interval,
     RangeIndex,

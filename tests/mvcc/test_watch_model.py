@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from watch_history import DELETE, PUT, Change, RecordingSink, WatchedHistory, parsed_events
 
-from raftkv.mvcc.watch import EventBatch, Watcher, WatchHub, catchup, hub
+from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, catchup, hub
 
 KEYS = [b"a", b"a\x00", b"ab", b"abc", b"b", b"b\xff", b"\xff", b"\xff\xff", b"n" * 200]
 RANGES = [

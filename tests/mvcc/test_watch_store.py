@@ -9,9 +9,9 @@ import pytest
 from helpers.store_writes import delete_range, new_writer
 from watch_history import RecordingSink
 
-from raftkv.backend import Backend
-from raftkv.mvcc import Store
-from raftkv.mvcc.watch import WatchHub
+from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.watch import WatchHub
+from raftkv.storage.backend import Backend
 
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"long" * 200]
 

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 import lmdb
 
-from raftkv.backend.schema import Tables, pack_revision
-from raftkv.mvcc import Change as StoredChange
-from raftkv.mvcc.watch import EventBatch, RevisionEvents, Watcher
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.state.mvcc import Change as StoredChange
+from raftkv.state.mvcc.watch import EventBatch, RevisionEvents, Watcher
+from raftkv.storage.backend.schema import Tables, pack_revision
 
 PUT, DELETE = 0, 1
 

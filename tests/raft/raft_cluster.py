@@ -27,7 +27,7 @@ from raftkv.raft import (
     Snapshot,
     decode_conf_change,
 )
-from raftkv.wire import decode_message, encode_message
+from raftkv.raft.codec import decode_message, encode_message
 
 Applied = tuple[int, int, bytes]
 """(index, term, data) of one applied entry: the state machine is the list of them."""

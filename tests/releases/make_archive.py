@@ -11,8 +11,8 @@ from helpers.a_long_life import first_part, second_part
 from helpers.questions import ask
 from releases_support import HERE, member_on
 
-from raftkv.backend import SCHEMA_VERSION, Backend, Meta
-from raftkv.backend.schema import unpack_u64
+from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
+from raftkv.storage.backend.schema import unpack_u64
 
 _SLOW_COMPACTION = ("--compaction-batch-limit=10", "--compaction-sleep-interval=1h")
 """So that it is under way still when the member is killed."""

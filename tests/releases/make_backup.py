@@ -11,7 +11,7 @@ from helpers.endpoints import client_of
 from pyrage.x25519 import Identity
 from releases_support import HERE, member_on
 
-from raftkv.backup.catalog import FORMAT
+from raftkv.tools.backup.catalog import FORMAT
 
 
 def make(directory: Path) -> Path:

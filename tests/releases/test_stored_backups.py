@@ -7,7 +7,7 @@ import pytest
 from helpers.backup_service import Backup
 from releases_support import HERE
 
-from raftkv.server.offline.backup import snapshot_hash
+from raftkv.tools.snapshot.save import snapshot_hash
 
 
 @pytest.mark.parametrize("archive", sorted(HERE.glob("backups/*.tar.xz")), ids=lambda each: each.name)

@@ -1,4 +1,4 @@
-"""raftkv.paths, which all sources use to ask whether a file or directory exists."""
+"""raftkv.system.paths, which all sources use to ask whether a file or directory exists."""
 
 import errno
 import os
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import paths
+from raftkv.system import paths
 
 ROOT = Path(__file__).parents[2]
 
@@ -45,7 +45,7 @@ def test_no_source_asks_in_another_way() -> None:
     asks = re.compile(r"\w\.(exists|is_dir|is_file|glob)\(")
     found = {f"{path.relative_to(ROOT)}" for path in ROOT.glob("raftkv/**/*.py") if asks.search(path.read_text())}
     assert found == {
-        "raftkv/backup/targets/directory.py",  # for files that a killed process has left
+        "raftkv/tools/backup/targets/directory.py",  # for files that a killed process has left
         "raftkv/cli/completion/candidates.py",
         "raftkv/client/_make_sync.py",
     }

@@ -12,9 +12,9 @@ import hpack
 import pytest
 import uvloop
 
-from raftkv.rpc.calls.server_connection import ServerConnection
-from raftkv.rpc.calls.server_context import ServerContext
 from raftkv.rpc.codes import Code
+from raftkv.rpc.grpc.server_connection import ServerConnection
+from raftkv.rpc.grpc.server_context import ServerContext
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, PREFACE
 from raftkv.rpc.http_exchange import HttpExchange

@@ -9,8 +9,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from rpc_kit import Peer, message, request
 
-from raftkv.rpc.calls.grpc_protocol import MessageReader, format_timeout, parse_timeout, percent_decode, percent_encode
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.grpc.protocol import MessageReader, format_timeout, parse_timeout, percent_decode, percent_encode
 from raftkv.rpc.http2 import frames
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 from rpc_kit import HTTP_REQUEST, Peer, message, plain_block, request
 
-from raftkv.rpc.calls.client_connection import ClientConnection
-from raftkv.rpc.calls.server_connection import STREAM_COST_BYTES
 from raftkv.rpc.codes import Code
+from raftkv.rpc.grpc.client_connection import ClientConnection
+from raftkv.rpc.grpc.server_connection import STREAM_COST_BYTES
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PRIORITY, ErrorCode, frame
 from raftkv.rpc.limits import Limits

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from rpc_kit import Peer, message, request, split_frames
 
-from raftkv.rpc.calls.client_call import StreamCall
-from raftkv.rpc.calls.client_connection import ClientConnection
+from raftkv.rpc.grpc.client_call import StreamCall
+from raftkv.rpc.grpc.client_connection import ClientConnection
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import DATA, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE
 from raftkv.rpc.limits import Limits

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from rpc_kit import Peer, message, plain_block, request
 
-from raftkv.rpc.calls.client_connection import ClientConnection
+from raftkv.rpc.grpc.client_connection import ClientConnection
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
 from raftkv.rpc.limits import DEFAULT_LIMITS

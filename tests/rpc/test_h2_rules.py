@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from rpc_kit import HTTP_REQUEST, Peer, message, plain_block, request
 
-from raftkv.rpc.calls.client_call import UnaryCall
-from raftkv.rpc.calls.client_connection import ClientConnection
-from raftkv.rpc.calls.grpc_protocol import OK_TRAILERS, RESPONSE_BLOCK
+from raftkv.rpc.grpc.client_call import UnaryCall
+from raftkv.rpc.grpc.client_connection import ClientConnection
+from raftkv.rpc.grpc.protocol import OK_TRAILERS, RESPONSE_BLOCK
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import (
     ACK,

@@ -6,8 +6,8 @@ import random
 from helpers.async_waiting import until
 from rpc_kit import LOOPS, bound_socket, run_on
 
-from raftkv.rpc.calls.grpc_protocol import PREFIX_BYTES
 from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
+from raftkv.rpc.grpc.protocol import PREFIX_BYTES
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
 from raftkv.server.scheduler import Scheduler

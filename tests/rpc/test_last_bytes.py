@@ -11,7 +11,7 @@ from test_http_streams import UPGRADE
 from wsproto.connection import Connection, ConnectionType
 from wsproto.events import CloseConnection, TextMessage
 
-from raftkv.rpc.calls.server_connection import DRAIN_ROUND_TRIP_S
+from raftkv.rpc.grpc.server_connection import DRAIN_ROUND_TRIP_S
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, frame
 from raftkv.rpc.http_exchange import HttpExchange

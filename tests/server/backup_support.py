@@ -9,14 +9,14 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from helpers.stopped_member import close
 
-from raftkv.apply import Kind, encode_batch
-from raftkv.backend import Backend
-from raftkv.backend.copies.saved_store import SavedStore
-from raftkv.backend.schema import Tables
 from raftkv.config import Config, load
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
-from raftkv.server.startup.bootstrap import boot
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.storage.backend import Backend
+from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
 
 TERM: Final = 3
 LEASE: Final = 0x1EA5E

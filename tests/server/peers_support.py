@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.membership import Member
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
-from raftkv.server.peers import Identity, PeerService
-from raftkv.server.peers.protocol import WELCOME
+from raftkv.server.transport import Identity, PeerService
+from raftkv.server.transport.protocol import WELCOME
+from raftkv.state.membership import Member
 
 CLUSTER, ME, PEER, GONE, STRANGER = 0xC1, 0xA, 0xB, 0xD, 0xE
 MY_DATA, PEER_DATA = 0x111, 0x222

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from server_support import FakeLoop, new_core, raft_node
 
-from raftkv.apply import Kind, decode_batch
 from raftkv.raft import (
     Entry,
     HardState,
@@ -20,12 +19,13 @@ from raftkv.raft import (
 )
 from raftkv.server.consensus import log_writer
 from raftkv.server.consensus.apply_queue import ApplyQueue
-from raftkv.server.consensus.batching import Batcher
+from raftkv.server.consensus.batcher import Batcher
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
 from raftkv.server.scheduler import Job, Scheduler, Signal
-from raftkv.wal import FlushResult, LogPosition
+from raftkv.state.apply import Kind, decode_batch
+from raftkv.storage.wal import FlushResult, LogPosition
 
 ME = 1
 

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.apply import Kind, Response, Result
 from raftkv.config import load
-from raftkv.mvcc.watch import EventBatch, Watcher
-from raftkv.mvcc.watch import hub as hub_module
 from raftkv.pb import rpc_pb2
 from raftkv.server import Node, boot
 from raftkv.server.consensus import log_writer
+from raftkv.state.apply import Kind, Response, Result
+from raftkv.state.mvcc.watch import EventBatch, Watcher
+from raftkv.state.mvcc.watch import hub as hub_module
 
 pytestmark = pytest.mark.sources
 

@@ -13,8 +13,13 @@ from typing import Any
 import bcrypt
 import pytest
 
-from raftkv.apply import Kind
-from raftkv.auth import (
+from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
+from raftkv.server.consensus.reads import _is_abandoned
+from raftkv.server.errors import NodeError, NoLeaderInTime, RequestTimedOut, Stopped, TooManyRequests
+from raftkv.server.security import authenticator as module
+from raftkv.server.security.authenticator import Authenticator, PasswordTooLong
+from raftkv.state.apply import Kind
+from raftkv.state.auth import (
     NO_IDENTITY,
     AuthError,
     AuthFailed,
@@ -25,11 +30,6 @@ from raftkv.auth import (
     PasswordlessUser,
     SimpleTokens,
 )
-from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
-from raftkv.server.consensus.reads import _is_abandoned
-from raftkv.server.errors import NodeError, NoLeaderInTime, RequestTimedOut, Stopped, TooManyRequests
-from raftkv.server.security import authenticator as module
-from raftkv.server.security.authenticator import Authenticator, PasswordTooLong
 
 TTL_S = 300
 TIMEOUT_S = 7.0

@@ -6,12 +6,12 @@ from typing import Any, Final
 import pytest
 from hypothesis import given, strategies
 
-from raftkv.apply import Kind, Response
 from raftkv.config import AutoCompaction
-from raftkv.mvcc import CompactedError
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.upkeep.autocompact import AutoCompactor, make_plan
+from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
+from raftkv.state.apply import Kind, Response
+from raftkv.state.mvcc import CompactedError
 
 MINUTE: Final = 60.0
 HOUR: Final = 3600.0

@@ -13,15 +13,15 @@ import pytest
 from backup_support import NAMES, config, dump_backend, dump_file, live, put, requests
 from helpers.stopped_member import booted
 
-from raftkv.apply import encode_member_change
-from raftkv.backend import DamagedError
-from raftkv.bbolt.writer import file_start
 from raftkv.config import StartError
-from raftkv.mvcc.writer import Writer
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
-from raftkv.server.offline.backup import save_offline, snapshot_hash, snapshot_status
-from raftkv.server.startup.bootstrap import DirectoryLock
+from raftkv.server.bootstrap.data_dir import DirectoryLock
+from raftkv.state.apply import encode_member_change
+from raftkv.state.etcdfiles.bbolt.writer import file_start
+from raftkv.state.mvcc.writer import Writer
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 
 
 @pytest.fixture
@@ -171,7 +171,7 @@ def test_a_full_disk_leaves_neither_half_a_file_nor_a_lock(data_dir: Path, monke
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as full:
-        full.setattr("raftkv.backend.copies.snapshot_file.write_all", no_space)
+        full.setattr("raftkv.storage.backend.snapshot.snapshot_file.write_all", no_space)
         with pytest.raises(OSError, match="No space left"):
             save_offline(data_dir, None, data_dir.parent / "backup.db")
     assert list(data_dir.parent.glob("backup*")) == []

@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 from helpers.stopped_member import close
 
-from raftkv.apply import Kind, encode_batch
-from raftkv.backend import Backend, Defragmentation, NoSpaceError
-from raftkv.backend.copies.child_process import EndedBySignal
-from raftkv.backend.space import map_size
 from raftkv.config import Config, StartError, load
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
-from raftkv.server.startup.bootstrap import Booted, DirectoryLock, boot
-from raftkv.wal import Wal, WalMissingError
+from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
+from raftkv.storage.backend.snapshot.child_process import EndedBySignal
+from raftkv.storage.backend.space import map_size
+from raftkv.storage.wal import Wal, WalMissingError
 
 DEFAULT_MEMBER, DEFAULT_CLUSTER = 0x8E9E05C52164694D, 0xCDF818194E3A8C32
 """What etcd computes for http://localhost:2380 and the token etcd-cluster."""

@@ -10,16 +10,16 @@ from helpers.stopped_member import close
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.apply import Kind, encode_batch
-from raftkv.backend import Expected, ReceivedStore
 from raftkv.config import Config, load
-from raftkv.membership import Member
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, HardState
-from raftkv.server.startup.bootstrap import GENESIS, Booted, Ids, boot
-from raftkv.server.startup.joining import Founding, found_cluster
-from raftkv.wal import ORIGIN, LogPosition, Wal
-from raftkv.wire import encode_conf_state
+from raftkv.raft.codec import encode_conf_state
+from raftkv.server.bootstrap.data_dir import GENESIS, Booted, Ids, boot
+from raftkv.server.bootstrap.initial_cluster import Founding, found_cluster
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.membership import Member
+from raftkv.storage.backend import Expected, ReceivedStore
+from raftkv.storage.wal import ORIGIN, LogPosition, Wal
 
 U64 = st.integers(0, 2**64 - 1)
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.histogram import Histogram
-from raftkv.server.upkeep.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, Checkpoints
+from raftkv.observability.histogram import Histogram
+from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, Checkpoints
 
 CATCH_UP = 10
 """Entries that a follower may still want."""

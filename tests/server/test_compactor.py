@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from server_support import FakeLoop
 
-from raftkv.backend import NoSpaceError
+from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
 from raftkv.server.scheduler import Scheduler
-from raftkv.server.upkeep.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
+from raftkv.storage.backend import NoSpaceError
 
 SLICE_EVENTS = 5
 PAUSE_S = 0.01

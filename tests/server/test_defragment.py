@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
-from raftkv.server.upkeep import defragment as module
-from raftkv.server.upkeep.defragment import Defragmenter, DefragmentRefused
+from raftkv.server.maintenance import defragment as module
+from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRefused
+from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
 
 
 class Scene:

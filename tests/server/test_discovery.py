@@ -14,8 +14,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
-from raftkv.server.startup import discovery as module
-from raftkv.server.startup.discovery import _as_members, _Registry, discovered
+from raftkv.server.bootstrap import discovery as module
+from raftkv.server.bootstrap.discovery import _as_members, _Registry, discovered
 
 PREFIX = b"/_etcd/registry/t/members/"
 SIZE = b"/_etcd/registry/t/_config/size"

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 from server_support import new_core, raft_node
 
-from raftkv.apply import RecentHashes
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState
 from raftkv.rpc.codes import Code
 from raftkv.server.cluster import divergence as module
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.errors import Diverged
-from raftkv.server.peers import PeerCallError
-from raftkv.server.peers.protocol import DIVERGED, STATE_HASHES
+from raftkv.server.transport import PeerCallError
+from raftkv.server.transport.protocol import DIVERGED, STATE_HASHES
+from raftkv.state.apply import RecentHashes
 
 ME = 1
 RIGHT, WRONG = 1000, 2000

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import Entry, HardState
-from raftkv.server.consensus.flusher import Flusher
-from raftkv.wal import FlushResult, KernelSync, Wal, WalIoError
+from raftkv.server.consensus.wal_syncer import Flusher
+from raftkv.storage.wal import FlushResult, KernelSync, Wal, WalIoError
 
 
 class FakeKernel:

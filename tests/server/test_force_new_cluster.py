@@ -10,15 +10,15 @@ import pytest
 from helpers.small_disk import small_file_system
 from helpers.stopped_member import close
 
-from raftkv.apply import Kind, MemberChange, encode_batch, encode_member_change
-from raftkv.backend import Backend, install
 from raftkv.config import Config, StartError, load
-from raftkv.membership import Members
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change
-from raftkv.server.startup.bootstrap import GENESIS, Booted, boot
-from raftkv.server.startup.force_new_cluster import settle_flag
-from raftkv.wal import Wal
+from raftkv.server.bootstrap.data_dir import GENESIS, Booted, boot
+from raftkv.server.bootstrap.force_new_cluster import settle_flag
+from raftkv.state.apply import Kind, MemberChange, encode_batch, encode_member_change
+from raftkv.state.membership import Members
+from raftkv.storage.backend import Backend, install
+from raftkv.storage.wal import Wal
 
 TERM = 4
 NAMES = ("a", "b", "c")

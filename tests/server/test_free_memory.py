@@ -7,12 +7,12 @@ import sys
 
 import pytest
 
-from raftkv.server.upkeep import free_memory
+from raftkv.server.maintenance import free_memory
 
 PROGRAM = """
 from pathlib import Path
-from raftkv.mvcc.frame_cache import FrameCache
-from raftkv.server.upkeep.free_memory import INTERVAL_S, FreeMemory
+from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.server.maintenance.free_memory import INTERVAL_S, FreeMemory
 
 def own_mb():
     lines = Path("/proc/self/status").read_text().splitlines()

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState
-from raftkv.server.upkeep.full_members import GONE_S, HAND_OVER_S, HEARD_ALL_S, REPORT_HOLDS_S, FullMembers
+from raftkv.server.maintenance.full_members import GONE_S, HAND_OVER_S, HEARD_ALL_S, REPORT_HOLDS_S, FullMembers
 
 ME = 1
 

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from peers_support import ME, PEER, PEERS
 
-from raftkv.backend import BackendError, NoSpaceError
 from raftkv.raft import ConfState, Message, MessageType, Snapshot
+from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code
-from raftkv.server.cluster import installer as module
-from raftkv.server.cluster.installer import Installer
-from raftkv.server.peers import CopyFacts, PeerCallError
-from raftkv.wire import encode_conf_state
+from raftkv.server.cluster import snapshot_installer as module
+from raftkv.server.cluster.snapshot_installer import Installer
+from raftkv.server.transport import CopyFacts, PeerCallError
+from raftkv.storage.backend import BackendError, NoSpaceError
 
 CONF = ConfState(voters=(ME, PEER))
 FACTS = CopyFacts(4096, 45, 3, encode_conf_state(CONF))

@@ -14,17 +14,17 @@ from helpers.stopped_member import close
 from trio_support import PEER_SERVER_LIMITS, bound_socket
 
 from raftkv.config import Config, StartError, load
-from raftkv.membership import Member
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
-from raftkv.server.startup import alone
-from raftkv.server.startup import joining as module
-from raftkv.server.startup.alone import refuse_unless_alone
-from raftkv.server.startup.bootstrap import boot
-from raftkv.server.startup.joining import Founding, find_founding, found_cluster
-from raftkv.wal import Wal, WalIoError
+from raftkv.server.bootstrap import initial_cluster as module
+from raftkv.server.bootstrap import peer_check
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.server.bootstrap.initial_cluster import Founding, find_founding, found_cluster
+from raftkv.server.bootstrap.peer_check import refuse_unless_alone
+from raftkv.state.membership import Member
+from raftkv.storage.wal import Wal, WalIoError
 
 OWN = "http://127.0.0.1:1"
 """No server listens here."""
@@ -431,7 +431,7 @@ def test_members_whose_certificates_are_refused_are_not_given_up(
     async def ask(url: str, **_: Any) -> Any:
         raise RpcError(Code.UNAVAILABLE, f"connecting to {url}: TLS: {why}")
 
-    monkeypatch.setattr(alone, "ask_members", ask)
+    monkeypatch.setattr(peer_check, "ask_members", ask)
     with pytest.raises(StartError, match=why):
         force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 

@@ -23,11 +23,11 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from raftkv.auth import Identity, InvalidAuthToken
 from raftkv.config import StartError
 from raftkv.config.compound import parse_auth_token
 from raftkv.server.security import jwt_tokens as module
 from raftkv.server.security.jwt_tokens import JwtTokens, VerifyOnly, load_jwt
+from raftkv.state.auth import Identity, InvalidAuthToken
 
 METHODS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 SECRET_METHODS = ("HS256", "HS384", "HS512")

@@ -8,8 +8,8 @@ import pytest
 from server_support import FakeLoop
 
 from raftkv.raft import Entry, EntryType, Message, MessageType
-from raftkv.server.cluster import kept_proposals as module
-from raftkv.server.cluster.kept_proposals import KeptProposals
+from raftkv.server.cluster import held_proposals as module
+from raftkv.server.cluster.held_proposals import KeptProposals
 
 KEEP_S = 2.0
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from peers_support import GONE, PEER, STRANGER, FakeMembers
 
-from raftkv.membership import Member
-from raftkv.server.peers import KnownDirectories
+from raftkv.server.transport import KnownDirectories
+from raftkv.state.membership import Member
 
 NEW = Member(PEER, ("http://b:1",))
 PUBLISHED = Member(PEER, ("http://b:1",), "b", data_id=0x222)

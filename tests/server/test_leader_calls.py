@@ -10,10 +10,6 @@ from typing import Any
 import pytest
 from peers_support import FakeCall
 
-from raftkv import lease
-from raftkv.apply import Response
-from raftkv.lease import LeaseExpired, LeaseNotFound
-from raftkv.membership import LearnerNotReady
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.cluster import leader_calls as module
@@ -28,9 +24,13 @@ from raftkv.server.errors import (
     RequestTimedOut,
     Stopped,
 )
-from raftkv.server.peers import TEXT_NOT_LEADER, PeerCallError
-from raftkv.server.peers.protocol import FORWARD
 from raftkv.server.scheduler import Scheduler
+from raftkv.server.transport import TEXT_NOT_LEADER, PeerCallError
+from raftkv.server.transport.protocol import FORWARD
+from raftkv.state import lease
+from raftkv.state.apply import Response
+from raftkv.state.lease import LeaseExpired, LeaseNotFound
+from raftkv.state.membership import LearnerNotReady
 
 LEADER = 2
 TIMEOUT_S = 7.0

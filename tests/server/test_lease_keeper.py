@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Kind, Response
-from raftkv.lease import LeaseExpired
 from raftkv.pb import peer_pb2
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.upkeep.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
+from raftkv.server.maintenance.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
+from raftkv.state.apply import Kind, Response
+from raftkv.state.lease import LeaseExpired
 
 EXTEND_S = 1.5
 LATE_S = 5.0

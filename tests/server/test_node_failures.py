@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.apply import Kind, MalformedEntry, decode_batch, encode_batch
-from raftkv.apply.growth import PAGES_PER_REQUEST
-from raftkv.backend import Backend, Defragmentation, NoSpaceError
 from raftkv.config import Config, load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType, HardState, Ready
 from raftkv.server import Node, boot
 from raftkv.server.consensus.apply_queue import MAX_WORK
 from raftkv.server.errors import Stopped
-from raftkv.server.upkeep.compactor import Compactor
-from raftkv.server.upkeep.defragment import DefragmentRefused
-from raftkv.wal import FlushResult, KernelSync, Wal, WalIoError
+from raftkv.server.maintenance.compactor import Compactor
+from raftkv.server.maintenance.defragment import DefragmentRefused
+from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
+from raftkv.state.apply.growth import PAGES_PER_REQUEST
+from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
+from raftkv.storage.wal import FlushResult, KernelSync, Wal, WalIoError
 
 
 def _config(directory: Path) -> Config:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
 from raftkv.server.errors import TooManyRequests
-from raftkv.server.upkeep.list_budget import MAX_WAITING, MIN_PROGRESS_BYTES, STALLED_S, BudgetShare, ListBudget
+from raftkv.server.maintenance.list_budget import MAX_WAITING, MIN_PROGRESS_BYTES, STALLED_S, BudgetShare, ListBudget
 
 
 class Told:

@@ -10,11 +10,11 @@ import pytest
 from peers_support import FakeCall
 from server_support import FakeLoop
 
-from raftkv.backend import SCHEMA_VERSION, BackendError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.peers import Copies
-from raftkv.server.peers import copies as module
+from raftkv.server.transport import Copies
+from raftkv.server.transport import snapshot_server as module
+from raftkv.storage.backend import SCHEMA_VERSION, BackendError
 
 READER, OTHER = 0xB, 0xC
 CONTENT = bytes(range(256)) * 40

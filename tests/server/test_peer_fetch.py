@@ -13,24 +13,24 @@ import pytest
 from peers_support import MINE, PEERS, FakeHost, no_inspection, peer_service
 from trio_support import PEER_SERVER_LIMITS, bound_socket
 
-from raftkv.backend import SCHEMA_VERSION, Backend, Meta
-from raftkv.backend.schema import pack_consistent_index
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Routes, build_routes
-from raftkv.server.peers import (
+from raftkv.server.transport import (
     Copies,
     CopyFacts,
     Identity,
     PeerCallError,
     PeerService,
     RefusedByCluster,
-    copies,
     fetch_copy,
+    snapshot_server,
 )
-from raftkv.server.peers import fetch as module
-from raftkv.server.peers import protocol as p
+from raftkv.server.transport import protocol as p
+from raftkv.server.transport import snapshot_fetch as module
+from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
+from raftkv.storage.backend.schema import pack_consistent_index
 
 INDEX, TERM = 42, 3
 
@@ -183,7 +183,7 @@ def test_a_whole_copy_arrives(play: Callable[[Story], None]) -> None:
 
 def test_a_member_says_which_format_it_reads(play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch) -> None:
     """So that a giver whose store is of a newer one can refuse, before anything is sent."""
-    monkeypatch.setattr(copies, "SCHEMA_VERSION", SCHEMA_VERSION + 1)
+    monkeypatch.setattr(snapshot_server, "SCHEMA_VERSION", SCHEMA_VERSION + 1)
 
     async def story(giver: Giver, taker: Taker) -> None:
         with pytest.raises(PeerCallError, match=f"upgrade this member first: .* format {SCHEMA_VERSION}, "):
@@ -370,14 +370,14 @@ def test_no_room_for_a_copy_ends_it_before_the_first_piece(play: Callable[[Story
 def test_a_member_that_cannot_give_a_copy_now_is_asked_again_for_so_long(
     play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(copies, "MAX_COPIES", 0)
+    monkeypatch.setattr(snapshot_server, "MAX_COPIES", 0)
 
     async def story(giver: Giver, taker: Taker) -> None:
         for patience_s in (0.0, 0.05):
             with pytest.raises(PeerCallError) as full:
                 await taker.fetch(patience_s=patience_s)
             assert full.value.code is Code.RESOURCE_EXHAUSTED
-        asyncio.get_running_loop().call_later(0.05, monkeypatch.setattr, copies, "MAX_COPIES", 1)
+        asyncio.get_running_loop().call_later(0.05, monkeypatch.setattr, snapshot_server, "MAX_COPIES", 1)
         await taker.fetch(patience_s=10.0)
         assert taker.content == await giver.whole()
 

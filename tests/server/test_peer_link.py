@@ -11,9 +11,9 @@ from server_support import FakeLoop
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code
-from raftkv.server.peers import Link, Refused, RefusedAsRemoved
-from raftkv.server.peers import link as module
-from raftkv.server.peers import protocol as p
+from raftkv.server.transport import Link, Refused, RefusedAsRemoved
+from raftkv.server.transport import link as module
+from raftkv.server.transport import protocol as p
 from raftkv.version import FIRST_CLUSTER_VERSION
 
 HEARTBEAT = Message(MessageType.HEARTBEAT, PEER, sender=ME, term=2)

@@ -8,10 +8,10 @@ import pytest
 from peers_support import ME, MINE
 from server_support import FakeLoop
 
-from raftkv.membership import Member
 from raftkv.raft import ConfState, Message, MessageType, Snapshot
-from raftkv.server.peers import Links
-from raftkv.server.peers import links as module
+from raftkv.server.transport import Links
+from raftkv.server.transport import links as module
+from raftkv.state.membership import Member
 
 
 class FakeLink:

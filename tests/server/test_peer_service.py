@@ -22,16 +22,16 @@ from peers_support import (
     peer_service,
 )
 
-from raftkv.membership import Member
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Entry, Message, MessageType, Snapshot
+from raftkv.raft.codec import WireError
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import build_routes
-from raftkv.server.peers import Identity
-from raftkv.server.peers import protocol as p
-from raftkv.server.peers.protocol import seal, unseal
-from raftkv.server.peers.transfers import MAX_MEMBERS
-from raftkv.wire import WireError
+from raftkv.server.transport import Identity
+from raftkv.server.transport import protocol as p
+from raftkv.server.transport.protocol import seal, unseal
+from raftkv.server.transport.transfers import MAX_MEMBERS
+from raftkv.state.membership import Member
 
 
 class FakeCopies:

@@ -12,11 +12,11 @@ from helpers.certificates import Authority
 from peers_support import ME, PEER, PEERS, FakeHost, no_inspection, peer_service
 from trio_support import until
 
-from raftkv.api.serving import Purpose, Serving, bind
+from raftkv.api.listeners import Purpose, Serving, bind
 from raftkv.config import load
 from raftkv.raft import Entry, Message, MessageType
-from raftkv.server.peers import Link
 from raftkv.server.security.tls import load_tls
+from raftkv.server.transport import Link
 
 ENTRY_BYTES = 65 << 20
 """More than other connections may leave incomplete."""

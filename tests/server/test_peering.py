@@ -14,16 +14,16 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.api.errors import status_of
-from raftkv.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.config import load
-from raftkv.membership import Member
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
 from raftkv.server.cluster import divergence
 from raftkv.server.errors import DataForgotten, Removed, TimedOutByLeaderFailure
-from raftkv.server.peers import Refused, RefusedAsRemoved, RefusedByCluster, RefusedWithOtherData
+from raftkv.server.transport import Refused, RefusedAsRemoved, RefusedByCluster, RefusedWithOtherData
+from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
+from raftkv.state.membership import Member
 
 TERM = 7
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Response
-from raftkv.membership import LearnerNotReady, Member, MemberNotFound
 from raftkv.server.cluster import promotions as module
 from raftkv.server.cluster.promotions import ANSWER_S, LOOK_EVERY_S, TRY_AGAIN_S, Promotions
 from raftkv.server.errors import NotLeader, Stopped, TooManyRequests
+from raftkv.state.apply import Response
+from raftkv.state.membership import LearnerNotReady, Member, MemberNotFound
 
 VOTER, LEARNER, UNSTARTED = 1, 4, 5
 DONE = Response(0, b"members")

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.apply import ITEM_BYTES, Kind, decode_batch
 from raftkv.server.consensus import proposals as module
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, MAX_QUEUED, MAX_QUEUED_BYTES, Proposals
 from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import ITEM_BYTES, Kind, decode_batch
 
 pytestmark = pytest.mark.sources
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Kind, Response
-from raftkv.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.errors import DataForgotten, ProposalLost, Removed, RequestTimedOut, Stopped
+from raftkv.state.apply import Kind, Response
+from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.version import PROTOCOL_VERSION
 
 ME, OTHER = 1, 2

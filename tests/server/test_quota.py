@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.backend import NoSpaceError
-from raftkv.server.upkeep.quota import AHEAD_BYTES, RELIEF_BYTES, Quota
+from raftkv.server.maintenance.quota import AHEAD_BYTES, RELIEF_BYTES, Quota
+from raftkv.storage.backend import NoSpaceError
 
 
 class Disk:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.server.startup.readiness import ELECTIONS, Readiness
+from raftkv.server.bootstrap.readiness import ELECTIONS, Readiness
 
 
 class Scene:

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from ready_loop_support import ME, Scene, take_the_disk
 
-from raftkv.apply import Kind, encode_batch
 from raftkv.raft import Entry, Message, MessageType
-from raftkv.server.consensus import batching
+from raftkv.server.consensus import batcher
+from raftkv.state.apply import Kind, encode_batch
 
 pytestmark = pytest.mark.sources
 
@@ -56,7 +56,7 @@ def test_an_idle_loop_does_not_wake_itself(scene: Scene) -> None:
 
 
 def test_one_turn_takes_a_bounded_part_of_the_queue(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batching, "MAX_PROPOSED_BYTES", 1)
+    monkeypatch.setattr(batcher, "MAX_PROPOSED_BYTES", 1)
     monkeypatch.setattr("raftkv.server.consensus.proposals.MAX_ENTRY_BYTES", 1)
     scene.propose(b"a", b"b")
     assert scene.story == [("stage", [[b"a"]])]

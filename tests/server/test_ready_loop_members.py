@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 from ready_loop_support import ME, Scene, take_the_disk
 
-from raftkv.apply import Kind, decode_batch, encode_batch
 from raftkv.raft import ConfState, Entry, EntryType, Message, MessageType, Snapshot
-from raftkv.server.consensus import apply_queue, batching
+from raftkv.server.consensus import apply_queue, batcher
+from raftkv.state.apply import Kind, decode_batch, encode_batch
 
 pytestmark = pytest.mark.sources
 
@@ -185,7 +185,7 @@ def test_near_a_quorum_batches_gather_while_one_is_on_its_way(leader: Scene) -> 
 
 
 def test_far_from_a_quorum_the_way_is_kept_filled(leader: Scene) -> None:
-    leader.rtt_s = 2.5 * batching.RTT_PER_BATCH_S
+    leader.rtt_s = 2.5 * batcher.RTT_PER_BATCH_S
     leader.batcher.on_tick(leader.loop.time())
     for text in (b"a", b"b", b"c", b"d"):
         leader.propose(text)

@@ -18,19 +18,19 @@ import pytest
 from helpers.stopped_member import booted, close
 from peers_support import no_inspection, peer_service
 
-from raftkv.apply import Kind, encode_batch
 from raftkv.config import Config, StartError, load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, HardState
+from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
-from raftkv.server.offline.rebuild import Rebuilt, must_restart, rebuild
-from raftkv.server.peers import Copies, Identity
-from raftkv.server.peers.copies import IDLE_S
-from raftkv.server.startup.bootstrap import Booted, DirectoryLock, boot
-from raftkv.wal import LogPosition, Wal, WalContents
-from raftkv.wire import encode_conf_state
+from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
+from raftkv.server.transport import Copies, Identity
+from raftkv.server.transport.snapshot_server import IDLE_S
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.storage.wal import LogPosition, Wal, WalContents
+from raftkv.tools.snapshot.rebuild import Rebuilt, must_restart, rebuild
 
 OURS, PEER = "m1", "m2"
 PORTS: Final = {OURS: 1, PEER: 2}
@@ -381,7 +381,7 @@ def test_no_room_for_the_copy(directories: tuple[Path, Path], monkeypatch: pytes
     async def scenario() -> None:
         async with serving(peers) as peer:
             with monkeypatch.context() as full:
-                full.setattr("raftkv.backend.copies.received.os.posix_fallocate", _no_space)
+                full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", _no_space)
                 await rebuild(ours, ours / "member" / "wal", peer.url)
 
     with pytest.raises(StartError, match=r"no room for a copy of .* Make room on the disk"):
@@ -395,10 +395,10 @@ def _no_space(_fd: int, _offset: int, _size: int) -> None:
 
 # --- crashes ----------------------------------------------------------------------------------------------------------
 
-FINISH = "raftkv.backend.copies.received:ReceivedStore.finish"
-RECORD = "raftkv.server.offline.rebuild:_Rebuild._restart_log"
-INSTALL = "raftkv.server.offline.rebuild:install"
-SWAP = "raftkv.backend.durability.datadir:finish_swap"
+FINISH = "raftkv.storage.backend.snapshot.received:ReceivedStore.finish"
+RECORD = "raftkv.tools.snapshot.rebuild:_Rebuild._restart_log"
+INSTALL = "raftkv.tools.snapshot.rebuild:install"
+SWAP = "raftkv.storage.backend.durability.datadir:finish_swap"
 
 _DIES_AT = """
 import importlib, os, sys

@@ -11,19 +11,6 @@ from unittest.mock import patch
 import pytest
 from server_support import FakeLoop, raft_node
 
-from raftkv.apply import MemberChange, Response, encode_member_change
-from raftkv.backend import Backend
-from raftkv.membership import (
-    LearnerNotReady,
-    Member,
-    MemberNotFound,
-    MemberNotLearner,
-    Members,
-    NotEnoughStarted,
-    PeerURLExists,
-    TooManyLearners,
-    UnhealthyCluster,
-)
 from raftkv.raft import (
     ConfChange,
     ConfChangeType,
@@ -37,6 +24,19 @@ from raftkv.raft import (
 from raftkv.server.cluster import reconfiguration as module
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.errors import NotLeader, ProposalLost, Stopped, TooManyRequests
+from raftkv.state.apply import MemberChange, Response, encode_member_change
+from raftkv.state.membership import (
+    LearnerNotReady,
+    Member,
+    MemberNotFound,
+    MemberNotLearner,
+    Members,
+    NotEnoughStarted,
+    PeerURLExists,
+    TooManyLearners,
+    UnhealthyCluster,
+)
+from raftkv.storage.backend import Backend
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
 FIRST = 1000

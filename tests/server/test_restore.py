@@ -16,19 +16,19 @@ from backup_support import LEASE, NAMES, config, dump_backend, dump_file, live, 
 from helpers.stopped_member import booted
 from helpers.store_check import check
 
-from raftkv.apply import encode_batch
-from raftkv.backend import DamagedError, Meta, NoSpaceError, last_applied
-from raftkv.backend.copies.snapshot_file import open_snapshot
-from raftkv.backend.schema import unpack_consistent_index
 from raftkv.config import ConfigError, StartError
-from raftkv.mvcc import CompactedError
 from raftkv.raft import ConfState, Entry
-from raftkv.server.offline.backup import save_offline, snapshot_status
-from raftkv.server.offline.restore import Restored, restore
-from raftkv.server.startup.bootstrap import Booted, boot
-from raftkv.server.startup.joining import found_cluster
-from raftkv.wal import LogPosition
-from raftkv.wire import decode_conf_state
+from raftkv.raft.codec import decode_conf_state
+from raftkv.server.bootstrap.data_dir import Booted, boot
+from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.state.apply import encode_batch
+from raftkv.state.mvcc import CompactedError
+from raftkv.storage.backend import DamagedError, Meta, NoSpaceError, last_applied
+from raftkv.storage.backend.schema import unpack_consistent_index
+from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
+from raftkv.storage.wal import LogPosition
+from raftkv.tools.snapshot.restore import Restored, restore
+from raftkv.tools.snapshot.save import save_offline, snapshot_status
 
 PAGE_BYTES = 4096
 REVISION = 1 + 100 + 3
@@ -263,7 +263,7 @@ def test_a_failure_leaves_an_existing_log_directory_as_it_was(
         raise KeyboardInterrupt
 
     (directory / "wal" / "lost+found").mkdir(parents=True)
-    monkeypatch.setattr("raftkv.server.offline.restore._Directory.give_to_owner", interrupted)
+    monkeypatch.setattr("raftkv.tools.snapshot.restore._Directory.give_to_owner", interrupted)
     with pytest.raises(KeyboardInterrupt):
         restore(config(directory / "m1", wal_dir=directory / "wal"), snapshot)
     assert [path.name for path in (directory / "wal").iterdir()] == ["lost+found"]
@@ -361,7 +361,7 @@ def test_a_full_disk_leaves_nothing(directory: Path, snapshot: Path, monkeypatch
     copy_bytes = open_snapshot(snapshot).size_bytes
     wal_dir = directory / "wal"
     with monkeypatch.context() as full:
-        full.setattr("raftkv.backend.copies.received.os.posix_fallocate", no_space)
+        full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", no_space)
         with pytest.raises(NoSpaceError, match="no room for a copy"):
             restore(config(directory / "m1", wal_dir=wal_dir), snapshot)
     assert not (directory / "m1").exists()
@@ -377,7 +377,7 @@ def test_a_log_that_cannot_be_made_leaves_nothing(
 
     wal_dir = directory / "wal"
     with monkeypatch.context() as patch:
-        patch.setattr("raftkv.wal.wal.Wal._begin_segment", interrupted)
+        patch.setattr("raftkv.storage.wal.wal.Wal._begin_segment", interrupted)
         with pytest.raises(KeyboardInterrupt):
             restore(config(directory / "m1", wal_dir=wal_dir), snapshot)
     assert not (directory / "m1").exists()
@@ -438,15 +438,15 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
 @pytest.mark.parametrize(
     "where",
     [
-        "raftkv.server.offline.restore:copy_store",
-        "raftkv.server.offline.restore:ReceivedStore.write",
-        "raftkv.server.offline.restore:ReceivedStore.finish",
-        "raftkv.server.offline.restore:install",
-        "raftkv.server.offline.restore:own_store",
-        "raftkv.server.offline.restore:_replace_members",
-        "raftkv.server.offline.restore:_Directory.make_wal_dir",
-        "raftkv.server.offline.restore:Wal.create",
-        "raftkv.wal.wal:Wal._begin_segment",
+        "raftkv.tools.snapshot.restore:copy_store",
+        "raftkv.tools.snapshot.restore:ReceivedStore.write",
+        "raftkv.tools.snapshot.restore:ReceivedStore.finish",
+        "raftkv.tools.snapshot.restore:install",
+        "raftkv.tools.snapshot.restore:own_store",
+        "raftkv.tools.snapshot.restore:_replace_members",
+        "raftkv.tools.snapshot.restore:_Directory.make_wal_dir",
+        "raftkv.tools.snapshot.restore:Wal.create",
+        "raftkv.storage.wal.wal:Wal._begin_segment",
     ],
 )
 def test_death_on_the_way_leaves_nothing_that_starts(where: str, directory: Path, snapshot: Path) -> None:
@@ -475,7 +475,7 @@ def test_death_behind_the_last_step(directory: Path, snapshot: Path) -> None:
     settings = config(directory / "m1")
     argv = [str(snapshot), f"--data-dir={settings.data_dir}", "--name=m1"]
     argv.append("--initial-advertise-peer-urls=http://127.0.0.1:8000")
-    where = "raftkv.server.offline.restore:_Directory.release"
+    where = "raftkv.tools.snapshot.restore:_Directory.release"
     done = subprocess.run([sys.executable, "-c", _DIES_AT, where, *argv], check=False, timeout=60)
     assert done.returncode == 99
     with booted(settings) as member:

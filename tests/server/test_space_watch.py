@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import NOSPACE, Kind, Response
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.server.upkeep.space_watch import INTERVAL_S, SpaceWatch
+from raftkv.server.maintenance.space_watch import INTERVAL_S, SpaceWatch
+from raftkv.state.apply import NOSPACE, Kind, Response
 
 ME = 7
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftkv.config import Config, StartError, load
-from raftkv.server.startup.joining import found_cluster
-from raftkv.server.startup.srv_records import NoRecordsError, Record, look_up, members_by_srv
+from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.server.bootstrap.srv_records import NoRecordsError, Record, look_up, members_by_srv
 
 PLAIN, SECURE = "_etcd-server._tcp.example.test", "_etcd-server-ssl._tcp.example.test"
 THREE = [Record(0, f"n{number}.example.test", 2380) for number in (3, 1, 2)]

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from raftkv.apply import Kind, decode_batch
 from raftkv.pb import peer_pb2
 from raftkv.raft import ProposalDropped
 from raftkv.server.consensus import time_marks as module
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.time_marks import PATIENCE_S, TimeMarks
+from raftkv.state.apply import Kind, decode_batch
 
 NOON_S = 1_800_000_000
 ME = 1

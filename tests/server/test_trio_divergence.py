@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from trio_support import Seat, Trio, play, until
 
-from raftkv.apply import CORRUPT, CorruptAlarm
-from raftkv.mvcc.writer import Writer
 from raftkv.server.errors import Diverged
+from raftkv.state.apply import CORRUPT, CorruptAlarm
+from raftkv.state.mvcc.writer import Writer
 
 
 def alter(seat: Seat) -> int:

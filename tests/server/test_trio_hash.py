@@ -6,9 +6,9 @@ from pathlib import Path
 
 from trio_support import Seat, Trio, play, until
 
-from raftkv.apply import NOSPACE, Kind
-from raftkv.apply.store_hash import hash_store
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import NOSPACE, Kind
+from raftkv.state.apply.store_hash import hash_store
 from raftkv.steps import run_to_end
 
 

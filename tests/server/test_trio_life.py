@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from trio_support import Seat, Trio, play, until
 
-from raftkv.apply import Kind
-from raftkv.mvcc import CompactedError, FutureRevisionError
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY, Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.server.errors import NotLeader, Stopped
-from raftkv.server.peers import link
+from raftkv.server.transport import link
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import CompactedError, FutureRevisionError
 
 
 def test_any_member_takes_writes_and_reads_what_any_took(tmp_path: Path) -> None:

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 from trio_support import Seat, Trio, play, until
 
-from raftkv.apply import Kind
-from raftkv.mvcc import writer
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Message, MessageType
 from raftkv.server.consensus import apply_queue
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import writer
 from raftkv.steps import Steps
 
 KEYS = [b"k%02d" % number for number in range(20)]

@@ -16,17 +16,17 @@ from typing import Any
 import pytest
 from trio_support import PATIENCE_S, Seat, Trio, play, until
 
-from raftkv.apply import Kind
-from raftkv.backend import TooManyPinsError
 from raftkv.config import StartError
-from raftkv.membership import LearnerNotReady, MemberNotFound, MemberNotLearner, PeerURLExists
-from raftkv.mvcc.watch import EventBatch, Watcher
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal
 from raftkv.server.errors import DataForgotten, Forwarded, Removed
-from raftkv.server.peers import links as links_module
-from raftkv.server.upkeep.defragment import DefragmentRefused
+from raftkv.server.maintenance.defragment import DefragmentRefused
+from raftkv.server.transport import links as links_module
+from raftkv.state.apply import Kind
+from raftkv.state.membership import LearnerNotReady, MemberNotFound, MemberNotLearner, PeerURLExists
+from raftkv.state.mvcc.watch import EventBatch, Watcher
+from raftkv.storage.backend import TooManyPinsError
 
 HEARTBEAT = MessageType.HEARTBEAT
 SHORT_LOG = "--snapshot-catchup-entries=5"

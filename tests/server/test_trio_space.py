@@ -9,8 +9,8 @@ from random import randbytes
 import pytest
 from trio_support import Seat, Trio, play, until
 
-from raftkv.apply import NOSPACE, Kind, NoSpaceAlarm
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
 
 
 def test_a_follower_over_its_own_quota_raises_its_alarm(tmp_path: Path) -> None:

@@ -17,15 +17,15 @@ from helpers import async_waiting
 from peers_support import no_inspection
 
 from raftkv.api.errors import status_of
-from raftkv.apply import Kind
 from raftkv.config import load
-from raftkv.membership import Member
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server import Node, boot, find_founding
-from raftkv.server.peers.link import PEER_LIMITS
+from raftkv.server.transport.link import PEER_LIMITS
+from raftkv.state.apply import Kind
+from raftkv.state.membership import Member
 
 PATIENCE_S: Final = 20.0
 SETTINGS: Final = (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from chaos.access import password_of
-from chaos.admin import ROOT
+from chaos.harness.access import password_of
+from chaos.harness.admin import ROOT
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 

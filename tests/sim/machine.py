@@ -223,7 +223,7 @@ class Machine:
             self.world.complaints.append(f"{self.name} {how}: {text}")
 
     async def _serve(self, process: Process) -> None:
-        """As `raftkv.api.member`, without its sockets and pages."""
+        """As `raftkv.daemon`, without its sockets and pages."""
         loop = asyncio.get_running_loop()
         config = self.config()
         founding = None if config.has_data() else await find_founding(config)

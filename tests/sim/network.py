@@ -15,7 +15,7 @@ from raftkv.raft import MessageType
 from raftkv.rpc.channel import ChannelState, settle_call
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind, Routes
-from raftkv.server.peers import Link
+from raftkv.server.transport import Link
 
 if TYPE_CHECKING:
     import asyncio
@@ -196,7 +196,7 @@ class Connection:
 
 
 class ClientCall:
-    """`raftkv.rpc.calls.client_call.StreamCall`, and unary calls too."""
+    """`raftkv.rpc.grpc.client_call.StreamCall`, and unary calls too."""
 
     __slots__ = ("_channel", "_client", "_ended", "_first", "_timer", "queued_bytes")
 

@@ -9,8 +9,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.backend.lmdb_file import parse_metas
-from raftkv.server.offline.restore import Restored, restore
+from raftkv.storage.backend.lmdb_file import parse_metas
+from raftkv.tools.snapshot.restore import Restored, restore
 
 if TYPE_CHECKING:
     from sim.machine import Machine

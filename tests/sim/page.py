@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.revision import version_of_checkout
-from chaos.record import split
+from chaos.report.record import split
 from sim.bugs import Bug
 from sim.record import Record, Run
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from helpers import store_check
 
-from raftkv.backend.space.reservation import Room
 from raftkv.raft import Message, MessageType
-from raftkv.server.peers.protocol import unseal
-from raftkv.wal.reader import LogReader
+from raftkv.server.transport.protocol import unseal
+from raftkv.storage.backend.space.reservation import Room
+from raftkv.storage.wal.reader import LogReader
 from sim.laws import Broken
 from sim.replacement import replaced
 

@@ -18,7 +18,7 @@ from sim.simulation import Outcome
 ROOT: Final = Path(__file__).parents[2]
 DIRECTORY: Final = ROOT / "build" / "sim"
 _SOURCES: Final = ("raftkv", "chaos", "tests/sim")
-_NEVER_RUN: Final = ("raftkv/cli/", "raftkv/backup/", "raftkv/testing/")
+_NEVER_RUN: Final = ("raftkv/cli/", "raftkv/tools/backup/", "raftkv/testing/")
 """No run loads modules of these."""
 _REPORTING: Final = tuple(f"tests/sim/{name}.py" for name in ("__main__", "page", "record", "runner", "story"))
 """What counts, repeats and describes runs."""

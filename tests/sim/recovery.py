@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client import EtcdError
-from raftkv.server.offline.backup import save_offline
-from raftkv.server.offline.rebuild import rebuild
-from raftkv.server.offline.restore import restore
+from raftkv.tools.snapshot.rebuild import rebuild
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import save_offline
 from sim.laws import Broken
 
 if TYPE_CHECKING:

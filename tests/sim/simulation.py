@@ -15,11 +15,11 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from chaos import aftermath, history
-from chaos.access import VISITOR, make_users, password_of
-from chaos.admin import ROOT, Admin
-from chaos.checkers import revisions
+from chaos import history
+from chaos.checkers import aftermath, revisions
 from chaos.checkers.verdict import Result
+from chaos.harness.access import VISITOR, make_users, password_of
+from chaos.harness.admin import ROOT, Admin
 from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
 from sim import faults, system

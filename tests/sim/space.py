@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv.wal.reader import data_end
+from raftkv.storage.wal.reader import data_end
 
 BLOCK: Final = 4096
 

@@ -10,16 +10,16 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from chaos.workloads import base, watch
-from raftkv.backend.space import map_size, reservation
-from raftkv.client._io import connecting
-from raftkv.lease import Lessor
-from raftkv.membership import checks
-from raftkv.mvcc import pages, scan, writer
-from raftkv.mvcc.watch import catchup
+from raftkv.client._io import dial
 from raftkv.server.consensus import apply_queue
-from raftkv.server.peers import link
-from raftkv.server.upkeep import checkpoints, free_memory, watch_catchup
-from raftkv.wal import Wal, files, wal
+from raftkv.server.maintenance import checkpoints, free_memory, watch_catchup
+from raftkv.server.transport import link
+from raftkv.state.lease import Lessor
+from raftkv.state.membership import checks
+from raftkv.state.mvcc import pages, scan, writer
+from raftkv.state.mvcc.watch import catchup
+from raftkv.storage.backend.space import map_size, reservation
+from raftkv.storage.wal import Wal, files, wal
 from sim.network import Channel
 from sim.replacement import replaced
 from sim.system import running
@@ -45,7 +45,7 @@ def network_of(network: Network) -> dict[object, object]:
 
     return {
         link.peer_channel: peer_channel,
-        connecting.open_channel: client_channel,
+        dial.open_channel: client_channel,
         map_size.choose_map_size: lambda *_: MAP_BYTES,
     }
 

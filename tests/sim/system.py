@@ -28,9 +28,9 @@ import bcrypt
 import lmdb
 from greenlet import GreenletExit
 
-from raftkv.backend.copies import child_process
-from raftkv.compiled import IS_COMPILED
-from raftkv.wal import KernelSync
+from raftkv.storage.backend.snapshot import child_process
+from raftkv.storage.wal import KernelSync
+from raftkv.system.compiled import IS_COMPILED
 from sim.replacement import Replacement, replaced
 from sim.world import Thread
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.compiled import IS_COMPILED
+from raftkv.system.compiled import IS_COMPILED
 from sim import bugs, kept, page
 from sim.disk import Disk
 from sim.machine import Machine

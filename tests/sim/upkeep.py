@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from chaos.admin import ROOT
+from chaos.harness.admin import ROOT
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import RpcError
 from sim.clients import PASSWORD

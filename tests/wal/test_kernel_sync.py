@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import Entry, HardState
-from raftkv.wal import KernelSync, Wal, WalIoError
+from raftkv.storage.wal import KernelSync, Wal, WalIoError
 
 
 @pytest.fixture

@@ -25,8 +25,17 @@ from wal_support import (
 )
 
 from raftkv.raft import HardState
-from raftkv.wal import LogPosition, Wal, WalContents, WalCorruptError, WalIoError, WalMissingError, files, verify
-from raftkv.wal.reader import LogReader
+from raftkv.storage.wal import (
+    LogPosition,
+    Wal,
+    WalContents,
+    WalCorruptError,
+    WalIoError,
+    WalMissingError,
+    files,
+    verify,
+)
+from raftkv.storage.wal.reader import LogReader
 
 
 class Life:

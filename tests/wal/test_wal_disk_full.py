@@ -13,8 +13,8 @@ import pytest
 from wal_support import SEGMENT_BYTES, create, entry, flip, read, reopen, save, segments
 
 from raftkv.raft import HardState
-from raftkv.wal import WalFullError, WalIoError
-from raftkv.wal import wal as wal_module
+from raftkv.storage.wal import WalFullError, WalIoError
+from raftkv.storage.wal import wal as wal_module
 
 
 @contextmanager

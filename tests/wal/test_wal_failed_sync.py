@@ -12,7 +12,7 @@ from simulated_disk import SimulatedDisk
 from wal_support import abandon, create, entries, entry, read, reopen, save, segments
 
 from raftkv.raft import HardState
-from raftkv.wal import WalIoError
+from raftkv.storage.wal import WalIoError
 
 SEEDS = range(8)
 """Each loses other sectors of a failed sync."""

@@ -9,7 +9,7 @@ import pytest
 from wal_support import abandon, create, entry, read, reopen, save, segments
 
 from raftkv.raft import Entry
-from raftkv.wal import Wal, files
+from raftkv.storage.wal import Wal, files
 
 FIRST_BYTES = 1024
 LARGEST_BYTES = 8192

@@ -22,7 +22,7 @@ from wal_support import (
 )
 
 from raftkv.raft import EntryType, HardState
-from raftkv.wal import (
+from raftkv.storage.wal import (
     LogPosition,
     Wal,
     WalCorruptError,
@@ -32,7 +32,7 @@ from raftkv.wal import (
     WalMissingError,
     verify,
 )
-from raftkv.wal import wal as wal_module
+from raftkv.storage.wal import wal as wal_module
 
 
 @pytest.fixture

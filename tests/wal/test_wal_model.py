@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from wal_support import LogModel, abandon, create, entries, reopen
 
 from raftkv.raft import HardState
-from raftkv.wal import LogPosition
+from raftkv.storage.wal import LogPosition
 
 
 class LogBesideList(RuleBasedStateMachine):

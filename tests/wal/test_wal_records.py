@@ -4,11 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv import wire
-from raftkv.raft import Entry, EntryType, HardState
-from raftkv.wal import LogPosition
-from raftkv.wal import records as r
-from raftkv.wal.reader import data_end
+from raftkv.raft import Entry, EntryType, HardState, codec
+from raftkv.storage.wal import LogPosition
+from raftkv.storage.wal import records as r
+from raftkv.storage.wal.reader import data_end
 
 u64 = st.integers(0, 2**64 - 1)
 u32 = st.integers(0, 2**32 - 1)
@@ -52,7 +51,7 @@ def test_random_payload_is_decoded_or_refused(payload: bytes) -> None:
         b"\x03\x00",
         r.encode_unit(None, [Entry(1, 5)])[:-1],
         r.encode_unit(None, [Entry(1, 5), Entry(1, 7)]),
-        b"\x01" + wire.encode_entries([]),
+        b"\x01" + codec.encode_entries([]),
     ],
     ids=["unknown record", "short hard state", "short snapshot", "short entry", "gap", "no entries"],
 )

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from raftkv.raft import Entry, EntryType, HardState
-from raftkv.wal import LogPosition, Wal, WalContents
+from raftkv.storage.wal import LogPosition, Wal, WalContents
 
 SEGMENT_BYTES = 4096
 METADATA = b"node 1 of cluster 2"

@@ -18,7 +18,7 @@ from raftkv.raft import (
     MessageType,
     Snapshot,
 )
-from raftkv.wire import (
+from raftkv.raft.codec import (
     WireError,
     decode_conf_state,
     decode_entries,

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.audit.link import Link, Message
 from raftkv.api.audit.subprocesses import END_TIMEOUT_S, own_python, wait_for
 from raftkv.api.audit.writer import LOST, RECORDS, STDOUT
-from raftkv.config.errors import StartError
-from raftkv.config.remedies import remedy_for
+from raftkv.errors import StartError
+from raftkv.system.remedies import remedy_for
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Record

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftkv.api.audit.subprocesses import own_python
-from raftkv.config.logfile import backups_of
+from raftkv.observability.logging.files import backups_of
 
 _GZIP: Final = b"\x1f\x8b"
 _REVOKE: Final = "LeaseRevoke"

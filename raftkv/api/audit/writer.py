@@ -15,9 +15,9 @@ from time import time
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.audit.link import Link, Message
-from raftkv.config.logfile import RotatingFile
-from raftkv.config.logoutput import LogOutput, StreamOutput
 from raftkv.config.model import LogRotation
+from raftkv.observability.logging.files import RotatingFile
+from raftkv.observability.logging.output import LogOutput, StreamOutput
 from raftkv.pb.responses import revision_of
 from raftkv.rpc.codes import Code
 

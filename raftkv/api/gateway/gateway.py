@@ -25,18 +25,18 @@ from raftkv.api.gateway.call import (
 )
 from raftkv.api.gateway.forms import MalformedJSON, decode_text, next_value
 from raftkv.api.gateway.paths import BINDINGS, Binding, in_text
-from raftkv.rpc.calls.grpc_protocol import message_too_large, parse_timeout
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.grpc.protocol import message_too_large, parse_timeout
 from raftkv.rpc.service import MethodKind, StreamHandler, StreamReceiver, UnaryHandler
 
 if TYPE_CHECKING:
     import asyncio
 
-    from raftkv.auth import AuthStore
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import Stats
     from raftkv.server.scheduler import Scheduler
+    from raftkv.state.auth import AuthStore
 
 PREFIXES: Final = ("/v3/", "/v3beta/")
 _OLD_PREFIX: Final = "/v3beta/"

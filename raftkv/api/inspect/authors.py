@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Spawn
     from raftkv.api.inspect.relay import Relay
     from raftkv.config.model import AuditConfig
-    from raftkv.membership import Members
     from raftkv.rpc.service import Call
+    from raftkv.state.membership import Members
 
 AUTHORS: Final = "Authors"
 TIMEOUT_S: Final = 20.0

@@ -10,8 +10,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, refuse
-from raftkv.checkup.commands import COMPOSE, Caller, supervisor_of
-from raftkv.checkup.figures import (
+from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
+from raftkv.observability.health.findings import Finding, findings
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.readings import (
     certificate_end_s,
     entries_behind,
     quota_bytes,
@@ -20,18 +22,16 @@ from raftkv.checkup.figures import (
     used_bytes,
     version_of,
 )
-from raftkv.checkup.findings import Finding, findings
-from raftkv.checkup.metrics import Metrics
-from raftkv.checkup.verdict import LEVEL_NAMES, level_of, state_of, verdict
-from raftkv.checkup.view import Answer, Pages, Seen, View, view_of
+from raftkv.observability.health.summary import LEVEL_NAMES, level_of, state_of, verdict
+from raftkv.observability.health.view import Answer, Pages, Seen, View, view_of
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler
     from raftkv.api.inspect.relay import Relay
-    from raftkv.membership import Members
     from raftkv.rpc.service import Call
+    from raftkv.state.membership import Members
 
 _log = logging.getLogger(__name__)
 

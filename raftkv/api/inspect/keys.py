@@ -8,27 +8,27 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import EMPTY_KEY, refuse
 from raftkv.api.inspect.task import start_inspection
-from raftkv.backend.schema import unpack_revision
-from raftkv.decoding.objects import last_manager
-from raftkv.decoding.secrets import Mask
-from raftkv.decoding.text import readable
-from raftkv.mvcc import times
-from raftkv.mvcc.children import list_children
-from raftkv.mvcc.frames import parse_event
-from raftkv.mvcc.records import event_at, revisions_of
-from raftkv.mvcc.watch.range_index import prefix_end
+from raftkv.display.kube.objects import last_manager
+from raftkv.display.kube.secrets import Mask
+from raftkv.display.text import readable
 from raftkv.pb import inspect_pb2, kv_pb2
 from raftkv.server.scheduler import Signal
+from raftkv.state.mvcc import times
+from raftkv.state.mvcc.children import list_children
+from raftkv.state.mvcc.codec import parse_event
+from raftkv.state.mvcc.records import event_at, revisions_of
+from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.storage.backend.schema import unpack_revision
 
 if TYPE_CHECKING:
     import asyncio
 
     from raftkv.api.context import ApiContext
-    from raftkv.backend import Backend
-    from raftkv.mvcc import Store
     from raftkv.rpc.service import Call
     from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.state.mvcc import Store
     from raftkv.steps import Steps
+    from raftkv.storage.backend import Backend
 
 CHILDREN: Final = 500
 MOST_CHILDREN: Final = 5000

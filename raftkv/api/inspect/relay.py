@@ -10,15 +10,15 @@ from math import isfinite
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import MEMBER_NOT_FOUND, Status, refuse
-from raftkv.checkup.view import EARLIER
+from raftkv.observability.health.view import EARLIER
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.peers.protocol import INSPECT
+from raftkv.server.transport.protocol import INSPECT
 
 if TYPE_CHECKING:
     from raftkv.api.context import Handler
     from raftkv.rpc.service import Call
-    from raftkv.server.peers import Links
+    from raftkv.server.transport import Links
 
 TIMEOUT_S: Final = 3.0
 """For answers that need no time. A member that is down should not hold up the others."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api.http.member_page import describe
 from raftkv.api.inspect.authors import AUTHORS, Authors
 from raftkv.api.inspect.cluster import REPORT, ClusterCheck, MetricsExcerpt
 from raftkv.api.inspect.keys import Keys
@@ -13,7 +14,6 @@ from raftkv.api.inspect.requests import Requests
 from raftkv.api.inspect.settings import Settings
 from raftkv.api.inspect.usage import Usage
 from raftkv.api.inspect.watchers import Watchers
-from raftkv.api.pages.member_page import describe
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from raftkv.auth import AuthError
 from raftkv.config.shared import redacted
 from raftkv.pb import inspect_pb2
+from raftkv.state.auth import AuthError
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, refuse
 from raftkv.api.inspect.task import start_inspection
-from raftkv.mvcc.usage import MOST_PREFIXES, TooManyPrefixesError, count_usage
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
+from raftkv.state.mvcc.usage import MOST_PREFIXES, TooManyPrefixesError, count_usage
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
-    from raftkv.backend import Backend
     from raftkv.rpc.service import Call
     from raftkv.server.scheduler import Scheduler
     from raftkv.steps import Steps
+    from raftkv.storage.backend import Backend
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
 _TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MOST_PREFIXES} prefixes: ask for less depth")

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api.grpc.watch import WatchStream
 from raftkv.api.inspect.task import start_inspection
-from raftkv.api.watch import WatchStream
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
-    from raftkv.mvcc.watch import Watcher, WatchHub
     from raftkv.rpc.service import Call
     from raftkv.server.scheduler import Scheduler
+    from raftkv.state.mvcc.watch import Watcher, WatchHub
     from raftkv.steps import Steps
 
 SLICE_WATCHERS: Final = 1000

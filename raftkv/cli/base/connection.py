@@ -106,7 +106,7 @@ def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:
 
 def _discovered(given: Given) -> tuple[str, ...]:
     # Imported late: it loads parts of the server, and few use it.
-    from raftkv.server.startup.srv_records import NoRecordsError, look_up
+    from raftkv.server.bootstrap.srv_records import NoRecordsError, look_up
 
     domain = given["discovery-srv"]
     suffix = f"-{given['discovery-srv-name']}" if given["discovery-srv-name"] else ""

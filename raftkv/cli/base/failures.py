@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from raftkv.cli.command import error_text
-from raftkv.config.errors import StartError
+from raftkv.errors import StartError
 
 EXIT_FAILED: Final = 1
 EXIT_BAD_CONNECTION: Final = 2

@@ -11,8 +11,8 @@ from raftkv.cli.base.connection import SHARED
 from raftkv.cli.base.failures import VerbError
 from raftkv.cli.base.flags import Flag, Given, first_argument, read
 from raftkv.cli.command import Command
-from raftkv.cli.verbs.tables import KV, VERBS
-from raftkv.cli.verbs.verb import Group, Verb, flags_of
+from raftkv.cli.commands.tables import KV, VERBS
+from raftkv.cli.commands.verb import Group, Verb, flags_of
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser
@@ -145,7 +145,7 @@ def _of_command(commands: Mapping[str, Command], name: str, before: Sequence[str
 def _parser(name: str) -> Parser:
     import importlib
 
-    module = importlib.import_module(f"raftkv.cli.{name}")
+    module = importlib.import_module(f"raftkv.cli.commands.{name}")
     parser: Parser = module.make_parser()
     return parser
 

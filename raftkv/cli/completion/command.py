@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.cli.command import EXIT_OK, Command
 from raftkv.cli.completion.scripts import SCRIPTS
-from raftkv.config.errors import UsageError
+from raftkv.errors import UsageError
 
 _USAGE: Final = """\
 Usage: raftkv completion bash|zsh|fish

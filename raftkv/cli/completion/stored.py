@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.base.connection import connect, endpoints_of, login_of, with_environment
 from raftkv.cli.output.programs import hex_id
 from raftkv.client._interval import TO_THE_END, after_prefix
-from raftkv.decoding.characters import visible
+from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
     from raftkv.cli.base.flags import Given

@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from raftkv.decoding.characters import visible
+from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
     from rich.console import JustifyMethod

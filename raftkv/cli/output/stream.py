@@ -9,7 +9,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.output.gotext import hex_bytes
-from raftkv.decoding.characters import visible
+from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

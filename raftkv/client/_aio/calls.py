@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from raftkv.client._endpoints import Endpoint
     from raftkv.client._io.aio import AsyncStream
-    from raftkv.rpc.calls.client_call import Metadata
+    from raftkv.rpc.grpc.client_call import Metadata
     from raftkv.rpc.tls.contexts import Tls
 
     R = TypeVar("R", bound=Message)

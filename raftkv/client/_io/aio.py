@@ -8,13 +8,13 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftkv.client._errors import TEXT_NOT_SENT
-from raftkv.client._io.connecting import open_channel
+from raftkv.client._io.dial import open_channel
 from raftkv.rpc.channel import Channel, settle_call
 from raftkv.rpc.codes import Code, RpcError
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
-    from raftkv.rpc.calls.client_call import ClientCall, Metadata, StreamCall
+    from raftkv.rpc.grpc.client_call import ClientCall, Metadata, StreamCall
     from raftkv.rpc.tls.contexts import Tls
 
 T = TypeVar("T")

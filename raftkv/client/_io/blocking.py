@@ -19,18 +19,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from raftkv.client._errors import TEXT_NOT_SENT
-from raftkv.rpc.calls.client_call import StreamCall, UnaryCall
-from raftkv.rpc.calls.client_connection import ClientConnection
-from raftkv.rpc.calls.request_heads import RequestHeads
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.deadlines import Deadlines
+from raftkv.rpc.grpc.client_call import StreamCall, UnaryCall
+from raftkv.rpc.grpc.client_connection import ClientConnection
+from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.rpc.stats import Stats
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
-    from raftkv.rpc.calls.client_call import Metadata
+    from raftkv.rpc.grpc.client_call import Metadata
     from raftkv.rpc.tls.contexts import Tls
 
 T = TypeVar("T")

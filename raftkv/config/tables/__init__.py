@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftkv.config.settings import FeatureGate, Setting, index_by_name
-from raftkv.config.tables.clustering import CLUSTERING, DISCOVERY
+from raftkv.config.tables.cluster import CLUSTERING, DISCOVERY
 from raftkv.config.tables.features import GATES
 from raftkv.config.tables.member import ADDRESSES, MEMBER, REQUESTS
 from raftkv.config.tables.operations import COMPACTION, LOGGING, MONITORING, UNSAFE

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import Kind
+from raftkv.state.apply import Kind
 from raftkv.version import PROTOCOL_VERSION, version_parts
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier, Result
     from raftkv.server.callbacks import Propose
+    from raftkv.state.apply import Applier, Result
 
 CHECK_EVERY_S: Final = 4.0
 

@@ -11,17 +11,17 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import CORRUPT, Kind, first_difference
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import Diverged, NodeError
-from raftkv.server.peers import PeerCallError
-from raftkv.server.peers.protocol import DIVERGED, STATE_HASHES
+from raftkv.server.transport import PeerCallError
+from raftkv.server.transport.protocol import DIVERGED, STATE_HASHES
+from raftkv.state.apply import CORRUPT, Kind, first_difference
 
 if TYPE_CHECKING:
-    from raftkv.apply import Alarms, Applier, Result
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.peers import Links
-    from raftkv.server.peers.link import Link
+    from raftkv.server.transport import Links
+    from raftkv.server.transport.link import Link
+    from raftkv.state.apply import Alarms, Applier, Result
 
 _log = logging.getLogger(__name__)
 

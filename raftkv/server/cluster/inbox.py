@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, BadMessage, Message, MessageType
-from raftkv.server.cluster.kept_proposals import KeptProposals
+from raftkv.server.cluster.held_proposals import KeptProposals
 from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.divergence import Divergence
-    from raftkv.server.cluster.installer import Installer
     from raftkv.server.cluster.leader_calls import LeaderCalls
-    from raftkv.server.cluster.peering import Peering
+    from raftkv.server.cluster.peer_manager import Peering
     from raftkv.server.cluster.reconfiguration import Reconfiguration
+    from raftkv.server.cluster.snapshot_installer import Installer
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.time_marks import TimeMarks

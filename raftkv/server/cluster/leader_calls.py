@@ -12,10 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.apply import Response, Result
-from raftkv.backend import BackendError
-from raftkv.lease import LeaseError, LeaseExpired, LeaseNotFound
-from raftkv.lease.lessor import LISTED_KEYS
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import (
@@ -29,20 +25,24 @@ from raftkv.server.errors import (
     Stopped,
 )
 from raftkv.server.hooks import Hook
-from raftkv.server.peers import TEXT_NOT_LEADER, PeerCallError
-from raftkv.server.peers.protocol import FORWARD
+from raftkv.server.transport import TEXT_NOT_LEADER, PeerCallError
+from raftkv.server.transport.protocol import FORWARD
+from raftkv.state.apply import Response, Result
+from raftkv.state.lease import LeaseError, LeaseExpired, LeaseNotFound
+from raftkv.state.lease.lessor import LISTED_KEYS
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
-    from raftkv.backend import Backend, ReadPin
-    from raftkv.lease import Lessor
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.promotions import Promotions
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.peers import Links
+    from raftkv.server.maintenance.lease_keeper import LeaseKeeper
     from raftkv.server.scheduler import Scheduler
-    from raftkv.server.upkeep.lease_keeper import LeaseKeeper
+    from raftkv.server.transport import Links
+    from raftkv.state.apply import Applier
+    from raftkv.state.lease import Lessor
     from raftkv.steps import Steps
+    from raftkv.storage.backend import Backend, ReadPin
 
 RETRY_S: Final = 0.05
 APPLY_WAIT_S: Final = 1.0

@@ -16,14 +16,14 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.peers.protocol import MEMBERS
+from raftkv.server.transport.protocol import MEMBERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from raftkv.apply import Result
     from raftkv.server.callbacks import Context, Finish
-    from raftkv.server.peers import Links
+    from raftkv.server.transport import Links
+    from raftkv.state.apply import Result
 
 _log = logging.getLogger(__name__)
 

@@ -9,16 +9,16 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.membership import LearnerNotReady
 from raftkv.server.errors import NotLeader, TooManyRequests
+from raftkv.state.membership import LearnerNotReady
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.apply import Result
-    from raftkv.membership import Members
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.reconfiguration import Reconfiguration
+    from raftkv.state.apply import Result
+    from raftkv.state.membership import Members
 
 _log = logging.getLogger(__name__)
 

@@ -10,19 +10,19 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.apply import Kind, Response, Result
-from raftkv.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
-from raftkv.server.cluster.peering import forgotten, removed
+from raftkv.server.cluster.peer_manager import forgotten, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
+from raftkv.state.apply import Kind, Response, Result
+from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.version import PROTOCOL_VERSION
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
-    from raftkv.membership import Members
     from raftkv.pb import peer_pb2
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.state.apply import Applier
+    from raftkv.state.membership import Members
 
 
 class Publisher:

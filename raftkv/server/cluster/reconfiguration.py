@@ -13,8 +13,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from raftkv.apply import MemberChange, encode_member_change
-from raftkv.membership import Member, MembershipError, added_member_id, checks
 from raftkv.raft import (
     NOBODY,
     BadConfChange,
@@ -25,17 +23,19 @@ from raftkv.raft import (
     decode_conf_change,
 )
 from raftkv.server.errors import NotLeader, ProposalLost, TooManyRequests
+from raftkv.state.apply import MemberChange, encode_member_change
+from raftkv.state.membership import Member, MembershipError, added_member_id, checks
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from raftkv.membership import Members
     from raftkv.raft import Message
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.cluster.own_removal import OwnRemoval
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
-    from raftkv.server.peers import Links
+    from raftkv.server.transport import Links
+    from raftkv.state.membership import Members
 
 MAX_WAITING: Final = 64
 """The most changes in each of the two queues. More are refused, or dropped if they were forwarded."""

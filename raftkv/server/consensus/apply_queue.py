@@ -10,16 +10,16 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import count_requests
 from raftkv.raft import Entry, EntryType
+from raftkv.state.apply import count_requests
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.raft import Ready
-    from raftkv.server.consensus.applying import Applying
+    from raftkv.server.consensus.apply_stage import Applying
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.maintenance.store_space import StoreSpace
     from raftkv.server.scheduler import Scheduler
-    from raftkv.server.upkeep.store_space import StoreSpace
 
 MAX_WORK: int = 5000
 """Keys and requests that are applied in one loop iteration: some 20 ms, or 50 if they are all puts."""

@@ -6,16 +6,16 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.server.consensus.flusher import Flusher
+from raftkv.server.consensus.wal_syncer import Flusher
 from raftkv.server.hooks import Hook
-from raftkv.wal import FlushResult, KernelSync, LogPosition, WalError
+from raftkv.storage.wal import FlushResult, KernelSync, LogPosition, WalError
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
     from raftkv.raft import Entry, MemoryStorage, Ready
-    from raftkv.wal import Wal
+    from raftkv.storage.wal import Wal
 
 _log = logging.getLogger(__name__)
 

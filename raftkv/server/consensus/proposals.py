@@ -11,14 +11,14 @@ from collections.abc import Callable, Sequence
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from raftkv.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
-from raftkv.metrics import new_histogram
+from raftkv.observability.metrics import new_histogram
 from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
 
 if TYPE_CHECKING:
-    from raftkv.apply import Result
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.slow_requests import SlowRequests
+    from raftkv.state.apply import Result
 
 
 class ErrorOf(Protocol):

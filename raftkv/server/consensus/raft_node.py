@@ -14,12 +14,12 @@ from raftkv.server.hooks import Hook
 if TYPE_CHECKING:
     import asyncio
 
-    from raftkv.apply import Applier
     from raftkv.raft import Message, RawNode
     from raftkv.server.callbacks import Context, Finish, Read
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.server.consensus.reads import Reads
     from raftkv.server.lifecycle import Lifecycle
+    from raftkv.state.apply import Applier
 
 
 class RaftNode:

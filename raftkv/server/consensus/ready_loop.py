@@ -20,7 +20,7 @@ from raftkv.server.hooks import Hook
 if TYPE_CHECKING:
     from raftkv.raft import Message, Ready, SoftState
     from raftkv.server.consensus.apply_queue import ApplyQueue
-    from raftkv.server.consensus.batching import Batcher
+    from raftkv.server.consensus.batcher import Batcher
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
 

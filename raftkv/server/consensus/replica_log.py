@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.raft import MemoryStorage, Snapshot
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier
     from raftkv.raft import ConfState, HardState, Index
+    from raftkv.state.apply import Applier
 
 MAX_KEPT_BYTES: Final = 64 << 20
 """Of applied entries; about 200,000 small writes."""

@@ -1,4 +1,4 @@
-"""As leader, adds the time to the log before the first request of each second (mvcc/times.py).
+"""As leader, adds the time to the log before the first request of each second (state/mvcc/times.py).
 
 The clock of one member may be wrong. So the leader takes the middle one of all members' clocks, which it knows from
 their probes. Nothing here can refuse or delay a request: without a mark, revisions count as written a little earlier.
@@ -9,16 +9,16 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.apply import Kind, encode_batch
 from raftkv.pb import peer_pb2
 from raftkv.raft import ProposalDropped
+from raftkv.state.apply import Kind, encode_batch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from raftkv.apply import Result
     from raftkv.raft import RawNode
     from raftkv.server.consensus.proposals import Proposals
+    from raftkv.state.apply import Result
 
 PATIENCE_S: Final = 300.0
 """If the stored times are ahead of the clock for so long, they are wrong, and not the clock."""

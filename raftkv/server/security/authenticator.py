@@ -19,8 +19,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, T
 
 import bcrypt
 
-from raftkv.apply import Kind
-from raftkv.auth import (
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.server.callbacks import settle
+from raftkv.server.errors import NodeError, RequestTimedOut, Stopped, TooManyRequests
+from raftkv.state.apply import Kind
+from raftkv.state.auth import (
     NO_IDENTITY,
     AuthFailed,
     AuthNotEnabled,
@@ -29,15 +32,12 @@ from raftkv.auth import (
     InvalidAuthToken,
     PasswordlessUser,
 )
-from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.server.callbacks import settle
-from raftkv.server.errors import NodeError, RequestTimedOut, Stopped, TooManyRequests
 
 if TYPE_CHECKING:
-    from raftkv.apply import Applier, Result
-    from raftkv.auth import AuthStore
     from raftkv.config import Config
     from raftkv.server.callbacks import Linearizable, Propose
+    from raftkv.state.apply import Applier, Result
+    from raftkv.state.auth import AuthStore
 
 _log = logging.getLogger(__name__)
 

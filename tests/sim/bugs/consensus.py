@@ -11,10 +11,10 @@ from raftkv.raft import raft as raft_module
 from raftkv.raft.log import RaftLog
 from raftkv.raft.quorum import VoteResult
 from raftkv.raft.raft import Raft
+from raftkv.server.bootstrap import data_dir, initial_cluster
 from raftkv.server.cluster.inbox import Inbox
-from raftkv.server.peers import KnownDirectories
-from raftkv.server.startup import bootstrap, joining
-from raftkv.wal import Wal
+from raftkv.server.transport import KnownDirectories
+from raftkv.storage.wal import Wal
 from sim.bugs import Replacement, bug
 
 
@@ -172,8 +172,8 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
 
 @bug("a member that has lost its disk takes part again under its old id", upkeep="lose_disk", faults="kill partition")
 def forgetful_member_admitted() -> Iterator[Replacement]:
-    yield bootstrap, "secrets", SimpleNamespace(randbits=lambda _bits: 1)  # all data directories have the same id
-    yield joining, "_refuse_known", lambda *_: None
+    yield data_dir, "secrets", SimpleNamespace(randbits=lambda _bits: 1)  # all data directories have the same id
+    yield initial_cluster, "_refuse_known", lambda *_: None
 
 
 @bug(

@@ -7,18 +7,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftkv.apply import applier
-from raftkv.apply.applier import Applier
-from raftkv.backend.durability import checkpoint_file, datadir
-from raftkv.backend.durability.checkpoints import Checkpoint, Durability
-from raftkv.backend.schema import pack_consistent_index
-from raftkv.backend.space import reservation
-from raftkv.mvcc.compaction import Compaction
-from raftkv.mvcc.frames import event_key
-from raftkv.mvcc.userkeys import delete_record, get_record
 from raftkv.server.consensus.apply_queue import ApplyQueue
-from raftkv.server.consensus.flusher import Flusher
-from raftkv.wal import Wal, files, reader, wal
+from raftkv.server.consensus.wal_syncer import Flusher
+from raftkv.state.apply import applier
+from raftkv.state.apply.applier import Applier
+from raftkv.state.mvcc.codec import event_key
+from raftkv.state.mvcc.compaction import Compaction
+from raftkv.state.mvcc.userkeys import delete_record, get_record
+from raftkv.storage.backend.durability import checkpoint_file, datadir
+from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
+from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.space import reservation
+from raftkv.storage.wal import Wal, files, reader, wal
 from sim.bugs import Replacement, bug
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.apply import handlers
-from raftkv.lease.expiry import ExpiryClock
 from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
+from raftkv.state.apply import handlers
+from raftkv.state.lease.expiry import ExpiryClock
 from sim.bugs import Replacement, bug
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.api import long_read
-from raftkv.auth import AuthStore, Identity, PermissionDenied
+from raftkv.api.grpc import long_read
 from raftkv.raft import Message, MessageType, RawNode
 from raftkv.raft.raft import Raft
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
+from raftkv.state.auth import AuthStore, Identity, PermissionDenied
 from sim.bugs import Replacement, bug
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from raftkv.api import watch
-from raftkv.api.watch import NO_WATCH_ID, WatchStream
-from raftkv.mvcc import compaction
-from raftkv.mvcc.records import LAST_SUB
-from raftkv.mvcc.watch import WatchHub, catchup
+from raftkv.api.grpc import watch
+from raftkv.api.grpc.watch import NO_WATCH_ID, WatchStream
 from raftkv.pb import rpc_pb2
+from raftkv.state.mvcc import compaction
+from raftkv.state.mvcc.records import LAST_SUB
+from raftkv.state.mvcc.watch import WatchHub, catchup
 from sim.bugs import Replacement, bug
 
 

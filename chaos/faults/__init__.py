@@ -1,0 +1,1 @@
+"""The faults and administrative operations of a run, and their schedule."""

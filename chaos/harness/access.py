@@ -1,0 +1,71 @@
+"""How clients reach the members of a run: the users that they log in as, and TLS."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from chaos.harness.admin import ROOT, Admin
+from chaos.harness.cluster import Cluster
+from chaos.harness.launch import Launch
+from chaos.workloads.base import Connect
+from raftkv.client import AsyncClient
+
+CLIENT: Final = "client"
+"""May read and write every key."""
+VISITOR: Final = "permission"
+"""May do what the workload of this name allows."""
+_USERS_WITHIN_S: Final = 30.0
+
+
+class Access(NamedTuple):
+    """Without `ca` in plain text, without `user` without a token."""
+
+    ca: Path | None = None
+    user: str | None = None
+
+    def client(self, endpoints: str | Iterable[str], timeout_s: float, *, require_leader: bool = True) -> AsyncClient:
+        """The caller must close it."""
+        return AsyncClient(
+            endpoints,
+            user=self.user,
+            password=self.user and password_of(self.user),
+            ca=str(self.ca) if self.ca else None,
+            timeout=timeout_s,
+            require_leader=require_leader,
+        )
+
+
+PLAIN: Final = Access()
+
+
+def password_of(user: str) -> str:
+    return f"{user}'s password"
+
+
+def access_of(launch: Launch, user: str) -> Access:
+    return PLAIN if launch.authority is None else Access(launch.authority.ca, user)
+
+
+def connector(cluster: Cluster, launch: Launch, user: str) -> Connect:
+    """What opens the clients of this user, each of one member. Half of them use TLS, if there are certificates. Half of
+    them, of either kind, leave their requests and watches with a member that has no leader."""
+    access = access_of(launch, user)
+    endpoints = {place.name: place.endpoint for place in cluster.places}
+    opened = itertools.count()
+
+    def connect(member: str, timeout_s: float) -> AsyncClient:
+        number = next(opened)
+        own = access if number % 2 == 0 else access._replace(ca=None)
+        return own.client(endpoints[member], timeout_s, require_leader=number % 4 < 2)
+
+    return connect
+
+
+async def make_users(admin: Admin) -> None:
+    """Raises GaveUpError."""
+    for user, prefix in ((ROOT, None), (CLIENT, ""), (VISITOR, "nothing/")):
+        await admin.add_user(user, password_of(user), prefix, _USERS_WITHIN_S)
+    await admin.turn_users_on(_USERS_WITHIN_S)

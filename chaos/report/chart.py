@@ -1,0 +1,158 @@
+"""The time line as SVG: who led, which faults there were, how many calls were answered, and how fast.
+
+All rows share one time axis. A long run has several seconds in each column.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from html import escape
+from typing import Final
+
+from chaos.faults import plan
+from chaos.report.results import Injected, Moment, Report
+
+_WIDTH: Final = 1100
+_LEFT: Final = 92
+_RIGHT: Final = 12
+_ROW: Final = 18
+_GRAPH: Final = 90
+_GAP: Final = 26
+_COLUMNS: Final = 240
+_GROUPS: Final[Mapping[str, str]] = {card.fault: card.group for card in (*plan.DECK, *plan.OPERATIONS)}
+_WORK: Final = frozenset(card.group for card in plan.OPERATIONS)
+
+
+def timeline(report: Report) -> str:
+    ends = [report.took_s, *(each.until_s for each in report.timeline), *(second + 1.0 for second in report.moments)]
+    axis = _Axis(max(1.0, *ends))
+    parts: list[str] = []
+    y = _leaders(parts, axis, report)
+    y = _faults(parts, axis, report.timeline, y + _GAP)
+    columns = axis.columns(report.moments)
+    y = _calls(parts, axis, columns, y + _GAP)
+    y = _latency(parts, axis, columns, y + _GAP)
+    _ticks(parts, axis, y)
+    label = "Time line of leaders, faults, calls and latency"
+    return f'<svg viewBox="0 0 {_WIDTH} {y + 22:.0f}" role="img" aria-label="{label}">{"".join(parts)}</svg>'
+
+
+class _Axis:
+    def __init__(self, seconds: float) -> None:
+        self.seconds: Final = seconds
+        self.step_s: Final = max(1, math.ceil(seconds / _COLUMNS))
+        """Seconds in one column of the graphs."""
+
+    def x(self, at_s: float) -> float:
+        return _LEFT + (_WIDTH - _LEFT - _RIGHT) * min(at_s, self.seconds) / self.seconds
+
+    def columns(self, moments: Mapping[int, Moment]) -> list[tuple[float, float, Moment]]:
+        """(from x, to x, what clients saw)."""
+        found: dict[int, Moment] = {}
+        for second, moment in moments.items():
+            found.setdefault(second // self.step_s, Moment()).add(moment)
+        return [
+            (self.x(column * self.step_s), self.x((column + 1) * self.step_s), found[column])
+            for column in sorted(found)
+        ]
+
+
+def _bar(x: float, to: float, y: float, height: float, colour: str, title: str, opacity: float = 1.0) -> str:
+    width = max(to - x, 1.2)
+    tip = f"<title>{escape(title)}</title>" if title else ""
+    return (
+        f'<rect x="{x:.1f}" y="{y:.1f}" width="{width:.1f}" height="{height:.1f}" rx="1.5" fill="{colour}"'
+        f' opacity="{opacity:g}">{tip}</rect>'
+    )
+
+
+def _text(x: float, y: float, text: str, anchor: str = "end") -> str:
+    return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(text)}</text>'
+
+
+def _leaders(parts: list[str], axis: _Axis, report: Report) -> float:
+    """A row for each member, with a bar while it led."""
+    names = sorted({name for _, name in report.leaders if name})
+    y = 14.0
+    parts.append(_text(0, y - 3, "who leads", "start"))
+    ends = [at_s for at_s, _ in report.leaders[1:]] + [report.took_s or axis.seconds]
+    for name in names:
+        parts.append(_text(_LEFT - 8, y + _ROW - 5, name))
+        for (at_s, leader), until_s in zip(report.leaders, ends, strict=True):
+            if leader == name:
+                title = f"{name} led from {at_s:.1f} to {until_s:.1f} s"
+                parts.append(_bar(axis.x(at_s), axis.x(until_s), y + 2, _ROW - 5, "var(--good)", title))
+        y += _ROW
+    return y
+
+
+def _faults(parts: list[str], axis: _Axis, timeline: Iterable[Injected], y: float) -> float:
+    """A row for each group of faults."""
+    parts.append(_text(0, y - 3, "faults and operations", "start"))
+    rows: dict[str, list[Injected]] = {}
+    for each in timeline:
+        rows.setdefault(_GROUPS.get(each.fault, each.fault), []).append(each)
+    for group in (name for name in plan.ABOUT if name in rows):
+        parts.append(_text(_LEFT - 8, y + _ROW - 5, group))
+        colour = "var(--work)" if group in _WORK else "var(--fault)"
+        for each in rows[group]:
+            until_s = each.until_s or axis.seconds
+            title = f"{each.fault} {', '.join(each.on)}, {each.at_s:.1f} to {until_s:.1f} s. {each.detail}"
+            parts.append(_bar(axis.x(each.at_s), axis.x(until_s), y + 2, _ROW - 5, colour, title, 0.8))
+        y += _ROW
+    return y
+
+
+def _calls(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Moment]], y: float) -> float:
+    """Answered calls, and above them those that were refused or not answered."""
+    most = max((moment.ok + moment.failed for _, _, moment in columns), default=0) or 1
+    parts.append(_text(0, y - 3, "calls a second: answered, and refused or lost", "start"))
+    parts += [_text(_LEFT - 8, y + 10, f"{most / axis.step_s:,.0f}"), _text(_LEFT - 8, y + _GRAPH, "0")]
+    for x, to, moment in columns:
+        good, bad = (_GRAPH * count / most for count in (moment.ok, moment.failed))
+        rate = f"{moment.ok / axis.step_s:,.0f} answered, {moment.failed / axis.step_s:,.0f} not"
+        parts.append(_bar(x, to - 0.4, y + _GRAPH - good, good, "var(--calls)", rate))
+        if bad:
+            parts.append(_bar(x, to - 0.4, y + _GRAPH - good - bad, bad, "var(--bad)", rate))
+    return y + _GRAPH
+
+
+def _latency(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Moment]], y: float) -> float:
+    """From the median to the 99th percentile, on a logarithmic scale from 0.1 ms to 10 s."""
+    parts.append(_text(0, y - 3, "latency of answered calls: median to 99 %", "start"))
+
+    def height(latency_ms: float) -> float:
+        return y + _GRAPH * (1 - (math.log10(min(max(latency_ms, 0.1), 10_000)) + 1) / 5)
+
+    for latency_ms, name in (
+        (0.1, "0.1 ms"),
+        (1, "1 ms"),
+        (10, "10 ms"),
+        (100, "100 ms"),
+        (1000, "1 s"),
+        (10_000, "10 s"),
+    ):
+        parts.append(_text(_LEFT - 8, height(latency_ms) + 4, name))
+        parts.append(
+            f'<line x1="{_LEFT}" x2="{_WIDTH - _RIGHT}" y1="{height(latency_ms):.1f}" y2="{height(latency_ms):.1f}"'
+            ' stroke="var(--line)" stroke-width="0.7"/>'
+        )
+    for x, to, moment in columns:
+        middle, high = moment.latency_ms(0.5), moment.latency_ms(0.99)
+        if middle is not None and high is not None:
+            title = f"median {middle:.1f} ms, 99 % within {high:.1f} ms"
+            top = height(high)
+            parts.append(_bar(x, to - 0.4, top, max(height(middle) - top, 2.0), "var(--calls)", title, 0.8))
+    return y + _GRAPH
+
+
+def _ticks(parts: list[str], axis: _Axis, y: float) -> None:
+    wanted = axis.seconds / 8
+    steps = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800)
+    step = next((each for each in steps if each >= wanted), steps[-1])
+    for at_s in range(0, int(axis.seconds) + 1, step):
+        x = axis.x(at_s)
+        name = f"{at_s} s" if step < 60 else f"{at_s // 60} min" if step < 3600 else f"{at_s // 3600} h"
+        parts.append(f'<line x1="{x:.1f}" x2="{x:.1f}" y1="14" y2="{y:.1f}" stroke="var(--line)" stroke-width="0.5"/>')
+        parts.append(_text(x, y + 16, name, "start" if at_s == 0 else "middle"))

@@ -1,0 +1,63 @@
+"""Writes the result of a run into a page of the docs, between marks that the page has."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from chaos.errors import CannotRunError
+from chaos.report.page import duration
+from chaos.report.results import Report
+
+_END: Final = "<!-- recorded: end -->"
+
+
+def _begin(members: int) -> str:
+    return (
+        f"<!-- recorded, {members} members: begin; `python -m chaos --write` replaces what is between these marks -->"
+    )
+
+
+def check(path: Path, members: int) -> None:
+    """Before a long run: is there a place for its result? Raises CannotRunError."""
+    split(path, _begin(members))
+
+
+def write(path: Path, report: Report, command: str) -> None:
+    before, after = split(path, _begin(report.members))
+    path.write_text(f"{before}\n{text(report, command)}{after}", encoding="utf-8")
+
+
+def split(path: Path, begin: str) -> tuple[str, str]:
+    """The page up to the first mark (`begin`), and from the second one on. Raises CannotRunError if it has none."""
+    try:
+        before, found, rest = path.read_text(encoding="utf-8").partition(begin)
+    except OSError as error:
+        raise CannotRunError(f"--write: {error}") from error
+    _, end, after = rest.partition(_END)
+    if not found or not end:
+        raise CannotRunError(f"--write {path}: the page needs these two lines:\n{begin}\n{_END}")
+    return before + begin, end + after
+
+
+def text(report: Report, command: str) -> str:
+    calls = sum(sum(counts) for counts in report.counts.values())
+    state = "interrupted" if report.interrupted else "complete"
+    summary = (
+        f"**{report.members} members, {duration(report.took_s)}, {state}.** {report.started}, version"
+        f" `{report.version}`, seed {report.seed}, {report.security}. {len(report.timeline):,} faults and operations,"
+        f" {calls:,} calls, {report.rounds} rounds of faults, recovery and judgement."
+    )
+    lines = [
+        summary,
+        "",
+        "| rule | checked | result |",
+        "|---|---|---|",
+        *(f"| {each.workload}: {each.law} | {each.checked} | {each.result} |" for each in report.verdicts),
+        "",
+        "```console",
+        f"$ {command}",
+        "```",
+        "",
+    ]
+    return "\n".join(lines)

@@ -1,0 +1,276 @@
+"""v3electionpb.Election: a lock whose holder, the leader, publishes a value; and streams that follow leader and value.
+
+Campaigns wait in the same queue as locks (`lock_queue`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api import errors
+from raftkv.api.concurrency.local_client import or_refuse
+from raftkv.api.concurrency.lock_queue import DEFAULT_TTL_S, if_unchanged, oldest_claim, prefix_end, prefix_of
+from raftkv.api.errors import Status, refuse
+from raftkv.pb import election_pb2, kv_pb2, rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.api.concurrency.lock_queue import Claims, Ownership
+    from raftkv.api.context import ApiContext, Handlers
+    from raftkv.api.leader_watch import LeaderWatch
+    from raftkv.rpc.service import Call
+    from raftkv.state.mvcc.watch import EventBatch, Watcher
+
+_NODELETE: Final = rpc_pb2.WatchCreateRequest.NODELETE
+_Op: Final = rpc_pb2.RequestOp
+
+
+class Election:
+    def __init__(self, context: ApiContext, claims: Claims, watch_leader: Callable[[Call], LeaderWatch]) -> None:
+        self._context = context
+        self._claims = claims
+        self._local = claims.local
+        self._watch_leader = watch_leader
+        self._observers: dict[Observer, None] = {}
+
+    def handlers(self) -> Handlers:
+        return {
+            "v3electionpb.Election/Campaign": self.campaign,
+            "v3electionpb.Election/Proclaim": self.proclaim,
+            "v3electionpb.Election/Leader": self.leader,
+            "v3electionpb.Election/Observe": self.observe,
+            "v3electionpb.Election/Resign": self.resign,
+        }
+
+    def campaign(self, call: Call, request: election_pb2.CampaignRequest, _message: bytes) -> None:
+        def on_owned(call: Call, ownership: Ownership) -> None:
+            leader = election_pb2.LeaderKey(
+                name=request.name, key=ownership.key, rev=ownership.revision, lease=ownership.lease
+            )
+            # etcd answers with the header of the claim, however long the claim has waited.
+            response = election_pb2.CampaignResponse(header=ownership.claimed, leader=leader)
+            call.reply(response.SerializeToString())
+
+        self._claims.claim(call, request.name, request.lease, on_owned, value=request.value)
+
+    def proclaim(self, call: Call, request: election_pb2.ProclaimRequest, _message: bytes) -> None:
+        """Change the value, if the caller still leads. A leader key without a lease gets a new lease."""
+
+        def on_granted(answer: rpc_pb2.LeaseGrantResponse) -> None:
+            self._proclaim(call, request.leader, request.value, answer.ID)
+
+        if request.leader.lease:
+            self._proclaim(call, request.leader, request.value, request.leader.lease)
+        else:
+            self._local.grant(call, DEFAULT_TTL_S, or_refuse(call, on_granted))
+
+    def _proclaim(self, call: Call, leader: election_pb2.LeaderKey, value: bytes, lease: int) -> None:
+        def on_put(answer: rpc_pb2.TxnResponse) -> None:
+            if not answer.succeeded:
+                refuse(call, errors.ELECTION_NOT_LEADER)
+            else:
+                call.reply(election_pb2.ProclaimResponse(header=answer.header).SerializeToString())
+
+        put = _Op(request_put=rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease))
+        self._local.txn(call, if_unchanged(leader.key, leader.rev, put), or_refuse(call, on_put))
+
+    def leader(self, call: Call, request: election_pb2.LeaderRequest, _message: bytes) -> None:
+
+        def on_read(answer: rpc_pb2.RangeResponse) -> None:
+            if not answer.kvs:
+                refuse(call, errors.ELECTION_NO_LEADER)
+            else:
+                call.reply(election_pb2.LeaderResponse(header=answer.header, kv=answer.kvs[0]).SerializeToString())
+
+        self._local.range(call, oldest_claim(request.name), or_refuse(call, on_read))
+
+    def resign(self, call: Call, request: election_pb2.ResignRequest, _message: bytes) -> None:
+        """Give up the leadership. It is no error if the caller does not lead any more (EL-07)."""
+
+        def on_deleted(answer: rpc_pb2.TxnResponse) -> None:
+            call.reply(election_pb2.ResignResponse(header=answer.header).SerializeToString())
+
+        delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=request.leader.key))
+        unchanged = if_unchanged(request.leader.key, request.leader.rev, delete)
+        self._local.txn(call, unchanged, or_refuse(call, on_deleted))
+
+    # --- streams ------------------------------------------------------------------------------------------------------
+
+    def observe(self, call: Call) -> Observer:
+        observer = Observer(self._context, self._claims, call, self._watch_leader(call), self._observers.pop)
+        self._observers[observer] = None
+        return observer
+
+    def end_streams(self) -> None:
+        for observer in list(self._observers):
+            observer.end(errors.STOPPED)
+
+    def on_tick(self, now: float) -> None:
+        """End the streams that want a Raft leader and have had none for too long (G-21)."""
+        for observer in list(self._observers):
+            observer.on_tick(now)
+
+
+def check_leader_key(request: election_pb2.ProclaimRequest | election_pb2.ResignRequest) -> Status | None:
+    """Proclaim and Resign need to know which leadership is meant."""
+    return None if request.HasField("leader") else errors.LEADER_KEY_MISSING
+
+
+class Observer:
+    """The receiver of one Observe call, and the watch hub's sink. It follows the key of the leader; without a leader it
+    waits for the first claim.
+
+    Values are sent in the order of their revisions: none twice, and none of the followed leader is left out, however
+    slowly the client reads. If the client is so slow that the next events are compacted, the observer goes on from the
+    current value. etcd ends the stream then.
+    """
+
+    __slots__ = (
+        "_call",
+        "_claims",
+        "_closed",
+        "_context",
+        "_followed",
+        "_forget",
+        "_full",
+        "_hub",
+        "_leader_watch",
+        "_name",
+        "_sent",
+        "_turning",
+    )
+
+    def __init__(
+        self,
+        context: ApiContext,
+        claims: Claims,
+        call: Call,
+        leader_watch: LeaderWatch,
+        forget: Callable[[Observer, None], object],
+    ) -> None:
+        self._context = context
+        self._claims = claims
+        self._hub = claims.hub
+        self._call = call
+        self._forget = forget
+        self._name = b""
+        self._followed = b""
+        """The leader's key. Empty while there is no leader."""
+        self._sent = 0
+        """Mod revision of the last value sent."""
+        self._turning = False
+        """The current watcher has done its job, and the next step is scheduled."""
+        self._full = False
+        self._closed = False
+        self._leader_watch = leader_watch
+
+    def on_message(self, message: bytes) -> None:
+        request = self._context.parse(self._call, election_pb2.LeaderRequest.FromString, message)
+        if request is not None:
+            self._name = request.name
+            self._claims.local.range(self._call, oldest_claim(self._name), self._on_read)
+
+    # --- the leader ---------------------------------------------------------------------------------------------------
+
+    def _read(self) -> None:
+        """From now on this member's own store is enough: it has everything that the watcher saw."""
+        self._turning = False
+        if not self._closed:
+            self._hub.sink_closed(self)
+            self._claims.local.range(self._call, oldest_claim(self._name, serializable=True), self._on_read)
+
+    def _on_read(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+        if self._closed:
+            return
+        if isinstance(answer, Status):
+            self.end(answer)
+            return
+        revision = answer.header.revision
+        if not answer.kvs:
+            self._wait_for_first(revision)
+            return
+        kv = answer.kvs[0]
+        if kv.mod_revision > self._sent or kv.key != self._followed:
+            self._send(revision, kv)
+        self._follow(kv.key, revision)
+
+    def _wait_for_first(self, revision: int) -> None:
+        self._followed = b""
+        self._watch(prefix_of(self._name), prefix_end(self._name), revision + 1, (_NODELETE,))
+
+    def _follow(self, key: bytes, revision: int) -> None:
+        """Watch the key from the next revision on."""
+        self._followed = key
+        self._watch(key, b"", revision + 1, ())
+
+    def _watch(self, key: bytes, range_end: bytes, start_revision: int, filters: tuple[int, ...]) -> None:
+        watcher = self._hub.watch(self, 0, key, range_end, start_revision, filters)
+        if not watcher.synced:
+            self._claims.wake_hub()
+
+    # --- what the hub delivers ----------------------------------------------------------------------------------------
+
+    def deliver(self, _watcher: Watcher, batch: EventBatch) -> bool:
+        if self._turning:
+            return True  # the next watcher begins at the event that ended this one
+        if self._full:
+            return False
+        events = rpc_pb2.WatchResponse.FromString(batch.body).events
+        if self._followed:
+            self._on_followed(batch.header_revision, events)
+        else:
+            self._on_first(events[0].kv)
+        return True
+
+    def _on_followed(self, revision: int, events: Iterable[kv_pb2.Event]) -> None:
+        for event in events:
+            if event.type == kv_pb2.Event.DELETE:
+                self._turn(self._read)
+                return
+            self._send(revision, event.kv)
+
+    def _on_first(self, kv: kv_pb2.KeyValue) -> None:
+        self._send(kv.mod_revision, kv)
+
+        def follow() -> None:
+            self._turning = False
+            if not self._closed:
+                self._hub.sink_closed(self)
+                self._follow(kv.key, kv.mod_revision)
+
+        self._turn(follow)
+
+    def cancelled(self, _watcher: Watcher, _compact_revision: int) -> None:
+        self._turn(self._read)
+
+    def _turn(self, step: Callable[[], None]) -> None:
+        """Not at once: the hub, which calls this, must not be called from within."""
+        self._turning = True
+        self._claims.loop.call_soon(step)
+
+    def _send(self, revision: int, kv: kv_pb2.KeyValue) -> None:
+        self._sent = kv.mod_revision
+        response = election_pb2.LeaderResponse(kv=kv).SerializeToString()
+        if not self._call.send(self._context.header(revision) + response):
+            self._full = True
+
+    # --- the call -----------------------------------------------------------------------------------------------------
+
+    def on_half_close(self) -> None: ...
+
+    def on_writable(self) -> None:
+        self._full = False
+        self._hub.sink_ready(self)
+        self._claims.wake_hub()
+
+    def on_tick(self, now: float) -> None:
+        if self._leader_watch.is_lost(now):
+            self.end(errors.NO_LEADER)
+
+    def end(self, status: Status) -> None:
+        refuse(self._call, status)
+
+    def on_closed(self) -> None:
+        self._closed = True
+        self._forget(self, None)
+        self._hub.sink_closed(self)

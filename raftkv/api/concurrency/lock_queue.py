@@ -1,0 +1,458 @@
+"""The queue in which calls of Lock and Election wait to own a name.
+
+A *claim* is a key below `name/` that is attached to a lease. The oldest claim owns the name. Every other claim watches
+only the one before it, so a deletion wakes one waiting call and not all of them. Clients that follow the same recipe
+themselves, as etcd's Go client does, wait in the same queue.
+
+The claims before a claim can only be deleted, so reads of this member's own store are enough to find them. Whether a
+claim that has waited still exists is read last, and linearizably.
+
+Owns the keys, their order, the waiting, and the deletion of claims that are given up. Knows nothing of replies. Every
+step is a callback on the event loop; only another try to delete a claim waits for a time.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from raftkv.api import errors
+from raftkv.api.errors import Status, refuse
+from raftkv.pb import rpc_pb2
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from raftkv.api.concurrency.local_client import LocalClient
+    from raftkv.rpc.service import Call
+    from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub
+
+DEFAULT_TTL_S: Final = 60
+"""Of the lease that a call without one gets. It is never renewed."""
+RETRY_S: Final = 0.5
+RETRIES: Final = 20
+"""Of deleting a claim: that is ten seconds if the cluster refuses at once, or two minutes if every try times out."""
+
+_NOT_DONE: Final = frozenset(
+    {
+        errors.TIMED_OUT,
+        errors.TIMED_OUT_LEADER_FAILED,
+        errors.TIMED_OUT_CONNECTION_LOST,
+        errors.NO_LEADER_IN_TIME,
+        errors.PROPOSAL_DROPPED,
+        errors.TOO_MANY_REQUESTS,
+        errors.AUTH_OLD_REVISION,  # a user or role changed while the deletion was on its way
+    }
+)
+"""After these refusals the deletion may not have happened, and another try may succeed."""
+
+_Compare: Final = rpc_pb2.Compare
+_Op: Final = rpc_pb2.RequestOp
+_Range: Final = rpc_pb2.RangeRequest
+_NOPUT: Final = rpc_pb2.WatchCreateRequest.NOPUT
+
+
+class Ownership(NamedTuple):
+    """What a call is told when its claim has become the oldest."""
+
+    key: bytes
+    revision: int
+    """The create revision of the key. It tells this claim from a later one with the same key."""
+    lease: int
+    claimed: rpc_pb2.ResponseHeader
+    """From the transaction that made the claim."""
+    confirmed: rpc_pb2.ResponseHeader
+    """From the read that showed it to be the oldest."""
+
+
+Owned: TypeAlias = Callable[["Call", Ownership], None]
+
+
+def prefix_of(name: bytes) -> bytes:
+    return name + b"/"
+
+
+def prefix_end(name: bytes) -> bytes:
+    return name + b"0"
+
+
+def claim_key(name: bytes, lease: int) -> bytes:
+    """`name/` and the lease in hex, as etcd does. A negative id begins with its sign, as Go prints it."""
+    return prefix_of(name) + b"%x" % lease
+
+
+def oldest_claim(name: bytes, *, serializable: bool = False) -> rpc_pb2.RangeRequest:
+    return _Range(
+        key=prefix_of(name),
+        range_end=prefix_end(name),
+        limit=1,
+        sort_order=_Range.ASCEND,
+        sort_target=_Range.CREATE,
+        serializable=serializable,
+    )
+
+
+def if_unchanged(key: bytes, revision: int, then: rpc_pb2.RequestOp) -> rpc_pb2.TxnRequest:
+    """Do `then` only if the key still is the one that was created at this revision."""
+    created = _Compare(key=key, result=_Compare.EQUAL, target=_Compare.CREATE, create_revision=revision)
+    return rpc_pb2.TxnRequest(compare=(created,), success=(then,))
+
+
+def _claiming(name: bytes, key: bytes, value: bytes, lease: int) -> rpc_pb2.TxnRequest:
+    """Make the claim unless it exists, and count the claims in the queue.
+
+    The transaction does not look up the owner: then every member would read the whole queue while it applies this.
+    Counting costs next to nothing, and needs the same rights.
+    """
+    request = if_unchanged(key, 0, _Op(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease)))
+    queue = _Op(request_range=_Range(key=prefix_of(name), range_end=prefix_end(name), count_only=True))
+    request.success.append(queue)
+    request.failure.extend((_Op(request_range=_Range(key=key)), queue))
+    return request
+
+
+class SharedKey:
+    """The key of a claim, and how many calls of this member make that claim.
+
+    A client that gave up waiting may call again with the same lease before the end of its first call is noticed. Both
+    calls have the same key then, and the second one may be told that it owns the name. So a call that gives up deletes
+    the key only if it is the last one, and never after one of them has become the owner.
+    """
+
+    __slots__ = ("calls", "key", "revision")
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+        self.calls = 0
+        self.revision = 0
+        """Create revision of the key, if it must be deleted when the calls give up: one of them made it, or waited."""
+
+
+class Claims:
+    """The claims that calls of this member are making."""
+
+    __slots__ = ("_open", "_seen", "_seen_at", "hub", "local", "loop", "shared_keys", "stopping", "wake_hub")
+
+    def __init__(
+        self, local: LocalClient, hub: WatchHub, wake_hub: Callable[[], None], loop: asyncio.AbstractEventLoop
+    ) -> None:
+        """`wake_hub`: let the hub deliver what its watchers have not seen yet."""
+        self.local = local
+        self.hub = hub
+        self.wake_hub = wake_hub
+        self.loop = loop
+        self.shared_keys: dict[bytes, SharedKey] = {}
+        """By key. Holds a key as long as a call uses it."""
+        self._open: dict[Claim, None] = {}
+        self._seen: dict[bytes, list[tuple[int, bytes, int]]] = {}
+        """Name -> its claims that calls were told of since `_seen_at`: create revision, key, and a revision at which it
+        existed. The oldest claim first."""
+        self._seen_at = 0
+        """What watchers had been told of then."""
+        self.stopping = False
+
+    def claim(self, call: Call, name: bytes, lease: int, owned: Owned, *, value: bytes | None = None) -> None:
+        """Call `owned(call, ownership)` when the claim is the oldest. If that cannot be, refuse the call.
+
+        If the lease has a claim to this name already, that one is used. Its value is replaced by `value`; None keeps
+        it. A new claim without a value is empty.
+        """
+        claim = Claim(self, call, name, value, owned)
+        self._open[claim] = None
+        claim.start(lease)
+
+    def closed(self, claim: Claim) -> None:
+        self._open.pop(claim, None)
+
+    def end_streams(self) -> None:
+        """This member stops: tell the waiting clients to go on with another member."""
+        self.stopping = True
+        for claim in list(self._open):
+            claim.on_stopping()
+
+    def find_older(self, name: bytes, key: bytes, created: int, revision: int) -> tuple[bytes, int] | None:
+        """A claim before this one, and a revision at which it existed; None if the queue must be read.
+
+        Hundreds of clients may ask at once, and their claims come in one log entry. If each of them read the queue, the
+        event loop would stand still for seconds. So they wait for each other. `revision`: this claim existed then.
+        Watchers have yet to be told of all that came later, so no deletion is missed.
+        """
+        if self._seen_at != self.hub.revision:
+            self._seen_at = self.hub.revision
+            self._seen.clear()
+        seen = self._seen.setdefault(name, [])
+        at = bisect_left(seen, created, key=itemgetter(0))
+        if at == len(seen) or seen[at][0] != created:  # an owner may ask again and again while nothing is written
+            seen.insert(at, (created, key, revision))
+        return seen[at - 1][1:] if at else None
+
+    def join(self, key: bytes) -> SharedKey:
+        shared = self.shared_keys.get(key)
+        if shared is None:
+            shared = self.shared_keys[key] = SharedKey(key)
+        shared.calls += 1
+        return shared
+
+    def leave(self, shared: SharedKey) -> None:
+        shared.calls -= 1
+        if not shared.calls:
+            del self.shared_keys[shared.key]
+
+
+class Claim:
+    """One call's claim. While it waits it is the watch hub's sink for the claim before it."""
+
+    __slots__ = (
+        "_awake",
+        "_call",
+        "_claimed",
+        "_claims",
+        "_has_waited",
+        "_lease",
+        "_name",
+        "_over",
+        "_owned",
+        "_refusal",
+        "_retries",
+        "_revision",
+        "_shared",
+        "_value",
+        "_waits",
+    )
+
+    def __init__(self, claims: Claims, call: Call, name: bytes, value: bytes | None, owned: Owned) -> None:
+        self._claims = claims
+        self._call = call
+        self._name = name
+        self._value = value
+        self._owned = owned
+        self._lease = 0
+        self._shared: SharedKey
+        """Known as soon as the lease is."""
+        self._revision = 0
+        """Create revision of the key; 0 until the claim is made."""
+        self._claimed = rpc_pb2.ResponseHeader()
+        self._waits = False
+        """A watcher waits for the deletion of the claim before this one."""
+        self._has_waited = False
+        self._awake = False
+        """The watcher has seen an event, and `_look_again` is scheduled."""
+        self._over = False
+        """Owned, refused, or the client has gone. An answer that still comes can only lead to deleting the claim."""
+        self._refusal: Status | None = None
+        """What the client is told when the claim has been deleted."""
+        self._retries = 0
+
+    # --- the claim ----------------------------------------------------------------------------------------------------
+
+    def start(self, lease: int) -> None:
+        self._call.when_closed(self._on_closed)
+        if self._over:
+            return
+        if lease:
+            self._make(lease)
+        else:
+            self._claims.local.grant(self._call, DEFAULT_TTL_S, self._on_granted)
+
+    def _on_granted(self, answer: rpc_pb2.LeaseGrantResponse | Status) -> None:
+        if isinstance(answer, Status):
+            self._refuse(answer)
+        elif not self._over:  # otherwise the lease expires by itself
+            self._make(answer.ID)
+
+    def _make(self, lease: int) -> None:
+        self._lease = lease
+        key = claim_key(self._name, lease)
+        self._shared = self._claims.join(key)
+        self._claims.local.txn(self._call, _claiming(self._name, key, self._value or b"", lease), self._on_made)
+
+    def _on_made(self, answer: rpc_pb2.TxnResponse | Status) -> None:
+        if isinstance(answer, Status):
+            self._give_up(answer)
+            return
+        self._claimed = answer.header
+        if answer.succeeded:
+            mine = None
+            self._revision = self._shared.revision = answer.header.revision
+        else:
+            mine = answer.responses[0].response_range.kvs[0]
+            self._revision = mine.create_revision
+        if self._over:  # the client has gone meanwhile
+            self._delete()
+            return
+        if mine is not None and self._value is not None and mine.value != self._value:
+            self._replace_value()
+        elif answer.responses[1].response_range.count == 1:
+            self._succeed(self._claimed)
+        else:
+            older = self._claims.find_older(self._name, self._shared.key, self._revision, self._claimed.revision)
+            if older is None or self._claims.stopping:
+                self._look()
+            else:
+                self._wait_for(*older)
+
+    def _replace_value(self) -> None:
+        """A candidate that campaigns again has a new value to show."""
+        put = _Op(request_put=rpc_pb2.PutRequest(key=self._shared.key, value=self._value or b"", lease=self._lease))
+
+        def on_replaced(answer: rpc_pb2.TxnResponse | Status) -> None:
+            if self._over:
+                return
+            if isinstance(answer, Status):
+                self._give_up(answer)
+            elif not answer.succeeded:
+                self._lose()
+            else:
+                self._look()
+
+        self._claims.local.txn(self._call, if_unchanged(self._shared.key, self._revision, put), on_replaced)
+
+    # --- waiting for the claim before this one ------------------------------------------------------------------------
+
+    def _look(self) -> None:
+        """Read the claim before this one. This member's own store is enough: it has this claim, so it also has every
+        older one that still exists."""
+        request = _Range(
+            key=prefix_of(self._name),
+            range_end=prefix_end(self._name),
+            limit=1,
+            sort_order=_Range.DESCEND,
+            sort_target=_Range.CREATE,
+            max_create_revision=self._revision - 1,
+            serializable=True,
+        )
+        self._claims.local.range(self._call, request, self._on_looked)
+
+    def _on_looked(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+        if self._over:
+            return
+        if isinstance(answer, Status):
+            self._give_up(answer)
+        elif answer.kvs and self._claims.stopping:
+            self._give_up(errors.STOPPED)
+        elif answer.kvs:
+            self._wait_for(answer.kvs[0].key, answer.header.revision)
+        else:
+            # A claim that was just made is in this member's store. One that has waited may have been deleted, and this
+            # member may not know it yet: that takes a linearizable read.
+            request = _Range(key=self._shared.key, serializable=not self._has_waited)
+            self._claims.local.range(self._call, request, self._on_confirmed)
+
+    def _wait_for(self, key: bytes, revision: int) -> None:
+        """Wait for the deletion of a key that existed at this revision."""
+        self._waits = self._has_waited = True
+        self._shared.revision = max(self._shared.revision, self._revision)
+        watcher = self._claims.hub.watch(self, 0, key, b"", revision + 1, (_NOPUT,))
+        if not watcher.synced:
+            self._claims.wake_hub()
+
+    def deliver(self, _watcher: Watcher, _batch: EventBatch) -> bool:
+        self._wake()
+        return True
+
+    def cancelled(self, _watcher: Watcher, _compact_revision: int) -> None:
+        """The events of the key were compacted before this member saw them, or its store was replaced by another
+        member's. Look at what exists now."""
+        self._wake()
+
+    def _wake(self) -> None:
+        """Not at once: the hub, which calls this, must not be called from within."""
+        if not self._awake:
+            self._awake = True
+            self._claims.loop.call_soon(self._look_again)
+
+    def _look_again(self) -> None:
+        self._awake = False
+        if not self._over:
+            self._stop_waiting()
+            self._look()
+
+    def _stop_waiting(self) -> None:
+        if self._waits:
+            self._waits = False
+            self._claims.hub.sink_closed(self)
+
+    def _on_confirmed(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+        """This claim is the oldest, if it still exists: its lease may have expired while it waited."""
+        if self._over:
+            return
+        if isinstance(answer, Status):
+            self._give_up(answer)
+        elif not answer.kvs or answer.kvs[0].create_revision != self._revision:
+            self._lose()
+        else:
+            self._succeed(answer.header)
+
+    # --- the end ------------------------------------------------------------------------------------------------------
+
+    def _succeed(self, confirmed: rpc_pb2.ResponseHeader) -> None:
+        self._over = True
+        shared = self._shared
+        self._forget_key()
+        self._claims.leave(shared)
+        self._claims.closed(self)
+        call = self._call
+        del self._call  # the call refers to this claim: break the cycle, so that both are freed at once
+        self._owned(call, Ownership(shared.key, self._revision, self._lease, self._claimed, confirmed))
+
+    def _lose(self) -> None:
+        """The key is deleted.
+
+        etcd tells a candidate even then that it has won. raftkv refuses the call (EL-01).
+        """
+        self._forget_key()
+        self._give_up(errors.SESSION_EXPIRED if self._value is None else errors.ELECTION_NOT_LEADER)
+
+    def _forget_key(self) -> None:
+        """It needs no deletion: it is owned, or deleted. A key of a later revision is another claim."""
+        if self._shared.revision == self._revision:
+            self._shared.revision = 0
+
+    def _refuse(self, status: Status) -> None:
+        self._over = True
+        self._claims.closed(self)
+        refuse(self._call, status)
+
+    def _give_up(self, status: Status) -> None:
+        """Delete the claim, then tell the client. If it calls again at once, perhaps another member, it must make a new
+        claim and not find the old one."""
+        self._over = True
+        self._stop_waiting()
+        self._refusal = status
+        self._delete()
+
+    def on_stopping(self) -> None:
+        if self._waits and not self._over:
+            self._give_up(errors.STOPPED)
+
+    def _on_closed(self) -> None:
+        """The client has gone, or its call was refused."""
+        self._claims.closed(self)
+        if self._over:
+            return
+        self._over = True
+        self._stop_waiting()
+        if self._revision:
+            self._delete()
+        # Otherwise the claim is still being made, and `_on_made` deletes it.
+
+    # --- deleting the claim -------------------------------------------------------------------------------------------
+
+    def _delete(self) -> None:
+        shared = self._shared
+        if shared.calls > 1 or not shared.revision:
+            self._on_deleted(None)
+            return
+        delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=shared.key))
+        self._claims.local.clean_up(self._call, if_unchanged(shared.key, shared.revision, delete), self._on_deleted)
+
+    def _on_deleted(self, answer: rpc_pb2.TxnResponse | Status | None) -> None:
+        if self._refusal is not None:
+            self._refuse(self._refusal)
+        if isinstance(answer, Status) and answer in _NOT_DONE and self._retries < RETRIES:
+            self._retries += 1
+            self._claims.loop.call_later(RETRY_S, self._delete)
+        else:
+            self._claims.leave(self._shared)

@@ -1,0 +1,165 @@
+"""etcdserverpb.Auth: users, roles, and tokens for passwords.
+
+Changes go through the log, and the caller's rights are checked when they are applied. Questions are linearizable reads
+of this member's store. A password is hashed before anything is proposed, so that neither the log nor another member
+ever sees it (AU-20).
+"""
+
+from __future__ import annotations
+
+from binascii import b2a_base64
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from raftkv.api.errors import refuse, status_of
+from raftkv.pb import rpc_pb2
+from raftkv.server.errors import NodeError
+from raftkv.state.apply import Kind
+from raftkv.state.auth import AuthError, Identity, RoleNotFound, UserNotFound
+
+if TYPE_CHECKING:
+    from raftkv.api.context import ApiContext, Handler, Handlers, Spawn
+    from raftkv.rpc.service import Call
+    from raftkv.server.security.authenticator import Authenticator
+
+
+class Auth:
+    def __init__(self, context: ApiContext, authenticator: Authenticator, spawn: Spawn) -> None:
+        self._context = context
+        self._auth = context.auth
+        self._authenticator = authenticator
+        self._spawn = spawn
+
+    def handlers(self) -> Handlers:
+        change, ask = self._change, self._ask
+        return {
+            "etcdserverpb.Auth/Authenticate": self.authenticate,
+            "etcdserverpb.Auth/AuthEnable": change(Kind.AUTH_ENABLE),
+            "etcdserverpb.Auth/AuthDisable": change(Kind.AUTH_DISABLE),
+            "etcdserverpb.Auth/AuthStatus": ask(self._status),
+            "etcdserverpb.Auth/UserAdd": self.user_add,
+            "etcdserverpb.Auth/UserGet": ask(self._user),
+            "etcdserverpb.Auth/UserList": ask(self._users),
+            "etcdserverpb.Auth/UserDelete": change(Kind.USER_DELETE),
+            "etcdserverpb.Auth/UserChangePassword": self.user_change_password,
+            "etcdserverpb.Auth/UserGrantRole": change(Kind.USER_GRANT_ROLE),
+            "etcdserverpb.Auth/UserRevokeRole": change(Kind.USER_REVOKE_ROLE),
+            "etcdserverpb.Auth/RoleAdd": change(Kind.ROLE_ADD),
+            "etcdserverpb.Auth/RoleGet": ask(self._role),
+            "etcdserverpb.Auth/RoleList": ask(self._roles),
+            "etcdserverpb.Auth/RoleDelete": change(Kind.ROLE_DELETE),
+            "etcdserverpb.Auth/RoleGrantPermission": change(Kind.ROLE_GRANT_PERMISSION),
+            "etcdserverpb.Auth/RoleRevokePermission": change(Kind.ROLE_REVOKE_PERMISSION),
+        }
+
+    # --- tokens -------------------------------------------------------------------------------------------------------
+
+    def authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest, _message: bytes) -> None:
+        self._spawn(self._authenticate(call, request))
+
+    async def _authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest) -> None:
+        try:
+            revision, token = await self._authenticator.authenticate(request.name, request.password, call)
+        except (AuthError, NodeError) as refusal:
+            refuse(call, status_of(refusal))
+        else:
+            body = rpc_pb2.AuthenticateResponse(token=token).SerializeToString()
+            call.reply(self._context.header(revision) + body)
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    def _change(self, kind: Kind) -> Handler:
+        def change(call: Call, _request: Any, message: bytes) -> None:
+            self._context.propose(call, kind, message)
+
+        return change
+
+    def user_add(self, call: Call, request: rpc_pb2.AuthUserAddRequest, _message: bytes) -> None:
+        if request.options.no_password:
+            request.ClearField("password")
+        self._propose_hashed(call, Kind.USER_ADD, request, needs_hash=not request.options.no_password)
+
+    def user_change_password(self, call: Call, request: rpc_pb2.AuthUserChangePasswordRequest, _message: bytes) -> None:
+        # An empty password removes the old one.
+        self._propose_hashed(call, Kind.USER_CHANGE_PASSWORD, request, needs_hash=bool(request.password))
+
+    def _propose_hashed(
+        self,
+        call: Call,
+        kind: Kind,
+        request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest,
+        *,
+        needs_hash: bool,
+    ) -> None:
+        """A client may send a hash instead of a password. If it sends both, the password counts (AU-20)."""
+        if needs_hash and (request.password or not request.hashedPassword):
+            self._spawn(self._hash(call, kind, request))
+        else:
+            self._context.propose(call, kind, request.SerializeToString())
+
+    async def _hash(
+        self, call: Call, kind: Kind, request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+    ) -> None:
+        try:
+            hashed = await self._authenticator.hash(request.password)
+        except NodeError as refusal:
+            refuse(call, status_of(refusal))
+            return
+        request.ClearField("password")
+        request.hashedPassword = b2a_base64(hashed, newline=False).decode("ascii")
+        self._context.propose(call, kind, request.SerializeToString())
+
+    # --- questions ----------------------------------------------------------------------------------------------------
+
+    def _ask(self, answer: Callable[[Identity, Any], bytes]) -> Handler:
+        """`answer(identity, request)`: the response without its header. Checks the rights: raises AuthError."""
+
+        def ask(call: Call, request: Any, _message: bytes) -> None:
+            self._context.authorise_up_to_date(call, _allow, reply, (call, request))
+
+        def reply(asked: tuple[Call, Any]) -> None:
+            call, request = asked
+            try:
+                body = answer(self._context.identity(call), request)
+            except AuthError as refusal:
+                refuse(call, status_of(refusal))
+            else:
+                call.reply(self._context.header_now() + body)
+
+        return ask
+
+    def _status(self, _identity: Identity, _request: rpc_pb2.AuthStatusRequest) -> bytes:
+        """Needs no right, so that a client can find out whether it needs a user."""
+        response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
+        return response.SerializeToString()
+
+    def _users(self, identity: Identity, _request: rpc_pb2.AuthUserListRequest) -> bytes:
+        self._auth.check_root(identity)
+        return rpc_pb2.AuthUserListResponse(users=self._auth.user_names()).SerializeToString()
+
+    def _roles(self, identity: Identity, _request: rpc_pb2.AuthRoleListRequest) -> bytes:
+        self._auth.check_root(identity)
+        return rpc_pb2.AuthRoleListResponse(roles=self._auth.role_names()).SerializeToString()
+
+    def _user(self, identity: Identity, request: rpc_pb2.AuthUserGetRequest) -> bytes:
+        """Users may see themselves; to see others takes root."""
+        if not identity.user or request.name != identity.user:
+            self._auth.check_root(identity)
+        user = self._auth.user(request.name)
+        if user is None:
+            raise UserNotFound
+        return rpc_pb2.AuthUserGetResponse(roles=user.roles).SerializeToString()
+
+    def _role(self, identity: Identity, request: rpc_pb2.AuthRoleGetRequest) -> bytes:
+        """Users may see their own roles; to see others takes root."""
+        user = self._auth.user(identity.user)
+        if user is None or request.role not in user.roles:
+            self._auth.check_root(identity)
+        role = self._auth.role(request.role)
+        if role is None:
+            raise RoleNotFound
+        return rpc_pb2.AuthRoleGetResponse(perm=role.keyPermission).SerializeToString()
+
+
+def _allow(_identity: Identity) -> None:
+    """`answer` knows which right its question needs."""

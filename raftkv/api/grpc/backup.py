@@ -1,0 +1,191 @@
+"""raftkvpb.Backup: the applied entries of the log, as a stream for backups.
+
+Nothing is done for it where entries are applied: a tick looks for new ones. Each piece has the hash of the state after
+it, by which a restore proves that it came to the same state. While there are no new entries, the member asks a quorum
+now and then whether that is true, so that a backup never trusts a member that was cut off.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, refuse, status_of
+from raftkv.pb import backup_pb2
+from raftkv.raft import Compacted, Unavailable
+from raftkv.raft.codec import encode_entries
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.api.context import ApiContext, Handlers
+    from raftkv.raft import MemoryStorage
+    from raftkv.rpc.service import Call
+    from raftkv.server.callbacks import Linearizable
+    from raftkv.server.maintenance.log_readers import LogReaders
+    from raftkv.state.apply import Applier
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
+
+PIECE_BYTES: Final = 1 << 20
+"""Entries of one message; a larger entry is sent alone."""
+PIECES_PER_TICK: Final = 16
+CONFIRM_EVERY_S: Final = 2.0
+
+
+class Backup:
+    def __init__(
+        self,
+        context: ApiContext,
+        log: MemoryStorage,
+        backend: Backend,
+        applier: Applier,
+        store: Store,
+        cluster_id: int,
+        readers: LogReaders,
+        linearizable: Linearizable,
+        now: Callable[[], float],
+    ) -> None:
+        self.context = context
+        self.log = log
+        self.backend = backend
+        self.applier = applier
+        self.store = store
+        self.cluster_id = cluster_id
+        self.readers = readers
+        self.linearizable = linearizable
+        self.now = now
+        self.streams: dict[EntryStream, None] = {}
+
+    def handlers(self) -> Handlers:
+        return {"raftkvpb.Backup/Entries": self.open}
+
+    def open(self, call: Call) -> EntryStream:
+        return EntryStream(self, call)
+
+    def on_tick(self, now_s: float) -> None:
+        for stream in list(self.streams):
+            stream.on_tick(now_s)
+
+    def end_streams(self) -> None:
+        for stream in list(self.streams):
+            refuse(stream.call, STOPPED)
+
+
+class EntryStream:
+    __slots__ = ("_confirmed_s", "_has_room", "_index", "_is_confirming", "_service", "_term", "call")
+
+    def __init__(self, service: Backup, call: Call) -> None:
+        self._service = service
+        self.call = call
+        self._index = self._term = 0
+        """The last entry that was sent, or that the caller had before."""
+        self._has_room = True
+        self._is_confirming = False
+        self._confirmed_s = 0.0
+
+    def on_message(self, message: bytes) -> None:
+        request = self._service.context.parse(self.call, backup_pb2.EntriesRequest.FromString, message)
+        if request is not None:
+            # Up to date first: otherwise an entry may be missing only because this member is behind.
+            self._service.linearizable(self._begin, (self.call, request))
+
+    def _begin(self, asked: tuple[Call, backup_pb2.EntriesRequest], error: Exception | None) -> None:
+        _, request = asked
+        if self.call.cancelled:
+            return
+        if error is not None:
+            refuse(self.call, status_of(error))
+            return
+        applier = self._service.applier
+        self._index, self._term = request.index, request.term
+        if not request.index:
+            self._index, self._term = applier.index, applier.term
+        elif not self._has_entry(request.index, request.term):
+            return
+        self._service.streams[self] = None
+        self._service.readers.enter()
+        self._say_up_to_date(self._service.now())
+
+    def _has_entry(self, index: int, term: int) -> bool:
+        """False: the call is refused."""
+        try:
+            if index <= self._service.applier.index and self._service.log.term(index) == term:
+                return True
+            refuse(self.call, LOG_DIFFERS)
+        except Unavailable:
+            refuse(self.call, LOG_DIFFERS)
+        except Compacted:
+            refuse(self.call, LOG_TOO_SHORT)
+        return False
+
+    def _is_permitted(self) -> bool:
+        """The stream never ends by itself, and has the tokens of all who log in. False: the caller is not root, perhaps
+        since a moment ago, and the call is refused."""
+        context = self._service.context
+        return context.permits(self.call, context.auth.check_root)
+
+    def on_tick(self, now_s: float) -> None:
+        if not self._is_permitted():
+            return
+        self._send_new()
+        is_idle = self._index == self._service.applier.index and self._has_room
+        if is_idle and not self._is_confirming and now_s - self._confirmed_s >= CONFIRM_EVERY_S:
+            self._is_confirming = True
+            self._service.linearizable(self._on_confirmed, now_s)
+
+    def _on_confirmed(self, asked_s: float, error: Exception | None) -> None:
+        self._is_confirming = False
+        if self not in self._service.streams:
+            return
+        if error is not None:
+            refuse(self.call, status_of(error))  # another member may know more
+            return
+        if not self._is_permitted():
+            return
+        self._send_new()  # under load there are always new ones
+        if self._index == self._service.applier.index:
+            self._say_up_to_date(asked_s)
+
+    def _say_up_to_date(self, now_s: float) -> None:
+        self._confirmed_s = now_s
+        self._send(b"", self._index)
+
+    def _send_new(self) -> None:
+        service = self._service
+        for _ in range(PIECES_PER_TICK):
+            applied = service.applier.index
+            if not self._has_room or self._index >= applied:
+                return
+            try:
+                entries = service.log.entries(self._index + 1, applied + 1, PIECE_BYTES)
+            except Compacted:
+                refuse(self.call, LOG_TOO_SHORT)
+                return
+            self._send(encode_entries(entries), entries[-1].index)
+            self._index, self._term = entries[-1].index, entries[-1].term
+
+    def _send(self, entries: bytes, last: int) -> None:
+        service = self._service
+        # A torn store has revisions of an entry that is not complete yet, and so not in the backup.
+        is_current = last == service.applier.index and not service.backend.is_torn
+        piece = backup_pb2.LogPiece(
+            cluster_id=service.cluster_id,
+            index=self._index,
+            term=self._term,
+            entries=entries,
+            state_hash=service.applier.hashes.at(last) or 0,
+            revision=service.store.current_revision if is_current else 0,
+            time=int(time.time()),
+        )
+        self._has_room = self.call.send(piece.SerializeToString())
+
+    def on_half_close(self) -> None: ...
+
+    def on_writable(self) -> None:
+        self._has_room = True
+
+    def on_closed(self) -> None:
+        if self in self._service.streams:
+            del self._service.streams[self]
+            self._service.readers.leave(self._service.now())

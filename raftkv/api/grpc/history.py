@@ -1,0 +1,63 @@
+"""raftkvpb.History: which revision was the newest at a time, and when a revision was written (state/mvcc/times.py)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftkv.api.errors import TIME_UNKNOWN, refuse, status_of
+from raftkv.pb import history_pb2
+from raftkv.state.mvcc import CompactedError, MvccError, times
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.api.context import ApiContext, Handlers
+    from raftkv.rpc.service import Call
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
+
+
+class History:
+    def __init__(self, context: ApiContext, store: Store, backend: Backend) -> None:
+        self._context = context
+        self._store = store
+        self._backend = backend
+
+    def handlers(self) -> Handlers:
+        return {"raftkvpb.History/RevisionAt": self.revision_at, "raftkvpb.History/TimeOf": self.time_of}
+
+    def revision_at(self, call: Call, request: history_pb2.RevisionAtRequest, _message: bytes) -> None:
+        self._when_up_to_date(call, lambda _: self._answer_revision(call, request.time))
+
+    def time_of(self, call: Call, request: history_pb2.TimeOfRequest, _message: bytes) -> None:
+        self._when_up_to_date(call, lambda _: self._answer_time(call, request.revision))
+
+    def _when_up_to_date(self, call: Call, then: Callable[[None], None]) -> None:
+        self._context.authorise_up_to_date(call, self._context.auth.check_authenticated, then, None)
+
+    def _answer_revision(self, call: Call, time_s: int) -> None:
+        txn, tables, store = self._backend.read(), self._backend.tables, self._store
+        span = times.span_s(txn, tables)
+        if span is None or time_s < span[0]:
+            # Compaction leaves one record from before the compact revision. So if there is one, older times are gone.
+            is_compacted = span is not None and times.time_of(txn, tables, store.compacted_revision) > 0
+            refuse(call, status_of(CompactedError(0, store.compacted_revision)) if is_compacted else TIME_UNKNOWN)
+            return
+        revision = times.revision_at(txn, tables, time_s, store.current_revision)
+        if revision < store.compacted_revision:
+            refuse(call, status_of(CompactedError(revision, store.compacted_revision)))
+        else:
+            self._reply(call, revision)
+
+    def _answer_time(self, call: Call, revision: int) -> None:
+        try:
+            self._store.check_readable(revision)
+        except MvccError as refusal:
+            refuse(call, status_of(refusal))
+        else:
+            self._reply(call, revision if revision > 0 else self._store.current_revision)
+
+    def _reply(self, call: Call, revision: int) -> None:
+        written_s = times.time_of(self._backend.read(), self._backend.tables, revision)
+        body = history_pb2.RevisionTime(revision=revision, time=written_s)
+        call.reply(self._context.header_now() + body.SerializeToString())

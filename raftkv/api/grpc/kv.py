@@ -1,0 +1,258 @@
+"""etcdserverpb.KV: hand writes on to the log, and answer reads from the store.
+
+Knows the shapes of requests and replies. How a write reaches the log, and when a read may be done, is the node's job;
+what a write does is in `apply`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from raftkv.api.errors import TXN_SCANS_TOO_MUCH, refuse, status_of
+from raftkv.api.grpc.long_read import LongRead
+from raftkv.api.grpc.range_stream import RangeStream
+from raftkv.api.long_call import start_unary
+from raftkv.api.registry_counts import ROOT
+from raftkv.api.txn_check import TxnSummary, check_put, check_range, is_serializable
+from raftkv.pb import rpc_pb2
+from raftkv.server.maintenance.list_budget import LARGE_BYTES
+from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result, txn_cost
+from raftkv.state.apply.access import check_range as check_range_access
+from raftkv.state.apply.access import check_txn as check_txn_access
+from raftkv.state.apply.quota import put_cost
+from raftkv.state.apply.work import scans_too_much
+from raftkv.state.mvcc import MvccError, RangeQuery
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.api.context import ApiContext, Handlers, IdentityCheck
+    from raftkv.api.grpc.long_read import ReadParts, Scan
+    from raftkv.api.registry_counts import PrefixCount
+    from raftkv.rpc.service import Call
+    from raftkv.server.maintenance.compactor import Compactor
+    from raftkv.server.maintenance.quota import Quota
+    from raftkv.state.apply.access import Caller
+    from raftkv.steps import Steps
+
+
+class KV:
+    """A read goes through three steps: *confirmed* (this member's store is new enough), *authorised*, and *scanned*,
+    which ends with the reply. A large answer is finished by `LongRead`."""
+
+    __slots__ = (
+        "_auth",
+        "_backend",
+        "_compactor",
+        "_context",
+        "_deletions",
+        "_linearizable",
+        "_max_txn_ops",
+        "_parts",
+        "_puts",
+        "_quota",
+        "_ranges",
+        "_store",
+        "_txns",
+    )
+
+    def __init__(
+        self,
+        context: ApiContext,
+        parts: ReadParts,
+        quota: Quota,
+        compactor: Compactor,
+        max_txn_ops: int,
+    ) -> None:
+        self._context = context
+        self._auth = context.auth
+        self._parts = parts
+        self._store, self._backend, self._linearizable = parts.store, parts.backend, parts.linearizable
+        self._quota = quota
+        self._compactor = compactor
+        self._max_txn_ops = max_txn_ops
+        counts = context.registry
+        self._puts, self._deletions, self._txns = counts["Put"], counts["DeleteRange"], counts["Txn"]
+        self._ranges = counts["Range"]
+
+    def handlers(self) -> Handlers:
+        return {
+            "etcdserverpb.KV/Range": self.range,
+            "etcdserverpb.KV/RangeStream": self.range_stream,
+            "etcdserverpb.KV/Put": self.put,
+            "etcdserverpb.KV/DeleteRange": self.delete_range,
+            "etcdserverpb.KV/Txn": self.txn,
+            "etcdserverpb.KV/Compact": self.compact,
+        }
+
+    # --- writes -------------------------------------------------------------------------------------------------------
+
+    def put(self, call: Call, request: rpc_pb2.PutRequest, message: bytes) -> None:
+        key = request.key
+        if key.startswith(ROOT):
+            self._puts.note(key, len(message))
+        if not self._quota.allows(put_cost(request)):
+            self._context.refuse_no_space(call)
+        elif (error := check_put(request)) is not None:
+            refuse(call, error)
+        else:
+            self._context.propose(call, Kind.PUT, message)
+
+    def delete_range(self, call: Call, request: rpc_pb2.DeleteRangeRequest, message: bytes) -> None:
+        if request.key.startswith(ROOT):
+            self._deletions.note(request.key, len(message))
+        if request.range_end:
+            self._context.propose_deletion(call, Kind.DELETE_RANGE, message)
+        else:
+            self._context.propose(call, Kind.DELETE_RANGE, message)
+
+    def txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
+        # A Kubernetes API server writes the one key that it compares, so that key says which resource is meant.
+        if request.compare and request.compare[0].key.startswith(ROOT):
+            self._txns.note(request.compare[0].key, len(message))
+        # etcd asks for space before it validates the request (AL-23).
+        if not self._quota.allows(txn_cost(request)):
+            self._context.refuse_no_space(call)
+            return
+        summary = TxnSummary(request, self._max_txn_ops)
+        if summary.error is not None:
+            refuse(call, summary.error)
+        elif not summary.is_read_only:
+            self._propose_txn(call, request, message, summary)
+        elif is_serializable(request):
+            self._on_txn_confirmed((call, request), None)
+        else:
+            self._linearizable(self._on_txn_confirmed, (call, request))
+
+    def _propose_txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes, summary: TxnSummary) -> None:
+        if summary.scans and scans_too_much(self._store, self._backend.read(), request):
+            refuse(call, TXN_SCANS_TOO_MUCH)
+        elif summary.deletes_interval:
+            self._context.propose_deletion(call, Kind.TXN, message)
+        else:
+            self._context.propose(call, Kind.TXN, message)
+
+    def compact(self, call: Call, request: rpc_pb2.CompactionRequest, message: bytes) -> None:
+        if request.physical:
+            self._context.propose(call, Kind.COMPACT, message, self._finish_physical)
+        else:
+            self._context.propose(call, Kind.COMPACT, message)
+
+    def _finish_physical(self, call: Call, result: Result) -> None:
+        """The reply waits until this member has deleted what the compaction made unreadable (CMP-06)."""
+        if isinstance(result, Response):
+            self._compactor.when_finished(lambda: self._context.finish(call, result))
+        else:
+            self._context.finish(call, result)
+
+    # --- Range --------------------------------------------------------------------------------------------------------
+
+    def range(self, call: Call, request: rpc_pb2.RangeRequest, message: bytes) -> None:
+        key = request.key
+        count = self._ranges.note(key, len(message)) if key.startswith(ROOT) else None
+        refused = check_range(request)
+        if refused is not None:
+            refuse(call, refused)
+        elif request.serializable:
+            self._on_range_confirmed((call, request, count), None)
+        else:
+            self._linearizable(self._on_range_confirmed, (call, request, count))
+
+    def range_stream(self, call: Call) -> RangeStream:
+        return RangeStream(self._context, self._parts, call)
+
+    def _on_range_confirmed(
+        self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], error: Exception | None
+    ) -> None:
+        """`error`: why the read cannot be linearizable."""
+        if error is not None:
+            refuse(asked[0], status_of(error))
+        elif self._auth.enabled:
+            self._context.authorise(asked[0], self._access(check_range_access, asked[1]), self._scan_range, asked)
+        else:
+            self._scan_range(asked)
+
+    def _scan_range(self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
+        call, request, count = asked
+        store = self._store
+        header = self._context.header(store.current_revision)
+        try:
+            query = RangeQuery.from_request(request)
+            if query.point:
+                body = store.range(self._backend.read(), query).body
+            else:
+                scan = store.scan(self._backend.read(), query)
+                steps = scan.steps()
+                next(steps, None)
+                if not scan.is_done or scan.held_bytes > LARGE_BYTES:
+                    self._finish_long_range(asked, query, scan, steps)
+                    return
+                body = scan.result().body
+        except MvccError as refusal:
+            refuse(call, status_of(refusal))
+            return
+        call.reply(header + body)
+        if count is not None:
+            count.sent_bytes += len(header) + len(body)
+
+    def _finish_long_range(
+        self,
+        asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None],
+        query: RangeQuery,
+        scan: Scan,
+        steps: Steps[None],
+    ) -> None:
+        """Apart from `_scan_range`, where a closure would make every short range slower."""
+        call, request, count = asked
+        check = self._access(check_range_access, request)
+        self._finish_long(call, count, check, scan, steps, lambda: self._store.scan(self._backend.read(), query))
+
+    # --- transactions that only read ----------------------------------------------------------------------------------
+
+    def _on_txn_confirmed(self, asked: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
+        if error is not None:
+            refuse(asked[0], status_of(error))
+        elif self._auth.enabled:
+            self._context.authorise(asked[0], self._access(check_txn_access, asked[1]), self._scan_txn, asked)
+        else:
+            self._scan_txn(asked)
+
+    def _scan_txn(self, asked: tuple[Call, rpc_pb2.TxnRequest]) -> None:
+        call, request = asked
+
+        def new_scan() -> ReadOnlyTxn:
+            return ReadOnlyTxn(
+                self._store, self._backend.read(), request, self._parts.budget.max_txn_bytes(can_wait=True)
+            )
+
+        header = self._context.header_now()
+        scan = new_scan()
+        steps = scan.steps()
+        try:
+            next(steps, None)
+        except MvccError as refusal:
+            refuse(call, status_of(refusal))
+            return
+        if scan.is_done and scan.held_bytes <= LARGE_BYTES:
+            call.reply(header + b"".join(scan.pieces()))
+        else:
+            self._finish_long(call, None, self._access(check_txn_access, request), scan, steps, new_scan)
+
+    # --- both ---------------------------------------------------------------------------------------------------------
+
+    def _access(self, check: Callable[[Caller, Any], None], request: Any) -> IdentityCheck:
+        """`check`: of `apply.access`."""
+        return lambda identity: check(self._context.caller(identity), request)
+
+    def _finish_long(
+        self,
+        call: Call,
+        count: PrefixCount | None,
+        check: IdentityCheck,
+        scan: Scan,
+        steps: Steps[None],
+        new_scan: Callable[[], Scan],
+    ) -> None:
+        """The first step of `scan` has shown that the response is, or may become, a large one."""
+        read = LongRead(self._context, self._parts, call, count, check)
+        start_unary(self._parts.scheduler, call, read.finish(scan, steps, new_scan, call.reply_in_parts))

@@ -1,0 +1,299 @@
+"""etcdserverpb.Lease: grants and revocations go through the log. The leader answers keep-alives and remaining times,
+for only it counts down (L-24)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, refuse, status_of
+from raftkv.api.long_call import start_unary
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.server.errors import NodeError
+from raftkv.state.apply import LEASE_GRANT_COST_BYTES, Kind
+from raftkv.state.apply.access import check_lease_read, check_lease_write
+from raftkv.state.auth import AuthError, PermissionDenied
+from raftkv.state.lease import granted_ttl_s
+
+if TYPE_CHECKING:
+    from raftkv.api.context import ApiContext, Handlers
+    from raftkv.api.leader_watch import LeaderWatch
+    from raftkv.rpc.service import Call
+    from raftkv.server.cluster.leader_calls import LeaderCalls
+    from raftkv.server.maintenance.quota import Quota
+    from raftkv.server.scheduler import Scheduler
+    from raftkv.state.auth import Identity
+    from raftkv.state.lease import Lessor
+    from raftkv.steps import Steps
+
+
+LISTED_LEASES: Final = 2000
+"""Leases that are listed in one step: some milliseconds."""
+MAX_ASKED: Final = 100_000
+"""Keep-alives of one stream that may wait for the leader. After a new connection, etcd's Go client sends those of all
+its leases at once, and every half second again those that are not answered."""
+MAX_UNDER_WAY: Final = 100
+"""Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a majority."""
+
+
+class LeaseService:
+    def __init__(
+        self,
+        context: ApiContext,
+        lessor: Lessor,
+        quota: Quota,
+        leader_calls: LeaderCalls,
+        scheduler: Scheduler,
+        watch_leader: Callable[[Call], LeaderWatch],
+        new_id: Callable[[], int],
+        now: Callable[[], float],
+        min_ttl_s: int,
+    ) -> None:
+        self._context = context
+        self._lessor = lessor
+        self._quota = quota
+        self._leader_calls = leader_calls
+        self._scheduler = scheduler
+        self._watch_leader = watch_leader
+        self._new_id = new_id
+        self._now = now
+        self._min_ttl_s = min_ttl_s
+        self._streams: dict[KeepAliveStream, None] = {}
+
+    def handlers(self) -> Handlers:
+        return {
+            "etcdserverpb.Lease/LeaseGrant": self.grant,
+            "etcdserverpb.Lease/LeaseRevoke": self.revoke,
+            "etcdserverpb.Lease/LeaseKeepAlive": self.keep_alive,
+            "etcdserverpb.Lease/LeaseTimeToLive": self.time_to_live,
+            "etcdserverpb.Lease/LeaseLeases": self.leases,
+        }
+
+    def grant(self, call: Call, request: rpc_pb2.LeaseGrantRequest, _message: bytes) -> None:
+        if not self._quota.allows(LEASE_GRANT_COST_BYTES):
+            self._context.refuse_no_space(call)
+            return
+        # The id and the smallest TTL are decided before the log, so that all members apply the same.
+        request.TTL = granted_ttl_s(request.TTL, self._min_ttl_s)
+        request.ID = request.ID or self._new_id()
+        self._context.propose(call, Kind.LEASE_GRANT, request.SerializeToString())
+
+    def revoke(self, call: Call, _request: rpc_pb2.LeaseRevokeRequest, message: bytes) -> None:
+        self._context.propose_deletion(call, Kind.LEASE_REVOKE, message)
+
+    def keep_alive(self, call: Call) -> KeepAliveStream:
+        leader_watch = self._watch_leader(call)
+        stream = KeepAliveStream(self._context, self._leader_calls, call, leader_watch, self._streams.pop)
+        self._streams[stream] = None
+        return stream
+
+    def end_streams(self) -> None:
+        for stream in list(self._streams):
+            stream.end(STOPPED)
+
+    def time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, message: bytes) -> None:
+        finish = self._finish_keys if request.keys else self._finish
+        self._leader_calls.call(peer_pb2.ForwardRequest.TIME_TO_LIVE, message, finish, call)
+
+    def _finish_keys(self, call: Call, result: bytes | Exception) -> None:
+        """The caller must be allowed to read every key of the answer, at the time of the answer."""
+        auth = self._context.auth
+        if auth.enabled and not isinstance(result, Exception):
+            keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(result).keys
+
+            def check(identity: Identity) -> None:
+                auth.check_authenticated(identity)
+                if not keys:
+                    return
+                try:  # there may be a million
+                    auth.check_read(identity, keys[0], keys[-1] + b"\x00")
+                except PermissionDenied:  # perhaps only for what lies between the keys
+                    for key in keys:
+                        auth.check_read(identity, key)
+
+            if not self._context.permits(call, check):
+                return
+        self._finish(call, result)
+
+    def _finish(self, call: Call, result: bytes | Exception) -> None:
+        if isinstance(result, Exception):
+            refuse(call, status_of(result))
+        else:
+            call.reply(self._context.header_now() + result)
+
+    def on_tick(self, now: float) -> None:
+        """End the streams that want a leader and have had none for too long (G-21)."""
+        for stream in list(self._streams):
+            stream.on_tick(now)
+
+    def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
+        start_unary(self._scheduler, call, self._list_leases(call))
+
+    def _list_leases(self, call: Call) -> Steps[None]:
+        context, remaining = self._context, iter(self._lessor.ids(self._now()))
+        pieces: list[bytes] = []
+        while True:
+            ids = list(islice(remaining, LISTED_LEASES))
+            if context.auth.enabled and not context.permits(call, partial(self._check_leases, ids)):
+                return
+            leases = [rpc_pb2.LeaseStatus(ID=each) for each in ids]
+            pieces.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
+            if len(ids) < LISTED_LEASES:
+                break
+            yield
+        call.reply(context.header_now() + b"".join(pieces))
+
+    def _check_leases(self, ids: list[int], identity: Identity) -> None:
+        self._context.auth.check_authenticated(identity)
+        caller = self._context.caller(identity)
+        for each in ids:
+            check_lease_read(caller, each)
+
+
+class _Renewal:
+    """A request that is under way, perhaps to the leader, and later its answer."""
+
+    __slots__ = ("header", "message", "result")
+
+    def __init__(self, message: bytes) -> None:
+        self.message = message
+        self.header = b""
+        """Empty until the caller is identified."""
+        self.result: bytes | Exception | None = None
+
+
+class KeepAliveStream:
+    """One answer for each request, in order."""
+
+    __slots__ = (
+        "_asked",
+        "_busy",
+        "_call",
+        "_context",
+        "_ended",
+        "_forget",
+        "_full",
+        "_leader_calls",
+        "_leader_watch",
+        "_under_way",
+    )
+
+    def __init__(
+        self,
+        context: ApiContext,
+        leader_calls: LeaderCalls,
+        call: Call,
+        leader_watch: LeaderWatch,
+        forget: Callable[[KeepAliveStream, None], object],
+    ) -> None:
+        self._context = context
+        self._leader_calls = leader_calls
+        self._call = call
+        self._forget = forget
+        self._under_way: deque[_Renewal] = deque()
+        """At most MAX_UNDER_WAY."""
+        self._asked: deque[bytes] = deque()
+        """Requests behind those under way. At most MAX_ASKED: a client that sends more is refused."""
+        self._busy = False
+        """`_go_on` is running. An answer that comes meanwhile is left to its loop."""
+        self._ended = False
+        """The client sends no more requests."""
+        self._full = False
+        """The client does not read its answers. The next ones wait until `on_writable`, and so do its requests."""
+        self._leader_watch = leader_watch
+
+    def on_message(self, message: bytes) -> None:
+        if self._context.parse(self._call, rpc_pb2.LeaseKeepAliveRequest.FromString, message) is None:
+            return
+        if len(self._asked) >= MAX_ASKED:
+            self.end(TOO_MANY_REQUESTS)
+            return
+        self._asked.append(message)
+        self._go_on()
+
+    def _go_on(self) -> None:
+        """Send the answers and the requests whose turn has come. An answer may come at once. Then this loop
+        sends it, and thousands of them do not nest."""
+        if self._busy:
+            return
+        self._busy = True
+        while self._answer_first() or self._ask_next():
+            pass
+        self._busy = False
+        if self._ended and not self._under_way:
+            self._call.finish()
+
+    def _answer_first(self) -> bool:
+        result = self._under_way[0].result if self._under_way else None
+        if result is None or self._full:
+            return False
+        renewal = self._under_way.popleft()
+        if isinstance(result, Exception):
+            self.end(status_of(result))
+        else:
+            self._full = not self._call.send(renewal.header + result)
+        return True
+
+    def _ask_next(self) -> bool:
+        if not self._asked or len(self._under_way) >= MAX_UNDER_WAY:
+            return False
+        if self._under_way and not self._under_way[-1].header:
+            return False  # few tokens may wait to be known, so each stream has one place
+        renewal = _Renewal(self._asked.popleft())
+        self._under_way.append(renewal)
+        if self._context.auth.enabled:
+            self._context.identify(self._call, self._renew_as, renewal)
+        else:
+            self._renew(renewal)
+        return True
+
+    def _renew_as(self, renewal: _Renewal, found: Identity | Exception) -> None:
+        """The rights are checked here: the leader does not know the caller."""
+        try:
+            if isinstance(found, Exception):
+                raise found
+            self._call.identity = found  # the audit log names it
+            lease_id = rpc_pb2.LeaseKeepAliveRequest.FromString(renewal.message).ID
+            check_lease_write(self._context.caller(found), lease_id)
+        except (AuthError, NodeError) as refusal:
+            self._on_result(renewal, refusal)
+        else:
+            self._renew(renewal)
+            self._go_on()
+
+    def _renew(self, renewal: _Renewal) -> None:
+        # As in etcd, the header is older than the renewal (L-22).
+        renewal.header = self._context.header_now()
+        self._leader_calls.call(peer_pb2.ForwardRequest.KEEP_ALIVE, renewal.message, self._on_result, renewal)
+
+    def _on_result(self, renewal: _Renewal, result: bytes | Exception) -> None:
+        renewal.result = result
+        self._go_on()
+
+    def on_half_close(self) -> None:
+        self._ended = True
+        self._go_on()
+
+    def on_tick(self, now: float) -> None:
+        if self._leader_watch.is_lost(now):
+            self.end(NO_LEADER)
+
+    def end(self, status: Status) -> None:
+        self._drop()
+        refuse(self._call, status)
+
+    def on_closed(self) -> None:
+        self._drop()
+        self._forget(self, None)
+
+    def _drop(self) -> None:
+        """The stream is over, so these answers are not needed."""
+        self._asked.clear()
+        self._under_way.clear()
+
+    def on_writable(self) -> None:
+        self._full = False
+        self._go_on()

@@ -1,0 +1,175 @@
+"""Reads with a large response: done in steps, within the budget of bytes in flight (docs/limits.md).
+
+Owns what happens to a Range, or to a Txn of ranges, after its first step: the share of the budget, the snapshot, the
+other steps, and the response in pieces. Knows nothing of requests: it is given a function that begins the scan again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from raftkv.api.errors import Status, refuse
+from raftkv.rpc.codes import Code
+from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
+from raftkv.server.scheduler import Signal
+
+if TYPE_CHECKING:
+    from raftkv.api.context import ApiContext, IdentityCheck
+    from raftkv.api.registry_counts import PrefixCount
+    from raftkv.rpc.service import Call, Release
+    from raftkv.server.callbacks import Linearizable
+    from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
+    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.server.slow_requests import SlowRequests
+    from raftkv.state.mvcc import Store
+    from raftkv.steps import Steps
+    from raftkv.storage.backend import Backend, ReadTxn
+
+
+class ReadParts(NamedTuple):
+    """The parts of a member that take part in reading its store."""
+
+    store: Store
+    backend: Backend
+    linearizable: Linearizable
+    scheduler: Scheduler
+    budget: ListBudget
+    slow_requests: SlowRequests
+    now: Callable[[], float]
+
+
+class Scan(Protocol):
+    """A read that runs in steps: a RangeScan or a ReadOnlyTxn."""
+
+    txn: ReadTxn
+
+    @property
+    def is_done(self) -> bool: ...
+
+    @property
+    def is_joined(self) -> bool: ...
+
+    @property
+    def held_bytes(self) -> int: ...
+
+    @property
+    def expected_bytes(self) -> int: ...
+
+    def steps(self) -> Steps[None]: ...
+
+    def pieces(self) -> Iterator[bytes]: ...
+
+
+def first_step(scan: Scan) -> Steps[None]:
+    """Run it, on the backend's shared transaction. Returns the other steps; `scan.is_done` if there are none."""
+    steps = scan.steps()
+    next(steps, None)
+    return steps
+
+
+def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]:
+    """The other steps. Must begin right after the first, so that the snapshot has the state which that has read."""
+    if not scan.is_done:
+        with closing(backend.pin()) as pin, closing(steps):
+            scan.txn = pin.txn
+            yield
+            yield from steps
+
+
+@dataclass(frozen=True, slots=True)
+class LongRead:
+    """One read."""
+
+    context: ApiContext
+    parts: ReadParts
+    call: Call
+    prefix_count: PrefixCount | None
+    """Where to count the bytes of the response."""
+    check: IdentityCheck
+
+    def finish(
+        self,
+        scan: Scan,
+        steps: Steps[None],
+        new_scan: Callable[[], Scan],
+        respond: Callable[[list[bytes], Release], None],
+    ) -> Job:
+        """Continue `scan` right after its first step. `respond` gets the header and the pieces of the body.
+
+        If the budget is exhausted, what was read so far is dropped, and the read waits without holding memory or a
+        snapshot. Then `new_scan` reads the newest state. A read that is done later than asked for is as linearizable.
+        """
+        context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
+        # A read that is long only because it counts many keys does not wait.
+        is_large = expected_bytes > LARGE_BYTES
+        share = parts.budget.ask(expected_bytes) if is_large else parts.budget.count(expected_bytes or 1)
+        with ExitStack() as unless_sent:
+            unless_sent.callback(share.close)
+            if not share.granted:
+                steps.close()
+                del scan, steps
+                yield from wait_for(share)
+                yield from self.authorise_again()
+                scan = new_scan()
+                steps = first_step(scan)
+            pieces, started_s = [context.header_now()], parts.now()
+            with closing(on_snapshot(parts.backend, scan, steps)) as reading:
+                for _ in reading:
+                    yield None
+                    while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):
+                        yield from wait_for(share)
+                    if self.call.cancelled:  # the member's own calls, as for a lock, are not closed with their client's
+                        return
+                    if scan.held_bytes > MAX_REPLY_BYTES:
+                        refuse(self.call, _too_large(scan.held_bytes))
+                        return
+            parts.slow_requests.note("reads", 1, parts.now() - started_s)
+            if not self.is_still_permitted():
+                return
+            for piece in scan.pieces():
+                pieces.append(piece)
+                if not scan.is_joined:
+                    yield None
+            unless_sent.pop_all()
+        self.note_sent(sum(map(len, pieces)), share)
+        respond(pieces, share.release)
+
+    def authorise_again(self) -> Job:
+        """After a wait, in which permissions may have changed. A rejection ends the call, and with it the job."""
+        is_allowed, decided = False, Signal()
+
+        def allow(_argument: None) -> None:
+            nonlocal is_allowed
+            is_allowed = True
+            decided.notify()
+
+        self.context.authorise(self.call, self.check, allow, None)
+        if not is_allowed:
+            yield decided
+
+    def is_still_permitted(self) -> bool:
+        """False: permissions have changed during the read, and the call is rejected."""
+        return self.context.permits(self.call, self.context.auth.check_identity)
+
+    def note_sent(self, size_bytes: int, share: BudgetShare | None) -> None:
+        """From now on the connection releases `share`."""
+        if self.prefix_count is not None:
+            self.prefix_count.sent_bytes += size_bytes
+        if share is not None:
+            share.sends(size_bytes, self.call.cut_off)
+
+
+def wait_for(share: BudgetShare) -> Job:
+    """Until the budget has granted what `share` has asked for."""
+    if not share.granted or share.wanted_bytes:
+        granted = Signal()
+        share.on_room = granted.notify
+        yield granted
+
+
+def _too_large(size_bytes: int) -> Status:
+    text = f"grpc: trying to send message larger than max ({size_bytes} vs. {MAX_REPLY_BYTES})"
+    return Status(Code.RESOURCE_EXHAUSTED, text)

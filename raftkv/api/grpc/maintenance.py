@@ -1,0 +1,73 @@
+"""etcdserverpb.Maintenance: alarms, defragmentation, and moving the leadership.
+
+The other methods have modules of their own: `status`, `snapshot`, `hash` and `downgrade`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftkv.api.errors import refuse, status_of
+from raftkv.rpc.codes import Code
+from raftkv.server.errors import NodeError
+from raftkv.state.apply import Kind
+from raftkv.storage.backend import BackendError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from typing import Any
+
+    from raftkv.api.context import ApiContext, Handlers, Spawn
+    from raftkv.pb import rpc_pb2
+    from raftkv.rpc.service import Call
+    from raftkv.server.cluster.leadership import Leadership
+
+
+class Maintenance:
+    def __init__(
+        self,
+        context: ApiContext,
+        defragment: Callable[[], Coroutine[Any, Any, None]],
+        leadership: Leadership,
+        spawn: Spawn,
+        now: Callable[[], float],
+    ) -> None:
+        self._context = context
+        self._rewrite_store = defragment
+        self._leadership = leadership
+        self._spawn = spawn
+        self._now = now
+
+    def handlers(self) -> Handlers:
+        return {
+            "etcdserverpb.Maintenance/Alarm": self.alarm,
+            "etcdserverpb.Maintenance/Defragment": self.defragment,
+            "etcdserverpb.Maintenance/MoveLeader": self.move_leader,
+        }
+
+    def alarm(self, call: Call, _request: rpc_pb2.AlarmRequest, message: bytes) -> None:
+        """To list, raise or clear alarms; all three go through the log."""
+        self._context.propose(call, Kind.ALARM, message)
+
+    def defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _message: bytes) -> None:
+        """Rewrite this member's store only; the other members are not affected. No header (G-16)."""
+        self._spawn(self._defragment(call))
+
+    async def _defragment(self, call: Call) -> None:
+        try:
+            await self._rewrite_store()
+        except (NodeError, BackendError, OSError) as failure:
+            call.fail(Code.UNKNOWN, str(failure))
+        else:
+            call.reply(b"")
+
+    def move_leader(self, call: Call, request: rpc_pb2.MoveLeaderRequest, _message: bytes) -> None:
+        self._leadership.move(request.targetID, self._now(), _finish_move, call)
+
+
+def _finish_move(call: Call, error: Exception | None) -> None:
+    """The response has no header, as in etcd (G-16)."""
+    if error is None:
+        call.reply(b"")
+    else:
+        refuse(call, status_of(error))

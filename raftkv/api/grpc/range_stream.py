@@ -1,0 +1,184 @@
+"""KV.RangeStream, of etcd 3.7: the answer of a Range, sent in pieces as they are read.
+
+Every piece carries keys; header, `more` and count come with the last one. A slow client gets the next piece when it has
+taken the one before, as of the same revision. Nothing is kept meanwhile: neither memory nor pages of the store. So the
+revision may be compacted before the end, as with etcd. Each piece of a large answer has its own share of the budget of
+bytes in flight, and waits for it like any other large answer.
+
+Another order, or a filter, needs the whole answer before the first key can be sent. etcd and raftkv answer
+UNIMPLEMENTED then, and clients use Range. An exception is a sort target without a sort order. etcd sorts each piece on
+its own there, so that keys may come twice or never. raftkv reads it as a Range, and sends that response in pieces.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api.errors import Status, refuse, status_of
+from raftkv.api.grpc.long_read import LongRead, first_step, on_snapshot, wait_for
+from raftkv.api.long_call import rejecting
+from raftkv.api.registry_counts import ROOT
+from raftkv.api.txn_check import check_range
+from raftkv.pb import rpc_pb2
+from raftkv.pb.responses import range_stream_response, range_tail
+from raftkv.rpc.codes import Code
+from raftkv.server.maintenance.list_budget import LARGE_BYTES
+from raftkv.server.scheduler import Signal
+from raftkv.state.mvcc import RangeQuery
+from raftkv.state.mvcc.scan import SLICE_BYTES
+from raftkv.storage.backend import SchemaError
+
+if TYPE_CHECKING:
+    from raftkv.api.context import ApiContext
+    from raftkv.api.grpc.long_read import ReadParts
+    from raftkv.rpc.service import Call, Release
+    from raftkv.server.maintenance.list_budget import BudgetShare
+    from raftkv.server.scheduler import Job, Task
+    from raftkv.state.auth import Identity
+    from raftkv.state.mvcc import RangeScan
+    from raftkv.steps import Steps
+
+NO_ORDERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+NO_FILTERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
+
+
+class RangeStream:
+    """The receiver of one RangeStream call."""
+
+    __slots__ = ("_call", "_closed", "_context", "_parts", "_task", "_writable")
+
+    def __init__(self, context: ApiContext, parts: ReadParts, call: Call) -> None:
+        self._context = context
+        self._parts = parts
+        self._call = call
+        self._task: Task | None = None
+        self._writable = Signal()
+        self._closed = False
+
+    def on_message(self, message: bytes) -> None:
+        context, call = self._context, self._call
+        request = context.parse(call, rpc_pb2.RangeRequest.FromString, message)
+        if request is None:
+            return
+        key, range_end = request.key, request.range_end
+        count = context.registry["RangeStream"].note(key, len(message)) if key.startswith(ROOT) else None
+
+        def check(identity: Identity) -> None:
+            context.auth.check_read(identity, key, range_end)
+
+        def on_confirmed(_call: Call, error: Exception | None) -> None:
+            if error is not None:
+                refuse(call, status_of(error))
+            else:
+                read = LongRead(context, self._parts, call, count, check)
+                context.authorise(call, check, partial(self._start, read), request)
+
+        refused = check_range_stream(request)
+        if refused is not None:
+            refuse(call, refused)
+        elif request.serializable:
+            on_confirmed(call, None)
+        else:
+            self._parts.linearizable(on_confirmed, call)
+
+    def on_half_close(self) -> None: ...
+
+    def on_writable(self) -> None:
+        self._writable.notify()
+
+    def on_closed(self) -> None:
+        self._closed = True
+        if self._task is not None:
+            self._task.cancel()
+
+    def _start(self, read: LongRead, request: rpc_pb2.RangeRequest) -> None:
+        query = RangeQuery.from_request(request)
+        is_paged = query.by_key and not query.count_only
+        job = self._read_pages(read, query) if is_paged else self._read_whole(read, query)
+        self._task = self._parts.scheduler.start(rejecting(self._call, job))
+        if self._closed:  # while it waited for the read index, or in the first step
+            self._task.cancel()
+
+    def _scan(self, query: RangeQuery) -> RangeScan:
+        return self._parts.store.scan(self._parts.backend.read(), query)
+
+    # --- a count, or another order: read as a Range -------------------------------------------------------------------
+
+    def _read_whole(self, read: LongRead, query: RangeQuery) -> Job:
+        scan = self._scan(query)
+        finishing = read.finish(scan, first_step(scan), partial(self._scan, query), self._send_all)
+        del scan  # it is dropped if the read has to wait
+        yield from finishing
+
+    def _send_all(self, pieces: list[bytes], release: Release) -> None:
+        """The header comes with the last keys, `more` and the count."""
+        header, *body = pieces
+        for piece in filter(None, body[:-2]):
+            self._call.send_counted(range_stream_response(piece), release)
+        self._call.send_counted(range_stream_response(b"".join([header, *body[-2:]])), release)
+        self._call.finish()
+
+    # --- keys in their own order: sent as they are read ---------------------------------------------------------------
+
+    def _read_pages(self, read: LongRead, query: RangeQuery) -> Job:
+        store, backend, budget = self._parts.store, self._parts.backend, self._parts.budget
+        header, pages = self._context.header_now(), store.pages(query)
+        share: BudgetShare | None = None  # for the next piece. A small first one needs none
+        try:
+            while read.is_still_permitted():
+                kvs = pages.next(backend.read())
+                if share is None and len(kvs) > LARGE_BYTES:
+                    share = budget.ask(len(kvs))
+                    if not share.granted:  # nothing is sent yet, so drop these keys and begin again later
+                        del kvs
+                        yield from wait_for(share)
+                        yield from read.authorise_again()
+                        header, pages = self._context.header_now(), store.pages(query)
+                        continue
+                if pages.done:
+                    break
+                is_writable = True
+                if kvs:
+                    sending, share = share, None
+                    is_writable = self._send(read, kvs, sending)
+                del kvs
+                yield None if is_writable else self._writable
+                if share is None and pages.returned:
+                    share = budget.ask(SLICE_BYTES)
+                    yield from wait_for(share)
+            else:
+                return
+            left = (yield from self._count(pages.rest())) if pages.is_cut else 0
+            if read.is_still_permitted():
+                sending, share = share, None
+                self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
+                self._call.finish()
+        except SchemaError as error:
+            refuse(self._call, status_of(error))
+        finally:
+            if share is not None:
+                share.close()
+
+    def _count(self, query: RangeQuery) -> Steps[int]:
+        """This may pin a snapshot: how long it takes does not depend on the client."""
+        scan = self._scan(query)
+        yield from on_snapshot(self._parts.backend, scan, first_step(scan))
+        return scan.result().total
+
+    def _send(self, read: LongRead, fields: bytes, share: BudgetShare | None) -> bool:
+        """`fields`: of a RangeResponse. False: the client does not keep up."""
+        piece = range_stream_response(fields)
+        read.note_sent(len(piece), share)
+        return self._call.send(piece) if share is None else self._call.send_counted(piece, share.release)
+
+
+def check_range_stream(request: rpc_pb2.RangeRequest) -> Status | None:
+    """As for a Range; and the answer must be one that can be sent as it is read."""
+    refused = check_range(request)
+    if refused is not None:
+        return refused
+    query = RangeQuery.from_request(request)
+    if request.sort_order != rpc_pb2.RangeRequest.NONE and not query.by_key:
+        return NO_ORDERS
+    return NO_FILTERS if query.filters is not None else None

@@ -1,0 +1,328 @@
+"""etcdserverpb.Watch: one stream carries any number of watchers.
+
+Owns the ids of a stream's watchers, requests and replies, progress notifications, and fragments. The hub (`mvcc.watch`)
+decides which event goes to which watcher, and which watchers have fallen behind; a stream here is its Sink.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, refuse, status_of
+from raftkv.api.registry_counts import ROOT
+from raftkv.pb import rpc_pb2
+from raftkv.pb.responses import FRAGMENT, watch_id_field
+from raftkv.rpc.codes import GO_NAMES
+from raftkv.state.auth import AuthError
+from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmptyError, watch_interval
+
+if TYPE_CHECKING:
+    from raftkv.api.context import ApiContext, Handlers
+    from raftkv.api.leader_watch import LeaderWatch
+    from raftkv.rpc.service import Call
+    from raftkv.state.auth import Identity
+
+MAX_HELD: Final = 10_000
+"""Requests of one stream that may wait until the caller is identified. A client that sends more is refused."""
+
+NO_WATCH_ID: Final = -1
+"""The watch id in replies about no single watcher: failed creations, and progress of the whole stream."""
+
+_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+_EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+
+
+class WatchService:
+    """The open streams."""
+
+    def __init__(
+        self,
+        context: ApiContext,
+        hub: WatchHub,
+        wake_hub: Callable[[], None],
+        watch_leader: Callable[[Call], LeaderWatch],
+        progress_interval_s: Callable[[], float],
+        max_response_bytes: int,
+    ) -> None:
+        """`wake_hub`: let the hub deliver what its watchers have not seen yet. `max_response_bytes`: larger batches are
+        sent in fragments, to clients that ask for that."""
+        self.context = context
+        self.hub = hub
+        self.wake_hub = wake_hub
+        self.progress_interval_s = progress_interval_s
+        self.max_response_bytes = max_response_bytes
+        self._watch_leader = watch_leader
+        self._streams: dict[WatchStream, None] = {}
+
+    def handlers(self) -> Handlers:
+        return {"etcdserverpb.Watch/Watch": self.open}
+
+    def open(self, call: Call) -> WatchStream:
+        stream = WatchStream(self, call, self._watch_leader(call), self._streams.pop)
+        self._streams[stream] = None
+        return stream
+
+    def end_streams(self) -> None:
+        for stream in list(self._streams):
+            stream.end(STOPPED)
+
+    def on_tick(self, now: float) -> None:
+        """For progress notifications, and for streams that have lost their leader (G-21)."""
+        for stream in list(self._streams):
+            stream.on_tick(now)
+
+
+class WatchStream:
+    """The receiver of one call, and the hub's sink."""
+
+    __slots__ = (
+        "_call",
+        "_closed",
+        "_context",
+        "_forget",
+        "_fragmented",
+        "_full",
+        "_held",
+        "_hub",
+        "_ids",
+        "_leader_watch",
+        "_next_id",
+        "_next_progress",
+        "_progress",
+        "_service",
+    )
+
+    def __init__(
+        self,
+        service: WatchService,
+        call: Call,
+        leader_watch: LeaderWatch,
+        forget: Callable[[WatchStream, None], object],
+    ) -> None:
+        self._service = service
+        self._context = service.context
+        self._hub = service.hub
+        self._call = call
+        self._forget = forget
+        self._ids: dict[int, Watcher] = {}
+        self._next_id = 0
+        self._full = False
+        """The call's queue has passed its high mark, and takes no events until `on_writable`. So it never holds more
+        than that mark and one batch."""
+        self._fragmented: set[int] = set()
+        """Watch ids whose large batches are sent in fragments."""
+        self._progress: dict[int, bool] = {}
+        """Watch ids that want progress notifications -> whether nothing was sent to them since the last one."""
+        self._next_progress = 0.0
+        self._leader_watch = leader_watch
+        self._held: deque[bytes] | None = None
+        """Requests that came while the caller of a creation was being identified. They are answered in order, after it.
+        """
+        self._closed = False
+
+    @property
+    def call(self) -> Call:
+        return self._call
+
+    # --- what the client sends ----------------------------------------------------------------------------------------
+
+    def on_message(self, message: bytes) -> None:
+        if self._held is not None:
+            self._held.append(message)
+            if len(self._held) > MAX_HELD:
+                self.end(TOO_MANY_REQUESTS)
+            return
+        request = self._context.parse(self._call, rpc_pb2.WatchRequest.FromString, message)
+        if request is None:
+            return
+        kind = request.WhichOneof("request_union")
+        if kind is not None:  # etcd ignores an empty request too
+            _HANDLERS[kind](self, request)
+
+    def _create(self, request: rpc_pb2.WatchRequest) -> None:
+        if request.create_request.start_revision < 0:  # etcd checks this before the caller's rights (W-22)
+            self._refuse_creation(COMPACTED.text)
+        elif self._context.auth.enabled:
+            self._held = deque()
+            self._context.identify(self._call, self._create_as, request.create_request)
+        else:
+            self._watch(request.create_request)
+
+    def _create_as(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> None:
+        """The rights are checked here once. The watcher stays when they are revoked later."""
+        held, self._held = self._held, None
+        if held is None:
+            return  # the stream is over
+        denied = self._why_denied(create, found)
+        if denied is None:
+            self._watch(create)
+        else:
+            self._refuse_creation(f"rpc error: code = {GO_NAMES[denied.code]} desc = {denied.text}")
+        for message in held:
+            if self._closed:  # by one of these requests: a watcher made now would never be cancelled
+                return
+            self.on_message(message)
+
+    def _why_denied(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> Status | None:
+        if isinstance(found, Exception):
+            return status_of(found)
+        self._call.identity = found  # the audit log and lists of watchers name it
+        try:
+            self._context.auth.check_read(found, create.key or b"\x00", create.range_end)
+        except AuthError as refusal:
+            return status_of(refusal)
+        return None
+
+    def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
+        key, watch_id = create.key or b"\x00", create.watch_id  # the smallest key there is, as in etcd (W-03)
+        if key.startswith(ROOT):
+            self._context.registry["Watch"].note(key, create.ByteSize())
+        try:
+            watch_interval(key, create.range_end)
+        except WatchRangeEmptyError:  # etcd checks this before the id
+            self._refuse_creation(_EMPTY_RANGE)
+            return
+        if watch_id < 0 or (watch_id and watch_id in self._ids):  # 0 asks for a free id
+            self._refuse_creation(_DUPLICATE_ID)
+            return
+        watch_id = watch_id or self._pick_id()
+        self._ids[watch_id] = self._hub.watch(
+            self, watch_id, key, create.range_end, create.start_revision, create.filters, create.prev_kv
+        )
+        if create.watch_id == 0:
+            self._next_id = watch_id + 1
+        if create.fragment:
+            self._fragmented.add(watch_id)
+        if create.progress_notify:
+            self._progress[watch_id] = True
+        # This reply comes before the first event, because the hub delivers only when it is woken.
+        self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, created=True))
+        self._service.wake_hub()
+
+    def _pick_id(self) -> int:
+        """A free id. It is used up only when the watcher exists, so a refused creation leaves no gap."""
+        while self._next_id in self._ids:
+            self._next_id += 1
+        return self._next_id
+
+    def _refuse_creation(self, reason: str) -> None:
+        self._send(
+            self._context.header_now(),
+            rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason),
+        )
+
+    def _cancel(self, request: rpc_pb2.WatchRequest) -> None:
+        watch_id = request.cancel_request.watch_id
+        watcher = self._ids.get(watch_id)
+        if watcher is None:
+            return  # etcd does not answer either (W-31)
+        self._drop(watch_id)
+        self._hub.cancel(watcher)
+        self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, canceled=True))
+
+    def _drop(self, watch_id: int) -> None:
+        del self._ids[watch_id]
+        self._fragmented.discard(watch_id)
+        self._progress.pop(watch_id, None)
+
+    def _report_progress(self, _request: rpc_pb2.WatchRequest) -> None:
+        revision = self._hub.synced(self)
+        if revision is not None and not self._full:
+            self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
+
+    def on_half_close(self) -> None:
+        """A client that sends nothing more still receives events."""
+
+    def on_closed(self) -> None:
+        self._closed = True
+        self._held = None
+        self._forget(self, None)
+        self._ids.clear()
+        self._hub.sink_closed(self)
+
+    def on_writable(self) -> None:
+        self._full = False
+        self._hub.sink_ready(self)
+        self._service.wake_hub()
+
+    def end(self, status: Status) -> None:
+        refuse(self._call, status)
+
+    # --- what the hub delivers ----------------------------------------------------------------------------------------
+
+    def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
+        if self._full:
+            return False
+        watch_id = watcher.watch_id
+        head = self._context.header(batch.header_revision)
+        if watch_id:
+            head += watch_id_field(watch_id)
+        if watch_id in self._fragmented:
+            for fragment in self._fragments(head, batch):
+                self._full = not self._call.send(fragment)
+        else:
+            self._full = not self._call.send(head + batch.body)
+        if watch_id in self._progress:
+            self._progress[watch_id] = False
+        return True
+
+    def _fragments(self, head: bytes, batch: EventBatch) -> Iterator[bytes]:
+        """The batch in pieces below the size limit, cut between events. All but the last are marked."""
+        limit = self._service.max_response_bytes
+        if len(head) + len(batch.body) < limit:
+            yield head + batch.body
+            return
+        piece: list[bytes] = []
+        size = head_bytes = len(head) + len(FRAGMENT)
+        for entry in batch.entries:
+            if piece and size + len(entry) >= limit:
+                yield head + FRAGMENT + b"".join(piece)
+                piece, size = [], head_bytes
+            piece.append(entry)
+            size += len(entry)
+        yield head + b"".join(piece)
+
+    def cancelled(self, watcher: Watcher, compact_revision: int) -> None:
+        """As in etcd the header has revision 0, and `compact_revision` takes the place of a reason (W-40)."""
+        if self._ids.get(watcher.watch_id) is watcher:
+            self._drop(watcher.watch_id)
+        self._send(
+            self._context.header(0),
+            rpc_pb2.WatchResponse(watch_id=watcher.watch_id, canceled=True, compact_revision=compact_revision),
+        )
+
+    def _send(self, header: bytes, response: rpc_pb2.WatchResponse) -> None:
+        """A reply that is no event. Sent even if the queue is full: each answers one request or ends one watcher."""
+        if not self._call.send(header + response.SerializeToString()):
+            self._full = True
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    def on_tick(self, now: float) -> None:
+        if self._leader_watch.is_lost(now):
+            self.end(NO_LEADER)
+            return
+        if not self._progress:
+            self._next_progress = 0.0
+        elif self._next_progress == 0.0:
+            self._next_progress = now + self._service.progress_interval_s()
+        elif now >= self._next_progress:
+            self._next_progress = now + self._service.progress_interval_s()
+            self._notify_progress()
+
+    def _notify_progress(self) -> None:
+        for watch_id, quiet in self._progress.items():
+            self._progress[watch_id] = True
+            revision = self._hub.watcher_synced(self._ids[watch_id])
+            # Skipped once after events, and while the client does not keep up.
+            if quiet and revision is not None and not self._full:
+                self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
+
+
+_HANDLERS: Final[dict[str, Callable[[WatchStream, rpc_pb2.WatchRequest], None]]] = {
+    "create_request": WatchStream._create,  # noqa: SLF001 - the table belongs to the class
+    "cancel_request": WatchStream._cancel,  # noqa: SLF001 - the table belongs to the class
+    "progress_request": WatchStream._report_progress,  # noqa: SLF001 - the table belongs to the class
+}

@@ -1,0 +1,205 @@
+"""/health, /livez and /readyz: what probes ask, and the checks behind the answers.
+
+Same checks, texts and status codes as etcd, because tools compare them.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from raftkv.api.errors import status_of
+from raftkv.api.http.request import JSON, TEXT
+from raftkv.pb import rpc_pb2
+from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import CORRUPT
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from raftkv.api.admission import Member
+    from raftkv.api.http.request import Page, Request
+    from raftkv.server.callbacks import Linearizable
+    from raftkv.state.apply import Alarms
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
+
+Report: TypeAlias = Callable[[str], None]
+"""report(error), called once, now or later. An empty text means that the check has passed."""
+Check: TypeAlias = Callable[[Report], None]
+
+
+class CheckCount:
+    """The results of a check so far, for the metrics."""
+
+    __slots__ = ("failed", "passed", "passes")
+
+    def __init__(self) -> None:
+        self.passed = 0
+        """1 if the last run passed, otherwise 0."""
+        self.passes = 0
+        self.failed = 0
+
+    def count(self, *, passed: bool) -> None:
+        self.passed = int(passed)
+        if passed:
+            self.passes += 1
+        else:
+            self.failed += 1
+
+
+class HealthPages:
+    def __init__(
+        self,
+        member: Member,
+        alarms: Alarms,
+        store: Store,
+        backend: Backend,
+        linearizable: Linearizable,
+        loop: asyncio.AbstractEventLoop,
+        timeout_s: float,
+    ) -> None:
+        """`timeout_s`: how long a read may take."""
+        self._member = member
+        self._alarms = alarms
+        self._store = store
+        self._backend = backend
+        self._linearizable = linearizable
+        self._loop = loop
+        self._timeout_s = timeout_s
+        self._checks: Mapping[str, Mapping[str, Check]] = {
+            "/livez": {"serializable_read": self._serializable_read},
+            "/readyz": {
+                "data_corruption": self._data_corruption,
+                "serializable_read": self._serializable_read,
+                "linearizable_read": self._linearizable_read,
+                "non_learner": self._non_learner,
+            },
+        }
+        self.check_counts: Final = {
+            (path[1:], name): CheckCount() for path, checks in self._checks.items() for name in checks
+        }
+        """(livez or readyz, name of the check) -> its results."""
+        self.health_count: Final = CheckCount()
+        """The results of /health."""
+
+    def pages(self) -> dict[str, Page]:
+        """By path. Each check also has a page of its own, such as /readyz/non_learner."""
+        pages: dict[str, Page] = {"/health": self._health}
+        for path, checks in self._checks.items():
+            pages[path] = partial(self._run_chosen, path, checks)
+            for name, check in checks.items():
+                pages[f"{path}/{name}"] = partial(self._run, path, {name: check})
+        return pages
+
+    # --- /health ------------------------------------------------------------------------------------------------------
+
+    def _health(self, request: Request) -> None:
+        """As etcd: look for alarms, then for a leader, then try a read."""
+        excluded = set(request.query.get("exclude", ()))
+        for _, alarm in self._alarms.active():
+            name = rpc_pb2.AlarmType.Name(alarm)  # type: ignore[arg-type]
+            if name not in excluded:
+                self._answer_health(request, f"ALARM {name}")
+                return
+        report = partial(self._answer_read_health, request)
+        if request.query.get("serializable", [""])[0] == "true":
+            self._serializable_read(report)
+        elif not self._member.leader_id:
+            self._answer_health(request, "RAFT NO LEADER")
+        else:
+            self._linearizable_read(report)
+
+    def _answer_read_health(self, request: Request, error: str) -> None:
+        self._answer_health(request, f"RANGE ERROR:{error}" if error else "")
+
+    def _answer_health(self, request: Request, reason: str) -> None:
+        self.health_count.count(passed=not reason)
+        # `health` is a string and a failure ends in a newline, as in etcd: probes compare the bytes (H-40).
+        body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
+        if reason:
+            request.respond(503, TEXT, body.encode() + b"\n")
+        else:
+            request.respond(200, JSON, body.encode())
+
+    # --- /livez and /readyz -------------------------------------------------------------------------------------------
+
+    def _run_chosen(self, path: str, checks: Mapping[str, Check], request: Request) -> None:
+        """Run all checks but the excluded ones."""
+        excluded = set(request.query.get("exclude", ()))
+        unknown = sorted(excluded.difference(checks, ("",)))
+        if unknown:
+            fields = {"path": request.path, "exclude": unknown}
+            _log.warning("a probe excludes checks that do not exist", extra={"kv": fields})
+        self._run(path, {name: check for name, check in checks.items() if name not in excluded}, request)
+
+    def _run(self, path: str, checks: Mapping[str, Check], request: Request) -> None:
+        """Start all checks, and answer when the last one has reported."""
+        errors: dict[str, str] = {}
+
+        def report(name: str, error: str) -> None:
+            errors[name] = error
+            self.check_counts[path[1:], name].count(passed=not error)
+            if len(errors) == len(checks):
+                _answer_probe(request, [(each, errors[each]) for each in checks])
+
+        if not checks:
+            _answer_probe(request, [])
+        for name, check in checks.items():
+            check(partial(report, name))
+
+    # --- checks -------------------------------------------------------------------------------------------------------
+
+    def _data_corruption(self, report: Report) -> None:
+        """Fails while the alarm CORRUPT is active."""
+        report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else "")
+
+    def _serializable_read(self, report: Report) -> None:
+        try:
+            self._store.get(self._backend.read(), b"health")
+        except Exception as failure:  # any error is what the probe has to report
+            report(str(failure) or type(failure).__name__)
+        else:
+            report("")
+
+    def _linearizable_read(self, report: Report) -> None:
+        """Fails after the request timeout if there is no majority. The read itself may take twice as long, for it waits
+        for the end of an earlier one."""
+        waiting = _Waiting()
+
+        def on_confirmed(_waiting: _Waiting, refusal: Exception | None) -> None:
+            if waiting.cancelled:
+                return
+            waiting.cancelled = True
+            late.cancel()
+            if refusal is None:
+                self._serializable_read(report)
+            else:
+                report(status_of(refusal).text)
+
+        late = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
+        self._linearizable(on_confirmed, waiting)
+
+    def _non_learner(self, report: Report) -> None:
+        report("not supported for learner" if self._member.is_learner else "")
+
+
+class _Waiting:
+    """A probe that waits for its read. Once it has an answer, the read counts as abandoned, like that of a client."""
+
+    cancelled = False
+
+
+def _answer_probe(request: Request, results: Sequence[tuple[str, str]]) -> None:
+    lines = "".join(f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n" for name, error in results)
+    failed = [name for name, error in results if error]
+    if failed:
+        _log.warning("a probe failed", extra={"kv": {"path": request.path, "checks": failed}})
+        request.respond(503, TEXT, lines.encode())
+    else:
+        request.respond(200, TEXT, f"{lines if 'verbose' in request.query else ''}ok\n".encode())

@@ -1,0 +1,124 @@
+"""GET /raftkv/member: this member's view of itself and the others, in JSON. `raftkv cluster status` reads it.
+
+The page shows what this member knows now; it asks no other member. Ids are strings in hex, as etcdctl prints them:
+JavaScript and jq would round such large numbers. It needs no login, so it has no paths and no settings but the quota.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.api.http.request import JSON, Request
+from raftkv.observability.health.commands import SUPERVISOR_VARIABLE, SYSTEMD
+from raftkv.pb import rpc_pb2
+from raftkv.version import RAFTKV_VERSION
+
+if TYPE_CHECKING:
+    from raftkv.raft import PeerStatus
+    from raftkv.server import Node
+    from raftkv.server.transport import Link
+
+PATH: Final = "/raftkv/member"
+_CGROUPS: Final = Path("/proc/self/cgroup")
+_SYSTEM_UNIT: Final = re.compile(r":/system\.slice/([\w.-]+)\.service$", re.MULTILINE)
+
+
+def answer(node: Node, request: Request) -> None:
+    request.respond(200, JSON, json.dumps(describe(node), separators=(",", ":")).encode())
+
+
+def describe(node: Node) -> dict[str, Any]:
+    """The page as a dictionary. Sizes in bytes, times in seconds. None, null in JSON: unknown, or there is none."""
+    status = node.raft_status()
+    return {
+        "name": node.config.name,
+        "id": _hex(node.member_id),
+        "cluster_id": _hex(node.cluster_id),
+        "version": RAFTKV_VERSION,
+        "role": status.role.value,
+        "is_learner": node.is_learner,
+        "term": status.term,
+        "vote": _hex(status.vote),
+        "leader": _hex(status.lead),
+        "commit_index": status.committed,
+        "applied_index": node.applier.index,
+        "last_index": status.last_index,
+        "revision": node.store.current_revision,
+        "db": {
+            "size_bytes": node.backend.size_bytes,
+            "in_use_bytes": node.backend.in_use_bytes,
+            "quota_bytes": node.config.quota_backend_bytes,
+        },
+        "alarms": [
+            {"member": _hex(member_id), "alarm": rpc_pb2.AlarmType.Name(alarm)}  # type: ignore[arg-type]
+            for member_id, alarm in node.alarms.active()
+        ],
+        "peers": [_peer(node, link, status.progress.get(link.peer_id)) for link in node.peering.links],
+        "members": [
+            {
+                "id": _hex(each.id),
+                "name": each.name,
+                "peer_urls": each.peer_urls,
+                "client_urls": each.client_urls,
+                "is_learner": each.is_learner,
+            }
+            for each in node.members
+        ],
+        "supervisor": supervisor(),
+    }
+
+
+@cache
+def supervisor() -> str | None:
+    """What has started this process, as `checkup.commands.Supervisor` reads it."""
+    if named := os.environ.get(SUPERVISOR_VARIABLE):
+        return named
+    # Every descendant of a service is in its cgroup, but only the main process is what `systemctl start` starts.
+    if os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+        return None
+    try:
+        unit = _SYSTEM_UNIT.search(_CGROUPS.read_text())
+    except OSError:
+        return None
+    return f"{SYSTEMD}:{unit[1]}" if unit else None
+
+
+def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]:
+    member = node.members.get(link.peer_id)
+    return {
+        "id": _hex(link.peer_id),
+        "name": member.name if member is not None else "",
+        "url": link.url,
+        "version": link.version,
+        "connected_for_s": None if link.up_since_s is None else round(node.now() - link.up_since_s, 3),
+        # Only while connected: old round-trip times would look current.
+        "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,
+        "mean_rtt_s": round(link.mean_rtt_s, 6) if link.up and link.rtt_s is not None else None,
+        "disconnects": link.disconnects,
+        "lost_messages": link.lost,
+        "sent_bytes": link.sent_bytes,
+        "progress": None if progress is None else _progress(progress),
+    }
+
+
+def _progress(progress: PeerStatus) -> dict[str, Any]:
+    """How far the other member has got. Only a leader knows."""
+    return {
+        "state": progress.state.value,
+        "match_index": progress.match,
+        "next_index": progress.next,
+        "is_learner": progress.is_learner,
+        "is_active": progress.recent_active,
+        "inflight_messages": progress.inflight_msgs,
+        "inflight_bytes": progress.inflight_bytes,
+    }
+
+
+def _hex(member_id: int) -> str | None:
+    """0 stands for no member."""
+    return f"{member_id:x}" if member_id else None

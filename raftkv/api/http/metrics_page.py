@@ -1,0 +1,106 @@
+"""GET /metrics, for Prometheus.
+
+The page is written in slices between other work, so that requests do not wait for it, however long it is.
+"""
+
+from __future__ import annotations
+
+import logging
+from time import perf_counter
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api.http.metric_readers import readers
+from raftkv.observability.metrics import (
+    ALL_FAMILIES,
+    CONTENT_TYPE,
+    EXTENSIVE,
+    Descriptors,
+    Exposition,
+    new_histogram,
+    process_text,
+)
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable, Iterable, Iterator
+
+    from raftkv.api.audit.recorder import AuditRecorder
+    from raftkv.api.http.health import HealthPages
+    from raftkv.api.http.request import Request
+    from raftkv.api.listeners import Serving
+    from raftkv.api.registry_counts import RegistryCounts
+    from raftkv.server import Node
+    from raftkv.steps import Steps
+
+_log = logging.getLogger(__name__)
+
+SLICE_S: Final = 0.001
+"""Most time spent in one turn of the event loop. One metric family may exceed it."""
+MAX_SCRAPES: Final = 16
+"""Scrapes at the same time. More are refused: Prometheus does not ask that fast."""
+
+
+class MetricsPage:
+    PATH: Final = "/metrics"
+
+    def __init__(
+        self,
+        node: Node,
+        server: Serving,
+        health: HealthPages,
+        registry: RegistryCounts,
+        recorder: AuditRecorder | None,
+    ) -> None:
+        self._node = node
+        self._under_way = 0
+        self._durations = new_histogram("raftkv_scrape_duration_seconds")
+        descriptors = Descriptors(node.loop)
+        node.on_tick(descriptors.on_tick)
+        families = [
+            family for family in ALL_FAMILIES if family.name not in EXTENSIVE or node.config.metrics == "extensive"
+        ]
+        figures = readers(node, server, health, registry, recorder, descriptors, self._durations)
+        self._exposition = Exposition(families, figures)
+
+    def excerpt(self, names: Iterable[str]) -> str:
+        """Only these families, at once."""
+        return self._exposition.excerpt(frozenset(names))
+
+    def answer(self, request: Request) -> None:
+        if self._under_way >= MAX_SCRAPES:
+            request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many scrapes at once\n")
+            return
+        self._under_way += 1
+        reading = self._node.loop.run_in_executor(None, process_text)
+        reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
+
+    def _on_process_read(self, request: Request, reading: asyncio.Future[str]) -> None:
+        self._node.scheduler.add(_scrape(request, self._pieces(reading), self._end))
+
+    def _pieces(self, reading: asyncio.Future[str]) -> Iterator[str]:
+        yield from self._exposition.pieces()
+        yield reading.result()
+
+    def _end(self, took_s: float) -> None:
+        self._under_way -= 1
+        self._durations.observe(took_s)
+
+
+def _scrape(request: Request, pieces: Iterator[str], end: Callable[[float], None]) -> Steps[None]:
+    """`end` gets the time that the steps took."""
+    parts: list[str] = []
+    took_s, began_s = 0.0, perf_counter()
+    try:
+        for piece in pieces:
+            parts.append(piece)
+            if (step_s := perf_counter() - began_s) >= SLICE_S:
+                took_s += step_s
+                yield
+                began_s = perf_counter()
+    except Exception:  # a bug here must not stop the member, as a job that raises does
+        _log.exception("the metrics cannot be shown")
+        body = b"the metrics cannot be shown; the log says why\n"
+        request.respond(500, [("content-type", "text/plain; charset=utf-8")], body)
+    else:
+        request.respond(200, [("content-type", CONTENT_TYPE)], "".join(parts).encode())
+    end(took_s + perf_counter() - began_s)

@@ -1,0 +1,336 @@
+"""The listen URLs of a member, and the servers behind them.
+
+    --listen-client-urls         gRPC and pages on one port, or gRPC alone when the pages are elsewhere
+    --listen-client-http-urls    the pages and no gRPC
+    --listen-metrics-urls        metrics and probes, also while the member still joins
+    --listen-peer-urls           calls of the other members, also while the member still joins
+
+Owns the sockets, and the order in which they are opened and closed. Knows no service and no page: it is given routes
+and handlers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import resource
+import socket
+import stat
+from collections.abc import Awaitable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from enum import Enum
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from raftkv.config import StartError
+from raftkv.config.lookup import look_up
+from raftkv.config.urls import is_wildcard
+from raftkv.observability.metrics import bounds
+from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
+from raftkv.rpc.listener import BACKLOG, Listener, Scheduler
+from raftkv.rpc.service import build_routes
+from raftkv.rpc.stats import Stats
+from raftkv.server.transport.link import PEER_LIMITS
+from raftkv.system.remedies import remedy_for
+
+if TYPE_CHECKING:
+    from raftkv.config import Config, Url
+    from raftkv.rpc.http_exchange import HttpHandler
+    from raftkv.rpc.service import Routes, Service
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.security.tls import MemberTls
+
+_log = logging.getLogger(__name__)
+
+MAX_PEER_MESSAGE_BYTES: Final = 1 << 30
+"""For calls between members. An append holds at least one entry, whose requests may be as large as clients may send."""
+INCOMPLETE_MESSAGES: Final = 32
+"""At least so many of the largest size may be under way on one connection."""
+JSON_FACTOR: Final = 2
+"""A gateway request may be this much longer than the message in it: base64 takes four bytes for three."""
+OWN_FILES: Final = 150
+"""So many of the files that the process may open are not for clients: the log must be able to open its next one."""
+PEER_DRAIN_S: Final = 0.5
+"""How long a stopping member waits for answers to other members. Their streams never end by themselves."""
+
+
+class Purpose(Enum):
+    """The value is the flag with these URLs."""
+
+    CLIENT = "--listen-client-urls"
+    HTTP = "--listen-client-http-urls"
+    PROBES = "--listen-metrics-urls"
+    PEER = "--listen-peer-urls"
+
+
+class BoundUrl(NamedTuple):
+    """A listen URL with its bound socket, which accepts no connections yet."""
+
+    purpose: Purpose
+    url: Url
+    """If port 0 was asked for, it has the port that the kernel chose."""
+    sock: socket.socket
+    takes_plain: bool = False
+    """The address is listed with http and with https: the first byte of each connection tells which one it is.
+    `url` is the https one."""
+
+    @property
+    def urls(self) -> list[Url]:
+        return [self.url, *([replace(self.url, scheme=_PLAIN[self.url.scheme])] if self.takes_plain else [])]
+
+
+_PLAIN: Final = {"https": "http", "unixs": "unix"}
+
+
+def bind(config: Config) -> list[BoundUrl]:
+    """Bind every listen URL. Done before any data is opened, so that a port in use is reported at once.
+
+    As in etcd, 0.0.0.0 and [::] both mean every address of IPv4 and of IPv6.
+
+    Raises StartError.
+    """
+    wanted = (
+        (Purpose.CLIENT, config.listen_client_urls),
+        (Purpose.HTTP, config.listen_client_http_urls),
+        (Purpose.PROBES, config.listen_metrics_urls),
+        (Purpose.PEER, config.listen_peer_urls),
+    )
+    all_urls = [url for _, urls in wanted for url in urls]
+    bound_urls: list[BoundUrl] = []
+    for purpose, urls in wanted:
+        for url, takes_plain in _merged(urls):
+            try:
+                sock = _bound_socket(url, all_urls, config.socket_reuse_port)
+            except OSError as failure:
+                close(bound_urls)
+                raise _refusal(purpose, url, failure) from failure
+            bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, takes_plain))
+    return bound_urls
+
+
+def _refusal(purpose: Purpose, url: Url, failure: OSError) -> StartError:
+    hint = f"Choose another address with {purpose.value}"
+    if failure.errno == errno.EADDRINUSE:
+        hint = f"Is another server running there? {hint}"
+    elif failure.errno in (errno.EMFILE, errno.ENFILE):
+        hint = remedy_for(failure)
+    # A path that is too long has no errno, and so no text of the system.
+    return StartError(f"cannot listen on {url}: {failure.strerror or failure}", hint)
+
+
+def _merged(urls: Iterable[Url]) -> list[tuple[Url, bool]]:
+    """(URL, whether it also takes plain connections), one for each address. Of two URLs the one with TLS."""
+    by_address: dict[tuple[bool, str], list[Url]] = {}
+    for url in urls:
+        # Port 0 asks the kernel for a port each time.
+        key = f"{url}" if not url.is_unix and not url.port else url.address
+        by_address.setdefault((url.is_unix, key), []).append(url)
+    return [(max(same, key=lambda each: each.is_tls), len(same) > 1) for same in by_address.values()]
+
+
+def close(bound_urls: Iterable[BoundUrl]) -> None:
+    """Close the sockets and remove their files. Does nothing to those that are closed already."""
+    for bound in bound_urls:
+        bound.sock.close()
+        if bound.url.is_unix:
+            Path(bound.url.path).unlink(missing_ok=True)
+
+
+def _bound_socket(url: Url, all_urls: Sequence[Url], reuse_port: bool) -> socket.socket:
+    if url.is_unix:
+        _remove_stale_socket(url.path)
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        with _closed_on_error(sock):
+            sock.bind(url.path)
+        return sock
+    # A dual-stack socket would take the port from a URL of the other address family, as in 0.0.0.0:2379,[::1]:2379.
+    shares_port = any(url.port == each.port != 0 and (":" in each.host) != (":" in url.host) for each in all_urls)
+    if is_wildcard(url) and not shares_port:
+        try:
+            return _tcp_socket(socket.AF_INET6, ("::", url.port), reuse_port, dual_stack=True)
+        except OSError as failure:  # the kernel has no IPv6, or another program has the port in one family
+            fields = {"url": str(url), "reason": failure.strerror}
+            _log.info("cannot listen on both IPv4 and IPv6", extra={"kv": fields})
+    # `localhost` may have an IPv4 and an IPv6 address. Many tools use 127.0.0.1, so IPv4 comes first.
+    *preferred, last = sorted(look_up(url.host, url.port), key=lambda each: each[0] != socket.AF_INET)
+    for family, *_, address in preferred:
+        try:
+            return _tcp_socket(family, address, reuse_port)
+        except OSError as failure:
+            if failure.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                raise
+    return _tcp_socket(last[0], last[-1], reuse_port)
+
+
+def _tcp_socket(family: int, address: tuple[Any, ...], reuse_port: bool, *, dual_stack: bool = False) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    with _closed_on_error(sock):
+        # Without it a restart fails until the connections of the last run have timed out.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if reuse_port:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if address[0] == "::":  # the default depends on net.ipv6.bindv6only
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not dual_stack)
+        sock.bind(address)
+    return sock
+
+
+@contextmanager
+def _closed_on_error(sock: socket.socket) -> Iterator[None]:
+    try:
+        yield
+    except OSError:
+        sock.close()
+        raise
+
+
+def _remove_stale_socket(path: str) -> None:
+    """A killed process leaves its socket file behind. A file that a server has bound stays, and `bind` fails."""
+    try:
+        is_socket = stat.S_ISSOCK(os.stat(path).st_mode)
+    except FileNotFoundError:
+        return
+    if not is_socket:
+        return
+    # A member that waits for others has bound its socket and does not listen yet. To a stream that looks like a stale
+    # file. To a socket of another type the kernel tells the two apart.
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect(path)
+        except ConnectionRefusedError:
+            os.unlink(path)
+        except OSError as failure:
+            if failure.errno != errno.EPROTOTYPE:  # else a process has it
+                raise
+
+
+def _real_url(url: Url, sock: socket.socket) -> Url:
+    return url if url.is_unix else replace(url, port=sock.getsockname()[1])
+
+
+class _Server(Protocol):
+    """raftkv's own listener, or grpcio's server."""
+
+    def drain(self) -> Awaitable[None]: ...
+
+
+class Serving:
+    """The servers of one member. Call `open_probes` and `open_peers`, then `open_clients`, and `drain` at the end."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        config: Config,
+        bound_urls: list[BoundUrl],
+        tls: MemberTls,
+        scheduler: Scheduler | None = None,
+    ) -> None:
+        """`scheduler`: the slices of the member's long work. Connections with much to send take turns with them."""
+        self._loop = loop
+        self._scheduler = scheduler
+        self._config = config
+        self._bound_urls = bound_urls
+        self._tls = tls
+        self._limits = _limits(config)
+        self._servers: list[_Server] = []
+        self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
+        """Of all client connections, through any URL."""
+        self.peer_stats = Stats()
+        """Of the connections of other members."""
+
+    def tls_sides(self) -> dict[str, Tls]:
+        """The TLS settings in use, by name."""
+        named = {"client": self._tls.clients, "peer": self._tls.peers, "to_peers": self._tls.to_peers}
+        return {name: tls for name, tls in named.items() if tls is not None}
+
+    def urls(self, purpose: Purpose) -> list[str]:
+        return [str(url) for bound in self._bound_urls if bound.purpose is purpose for url in bound.urls]
+
+    async def open_probes(self, handler: HttpHandler) -> None:
+        """This and the other `open_` methods raise StartError if another server has taken the port since `bind`."""
+        await self._open_listener(Purpose.PROBES, {}, handler)
+
+    async def open_peers(self, service: Service, handler: HttpHandler) -> None:
+        """Always with raftkv's own server, even if clients get grpcio's."""
+        limits = PEER_LIMITS._replace(
+            max_message_bytes=MAX_PEER_MESSAGE_BYTES,
+            max_partial_bytes=MAX_PEER_MESSAGE_BYTES,
+            keepalive_min_time_s=0.0,
+            drain_timeout_s=PEER_DRAIN_S,
+        )
+        await self._open_listener(Purpose.PEER, build_routes((service,)), handler, limits)
+
+    async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
+        pages_apart = bool(self.urls(Purpose.HTTP))
+        if self._config.rpc_server == "grpcio":
+            await self._open_grpcio(routes)
+        else:
+            await self._open_listener(Purpose.CLIENT, routes, None if pages_apart else handler)
+        await self._open_listener(Purpose.HTTP, {}, handler)
+        names = ("client_urls", Purpose.CLIENT), ("http_urls", Purpose.HTTP), ("metrics_urls", Purpose.PROBES)
+        fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
+        _log.info("ready to serve client requests", extra={"kv": fields})
+
+    async def drain(self) -> None:
+        """Stop accepting, wait for the calls under way, then close."""
+        await asyncio.gather(*(server.drain() for server in self._servers))
+        close(self._bound_urls)
+
+    async def _open_listener(
+        self, purpose: Purpose, routes: Routes, handler: HttpHandler | None, limits: Limits | None = None
+    ) -> None:
+        stats = self.stats if purpose is not Purpose.PEER else self.peer_stats
+        scheduler = self._scheduler if purpose is Purpose.CLIENT else None
+        listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler)
+        self._servers.append(listener)
+        for bound in self._bound_urls:
+            if bound.purpose is not purpose:
+                continue
+            try:
+                # Another server may have taken the port since `bind`. uvloop listens too, but hides the error.
+                bound.sock.listen(BACKLOG)
+            except OSError as failure:
+                raise _refusal(purpose, bound.url, failure) from failure
+            await listener.start(bound.sock, self._tls_of(bound), takes_plain=bound.takes_plain)
+
+    def _tls_of(self, bound: BoundUrl) -> Tls | None:
+        if not bound.url.is_tls:
+            return None
+        return self._tls.peers if bound.purpose is Purpose.PEER else self._tls.clients
+
+    async def _open_grpcio(self, routes: Routes) -> None:
+        from raftkv.rpc.grpcio.server import GrpcioServer  # an optional dependency
+
+        server = GrpcioServer(routes, self._limits, self.stats)
+        self._servers.append(server)
+        for bound in self._bound_urls:
+            if bound.purpose is Purpose.CLIENT:
+                # grpcio binds its own socket. Ours was only for finding a port in use before the data is opened.
+                close([bound])
+                server.add_port(
+                    f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address, self._tls_of(bound)
+                )
+        await server.start()
+
+
+def _connections(open_files: int) -> int:
+    """How many clients may connect if the process may open so many files."""
+    if open_files == resource.RLIM_INFINITY:
+        return DEFAULT_LIMITS.max_connections
+    return max(min(DEFAULT_LIMITS.max_connections, open_files - OWN_FILES), 1)
+
+
+def _limits(config: Config) -> Limits:
+    return Limits(
+        max_connections=_connections(resource.getrlimit(resource.RLIMIT_NOFILE)[0]),
+        max_message_bytes=config.max_recv_bytes,
+        max_concurrent_streams=config.max_concurrent_streams,
+        max_partial_bytes=max(DEFAULT_LIMITS.max_partial_bytes, INCOMPLETE_MESSAGES * config.max_recv_bytes),
+        max_http_body_bytes=JSON_FACTOR * config.max_recv_bytes,
+        keepalive_min_time_s=config.grpc_keepalive_min_time_s,
+        keepalive_interval_s=config.grpc_keepalive_interval_s,
+        keepalive_timeout_s=config.grpc_keepalive_timeout_s,
+    )

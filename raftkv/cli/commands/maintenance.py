@@ -1,0 +1,415 @@
+"""`raftkv endpoint`, `alarm`, `defrag`, `move-leader` and `downgrade`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from raftkv.cli.base.connection import endpoints_of_member
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, described, exit_code, remedy
+from raftkv.cli.base.session import call
+from raftkv.cli.commands.members import member_id
+from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
+from raftkv.cli.output.stream import Format
+from raftkv.client import EtcdError, PermissionDenied
+from raftkv.client._methods import (
+    CHANGE_ALARM,
+    DEFRAGMENT,
+    GET_ALARMS,
+    HASH_KV,
+    MEMBER_LIST,
+    MOVE_LEADER,
+    RANGE,
+    STATUS,
+    Method,
+)
+from raftkv.pb import rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.cli.output.pretty import Column
+
+T = TypeVar("T")
+
+DOWNGRADE: Final = Method(b"/etcdserverpb.Maintenance/Downgrade", rpc_pb2.DowngradeResponse)
+
+
+def _chosen(session: Session) -> tuple[str, ...]:
+    """The endpoints to ask one by one."""
+    if not session.flag("cluster"):
+        return session.endpoints
+    answer = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
+    return tuple(url for member in answer.members for url in endpoints_of_member(member))
+
+
+def _ask_each(session: Session, what: str, ask: Callable[[str], T]) -> tuple[list[tuple[str, T]], int]:
+    """The answers with their endpoints, and the exit code. Failures are told on stderr."""
+    found, code = [], 0
+    for endpoint in _chosen(session):
+        try:
+            found.append((endpoint, ask(endpoint)))
+        except EtcdError as failure:
+            code = max(code, exit_code(str(failure), EXIT_FAILED))
+            complain(f"{endpoint}: cannot {what}: {described(failure)}", remedy(str(failure)))
+    return found, code
+
+
+def _print_rows(session: Session, headings: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Plain text, or the table of etcdctl."""
+    if session.out.form is Format.TABLE:
+        from raftkv.cli.output.gotable import table_lines
+
+        session.out.lines(table_lines(headings, rows))
+    else:
+        session.out.lines(", ".join(row) for row in rows)
+
+
+# --- endpoint health --------------------------------------------------------------------------------------------------
+
+
+class Health(NamedTuple):
+    endpoint: str
+    took_s: float
+    error: str
+    """Empty: healthy."""
+
+    def as_json(self) -> dict[str, Any]:
+        fields = {"endpoint": self.endpoint, "health": not self.error, "took": duration(self.took_s)}
+        return fields | ({"error": self.error} if self.error else {})
+
+
+def health(session: Session) -> int:
+    from concurrent.futures import ThreadPoolExecutor
+
+    endpoints = _chosen(session)
+    clients = [session.client_of(endpoint) for endpoint in endpoints]  # may ask for a password
+    with ThreadPoolExecutor(max_workers=min(len(endpoints), 16) or 1) as pool:
+        found = list(pool.map(_health_of, endpoints, clients))
+    _print_health(session, found)
+    sick = [each for each in found if each.error]
+    if not sick:
+        return 0
+    session.out.flush()
+    complain("unhealthy cluster", remedy(sick[0].error))
+    return EXIT_FAILED
+
+
+def _health_of(endpoint: str, client: Any) -> Health:
+    """A member is healthy if it can get a key by consensus, and no alarm is raised."""
+    began = time.monotonic()
+    error = ""
+    try:
+        call(client, RANGE, rpc_pb2.RangeRequest(key=b"health"))
+    except PermissionDenied as refusal:
+        if "permission denied" not in str(refusal):
+            error = described(refusal)
+    except EtcdError as failure:
+        error = described(failure)
+    took_s = time.monotonic() - began
+    if not error:
+        try:
+            alarms = call(client, GET_ALARMS, rpc_pb2.AlarmRequest()).alarms
+        except EtcdError:
+            error = "Unable to fetch the alarm list"
+        else:
+            if alarms:
+                names = (rpc_pb2.AlarmType.Name(each.alarm) for each in alarms)
+                error = "Active Alarm(s): " + "".join(f"{name} " for name in names)
+    return Health(endpoint, took_s, error)
+
+
+def _print_health(session: Session, found: Sequence[Health]) -> None:
+    out = session.out
+    if out.form in (Format.JSON, Format.PROGRAMS):
+        out.json([each.as_json() for each in found])
+    elif out.form is Format.FIELDS:
+        for each in found:
+            out.line(f'"Endpoint" : {quoted(each.endpoint)}')
+            out.line(f'"Health" : {yes_or_no(not each.error)}')
+            out.line(f'"Took" : {duration(each.took_s)}')
+            out.line(f'"Error" : {each.error}')
+            out.line()
+    elif out.form is Format.TABLE:
+        rows = [(each.endpoint, yes_or_no(not each.error), duration(each.took_s), each.error) for each in found]
+        _print_rows(session, ("endpoint", "health", "took", "error"), rows)
+    elif out.is_pretty:
+        from raftkv.cli.output.pretty import Column, table
+
+        columns = (Column("ENDPOINT", "bold"), Column("HEALTH"), Column("TOOK", is_number=True))
+        table(columns, [(each.endpoint, each.error or "healthy", f"{each.took_s * 1000:.1f} ms") for each in found])
+    else:
+        for each in found:
+            if each.error:
+                out.flush()
+                sys.stderr.write(f"{each.endpoint} is unhealthy: failed to commit proposal: {each.error}\n")
+            else:
+                took = duration(each.took_s)
+                out.line(f"{each.endpoint} is healthy: successfully committed proposal: took = {took}")
+
+
+# --- endpoint status and hashkv ---------------------------------------------------------------------------------------
+
+_STATUS_HEADINGS: Final = (
+    "endpoint",
+    "ID",
+    "version",
+    "storage version",
+    "db size",
+    "in use",
+    "percentage not in use",
+    "quota",
+    "is leader",
+    "is learner",
+    "raft term",
+    "raft index",
+    "raft applied index",
+    "errors",
+    "downgrade target version",
+    "downgrade enabled",
+)
+
+
+def status(session: Session) -> int:
+    def ask(endpoint: str) -> rpc_pb2.StatusResponse:
+        return call(session.client_of(endpoint), STATUS, rpc_pb2.StatusRequest())
+
+    found, code = _ask_each(session, "get the status", ask)
+    out = session.out
+    if out.is_pretty:
+        _show_status(found)
+    elif out.form is Format.FIELDS:
+        from raftkv.cli.output.fields import status_lines
+
+        for endpoint, answer in found:
+            out.lines(status_lines(endpoint, answer, out.is_hex))
+    elif out.form in (Format.JSON, Format.PROGRAMS):
+        _print_json(session, "Status", found)
+    else:
+        _print_rows(session, _STATUS_HEADINGS, [_status_row(*each) for each in found])
+    return code
+
+
+def _status_row(endpoint: str, answer: rpc_pb2.StatusResponse) -> tuple[str, ...]:
+    unused = 100 - answer.dbSizeInUse * 100 // answer.dbSize if answer.dbSize else 0
+    return (
+        endpoint,
+        f"{answer.header.member_id:x}",
+        answer.version,
+        answer.storageVersion,
+        size(answer.dbSize),
+        size(answer.dbSizeInUse),
+        f"{unused}%",
+        size(answer.dbSizeQuota),
+        yes_or_no(answer.leader == answer.header.member_id),
+        yes_or_no(answer.isLearner),
+        str(answer.raftTerm),
+        str(answer.raftIndex),
+        str(answer.raftAppliedIndex),
+        ", ".join(answer.errors),
+        answer.downgradeInfo.targetVersion,
+        yes_or_no(answer.downgradeInfo.enabled),
+    )
+
+
+def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
+    from raftkv.cli.output.pretty import Column, table
+
+    columns: tuple[Column, ...] = (
+        Column("ENDPOINT", "bold"),
+        Column("ROLE"),
+        Column("TERM", is_number=True),
+        Column("INDEX", is_number=True),
+        Column("SIZE", is_number=True),
+        Column("ERRORS", "red", may_go=True),
+        Column("VERSION", may_go=True),
+        Column("IN USE", is_number=True, may_go=True),
+        Column("ID", "cyan", may_go=True),
+    )
+    rows: list[tuple[str, ...]] = []
+    for endpoint, answer in found:
+        is_leader = answer.leader == answer.header.member_id
+        rows.append(
+            (
+                endpoint,
+                "learner" if answer.isLearner else "leader" if is_leader else "follower",
+                str(answer.raftTerm),
+                str(answer.raftIndex),
+                size(answer.dbSize),
+                ", ".join(answer.errors),
+                answer.version,
+                size(answer.dbSizeInUse),
+                f"{answer.header.member_id:x}",
+            )
+        )
+    if not any(row[5] for row in rows):
+        columns = columns[:5] + columns[6:]
+        rows = [row[:5] + row[6:] for row in rows]
+    table(columns, rows)
+
+
+def _print_json(session: Session, name: str, found: Sequence[tuple[str, Any]]) -> None:
+    out = session.out
+    if out.form is Format.PROGRAMS:
+        from raftkv.cli.output.programs import hex_id, of_answer
+
+        out.json(
+            [
+                {"endpoint": endpoint, "member_id": hex_id(answer.header.member_id)} | of_answer(answer)
+                for endpoint, answer in found
+            ]
+        )
+        return
+    from raftkv.cli.output.gojson import fields_of
+
+    out.json([{"Endpoint": endpoint, name: fields_of(answer)} for endpoint, answer in found] or None)
+
+
+def hash_kv(session: Session) -> int:
+    def ask(endpoint: str) -> rpc_pb2.HashKVResponse:
+        return call(session.client_of(endpoint), HASH_KV, rpc_pb2.HashKVRequest(revision=session.flag("rev")))
+
+    found, code = _ask_each(session, "get the hash", ask)
+    out = session.out
+    if out.form in (Format.JSON, Format.PROGRAMS):
+        _print_json(session, "HashKV", found)
+    elif out.form is Format.FIELDS:
+        from raftkv.cli.output.fields import hash_lines
+
+        for endpoint, answer in found:
+            out.lines(hash_lines(endpoint, answer, out.is_hex))
+    else:
+        rows = [(endpoint, str(answer.hash), str(answer.hash_revision)) for endpoint, answer in found]
+        if out.is_pretty:
+            from raftkv.cli.output.pretty import Column, table
+
+            table((Column("ENDPOINT", "bold"), Column("HASH"), Column("REVISION", is_number=True)), rows)
+        else:
+            _print_rows(session, ("endpoint", "hash", "hash_revision"), rows)
+    return code
+
+
+# --- alarm, defrag ----------------------------------------------------------------------------------------------------
+
+
+def list_alarms(session: Session) -> None:
+    session.no_arguments()
+    _print_alarms(session, session.call(GET_ALARMS, rpc_pb2.AlarmRequest()))
+
+
+def disarm(session: Session) -> None:
+    session.no_arguments()
+    active = session.call(GET_ALARMS, rpc_pb2.AlarmRequest())
+    cleared = rpc_pb2.AlarmResponse(header=active.header)
+    for each in active.alarms:
+        request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=each.memberID, alarm=each.alarm)
+        answer = session.call(CHANGE_ALARM, request)
+        cleared.header.CopyFrom(answer.header)
+        cleared.alarms.extend(answer.alarms)
+    _print_alarms(session, cleared)
+
+
+def _print_alarms(session: Session, answer: rpc_pb2.AlarmResponse) -> None:
+    out = session.out
+
+    def simple() -> None:
+        for each in answer.alarms:
+            out.line(f"memberID:{each.memberID} alarm:{rpc_pb2.AlarmType.Name(each.alarm)}")
+
+    def pretty() -> None:
+        if not answer.alarms:
+            out.note("No alarm is raised.")
+            return
+        from raftkv.cli.output.pretty import Column, table
+
+        rows = [(rpc_pb2.AlarmType.Name(each.alarm), f"{each.memberID:x}") for each in answer.alarms]
+        table((Column("ALARM", "bold red"), Column("MEMBER", "cyan")), rows)
+
+    out.answer(answer, simple, pretty)
+
+
+def _defragment_stopped(session: Session) -> None:
+    from pathlib import Path
+
+    from raftkv.cli.commands import defrag
+
+    data_dir, wal_dir = session.flag("data-dir"), session.flag("wal-dir")
+    if not data_dir or session.flag("cluster"):
+        raise VerbError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
+    defrag.defragment(Path(data_dir), Path(wal_dir) if wal_dir else None)
+
+
+def defragment(session: Session) -> int:
+    if session.given.has("data-dir") or session.given.has("wal-dir"):
+        _defragment_stopped(session)
+        return 0
+
+    def ask(endpoint: str) -> float:
+        began = time.monotonic()
+        call(session.client_of(endpoint), DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        took_s = time.monotonic() - began
+        if session.out.form is not Format.PROGRAMS:
+            session.out.line(f"Finished defragmenting etcd member[{endpoint}]. took {duration(took_s)}")
+            with suppress(BrokenPipeError):  # the other members need it, too
+                session.out.flush()
+        return took_s
+
+    found, code = _ask_each(session, "defragment", ask)
+    if session.out.form is Format.PROGRAMS:
+        session.out.json([{"endpoint": endpoint, "took_s": took_s} for endpoint, took_s in found])
+    return code
+
+
+# --- move-leader, downgrade -------------------------------------------------------------------------------------------
+
+
+def move_leader(session: Session) -> None:
+    target = member_id(session.one_argument("the id of the member that shall lead"))
+    silent: EtcdError | None = None
+    for endpoint in session.endpoints:
+        client = session.client_of(endpoint)
+        try:
+            answer = call(client, STATUS, rpc_pb2.StatusRequest())
+        except EtcdError as failure:
+            silent = failure
+            continue
+        if answer.leader == answer.header.member_id:
+            break
+    else:
+        if silent is not None:
+            raise silent
+        hint = "Name all members in --endpoints"
+        raise VerbError("none of these members is the leader", hint, EXIT_BAD_ARGUMENTS)
+    moved = call(client, MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
+    out = session.out
+    out.answer(moved, lambda: out.line(f"Leadership transferred from {answer.leader:x} to {target:x}"))
+
+
+def validate_downgrade(session: Session) -> None:
+    _downgrade(session, rpc_pb2.DowngradeRequest.VALIDATE, "validate", _version(session))
+
+
+def enable_downgrade(session: Session) -> None:
+    _downgrade(session, rpc_pb2.DowngradeRequest.ENABLE, "enable", _version(session))
+
+
+def cancel_downgrade(session: Session) -> None:
+    session.no_arguments()
+    _downgrade(session, rpc_pb2.DowngradeRequest.CANCEL, "cancel", "")
+
+
+def _version(session: Session) -> str:
+    version = session.one_argument("the version to go back to, such as 3.6")
+    if not version:
+        raise VerbError("the version is empty", "Write for example 3.6", EXIT_BAD_ARGUMENTS)
+    return version
+
+
+def _downgrade(
+    session: Session, action: rpc_pb2.DowngradeRequest.DowngradeAction.ValueType, name: str, version: str
+) -> None:
+    out = session.out
+    answer = session.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
+    out.answer(answer, lambda: out.line(f"Downgrade {name} success, cluster version {answer.version}"))

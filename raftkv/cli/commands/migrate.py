@@ -1,0 +1,114 @@
+"""`raftkv import`: its command line. `raftkv.tools.migrate` does the work."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from typing import TYPE_CHECKING, Any
+
+from raftkv.cli.base.connection import Login, client_arguments, login_of, password_in
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
+from raftkv.cli.command import EXIT_INTERRUPTED
+from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.output.stream import Format
+from raftkv.client import AsyncClient
+from raftkv.tools.migrate import summary
+from raftkv.tools.migrate.errors import GOES_ON, first_of
+from raftkv.tools.migrate.migration import Conductor, Options
+from raftkv.tools.migrate.progress import Progress, display_for, show
+from raftkv.tools.migrate.side import Side
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.tools.migrate.migration import Result
+
+FROM_PASSWORD = "RAFTKV_FROM_PASSWORD"  # the name of a variable
+
+
+def import_cluster(session: Session) -> int:
+    session.no_arguments()
+    if not session.flag("from"):
+        raise VerbError("--from is missing: the members of the cluster to copy", "", EXIT_BAD_ARGUMENTS)
+    if session.flag("max-txn-ops") < 2:
+        raise VerbError("--max-txn-ops must be 2 or more: one change, and the journal", code=EXIT_BAD_ARGUMENTS)
+    prefix = os.fsencode(session.flag("prefix"))
+    new_prefix = new_prefix_of(session)
+    options = Options(
+        replaces=session.flag("replace"),
+        ends_when_synced=session.flag("until-synced"),
+        carries_users=session.flag("users"),
+        most_operations=session.flag("max-txn-ops"),
+        takes_enter=sys.stdin.isatty(),
+    )
+    verify = not session.flag("from-insecure-skip-tls-verify")
+    password = _from_password(session)
+    from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
+    to_arguments = client_arguments(session.given, session.endpoints, _login(session))
+    with read_to_the_end(GOES_ON):
+        return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
+
+
+def _login(session: Session) -> Login:
+    file = session.flag("password-file")
+    name = session.flag("user").partition(":")[0]
+    return Login(name or None, password_in(file)) if file else login_of(session.given)
+
+
+def _from_password(session: Session) -> str | None:
+    file = session.flag("from-password-file")
+    return password_in(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
+
+
+async def _run(
+    session: Session,
+    from_arguments: dict[str, Any],
+    to_arguments: dict[str, Any],
+    prefix: bytes,
+    new_prefix: bytes,
+    options: Options,
+) -> int:
+    try:
+        source = Side("source", AsyncClient(**from_arguments), prefix)
+        target = Side("target", AsyncClient(**to_arguments), new_prefix)
+    except ValueError as error:
+        raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+    progress = Progress()
+    display = display_for(session.out)
+    conductor = Conductor(source, target, options, progress, display)
+    work = asyncio.create_task(conductor.run())
+    shown = asyncio.create_task(show(display, progress, (source, target)))
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, work.cancel)
+    if options.takes_enter:
+        loop.add_reader(sys.stdin, _on_line, conductor)
+    try:
+        result = await work
+    except asyncio.CancelledError:
+        display.close()
+        sys.stderr.write("raftkv: stopped. The target keeps what was copied, and the same command goes on from there\n")
+        return EXIT_INTERRUPTED
+    except BaseExceptionGroup as failures:
+        raise first_of(failures) from None
+    finally:
+        shown.cancel()
+        display.close()
+        await source.client.close()
+        await target.client.close()
+    _print(session, result, source, target)
+    return summary.exit_code(result)
+
+
+def _on_line(conductor: Conductor) -> None:
+    """Enter was pressed."""
+    sys.stdin.readline()
+    conductor.must_end.set()
+
+
+def _print(session: Session, result: Result, source: Side, target: Side) -> None:
+    if session.out.form is Format.PROGRAMS:
+        session.out.json(summary.as_json(result))
+    else:
+        session.out.lines(summary.lines(result, source, target))

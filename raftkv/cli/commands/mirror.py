@@ -1,0 +1,102 @@
+"""`raftkv make-mirror`."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Final
+
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
+from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.commands.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.client import Client, Op
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.client import Event
+
+REPORT_S: Final = 30.0
+"""How often the number of copied changes is printed, as by etcdctl."""
+MOST_BYTES: Final = 1 << 20
+"""Keys and values in a transaction of the first copy. Members take 1.5 MiB by default. A larger value goes alone."""
+
+
+def make_mirror(session: Session) -> None:
+    """Goes on until it fails or is interrupted."""
+    target = session.one_argument("the address of the cluster to copy to")
+    prefix = os.fsencode(session.flag("prefix"))
+    new_prefix = new_prefix_of(session)
+    end_at_interrupt()
+    with (
+        read_to_the_end("Start it again: it copies all keys anew. A key that is deleted meanwhile stays in the copy"),
+        failing_together(),
+        _destination(session, target) as destination,
+    ):
+        copy = _Copy(destination, prefix, new_prefix, max(session.flag("max-txn-ops"), 1))
+        start_beside(copy.report, session)
+        revision = session.flag("rev")
+        if revision <= 1:
+            revision = copy.store(session.client) + 1
+        copy.follow(session.client, revision)
+
+
+class _Copy:
+    def __init__(self, destination: Client, prefix: bytes, new_prefix: bytes, most_operations: int) -> None:
+        self._destination: Final = destination
+        self._prefix: Final = prefix
+        self._new_prefix: Final = new_prefix
+        self._most_operations: Final = most_operations
+        self._copied = 0
+
+    def report(self, session: Session) -> None:
+        while True:
+            time.sleep(REPORT_S)
+            session.out.line(str(self._copied))
+            session.out.flush()
+
+    def store(self, source: Client) -> int:
+        """Copy what is there now. Returns the revision of it."""
+        revision = size_bytes = 0
+        puts: list[Op] = []
+        for page in source.pages(prefix=self._prefix):
+            revision = revision or page.revision
+            for kv in page:
+                size_bytes += len(kv.key) + len(kv.value)
+                if size_bytes > MOST_BYTES:
+                    self._do(puts)
+                    puts, size_bytes = [], len(kv.key) + len(kv.value)
+                puts.append(Op.put(self._new_key(kv.key), kv.value))
+        self._do(puts)
+        return revision
+
+    def follow(self, source: Client, revision: int) -> None:
+        """Copy all changes from this revision on. What changed together there changes together here."""
+        with source.watch(prefix=self._prefix, revision=revision) as changes:
+            while (answer := changes.next_answer()) is not None:
+                for _revision, events in groupby(answer.events, key=lambda event: event.revision):
+                    self._do([self._operation(event) for event in events])
+
+    def _operation(self, event: Event) -> Op:
+        key = self._new_key(event.key)
+        return Op.delete(key) if event.kind == "delete" else Op.put(key, event.value)
+
+    def _new_key(self, key: bytes) -> bytes:
+        return self._new_prefix + key[len(self._prefix) :]
+
+    def _do(self, operations: Sequence[Op]) -> None:
+        for start in range(0, len(operations), self._most_operations):
+            part = operations[start : start + self._most_operations]
+            self._destination.txn().then(*part).commit()
+            self._copied += len(part)
+
+
+def _destination(session: Session, address: str) -> Client:
+    """Raises VerbError."""
+    if "://" not in address and not session.flag("dest-insecure-transport"):
+        address = f"https://{address}"
+    try:
+        return Client(**other_client_arguments(session, "dest", [address], session.flag("dest-password") or None))
+    except ValueError as error:
+        raise VerbError(f"the destination: {error}", code=EXIT_BAD_ARGUMENTS) from None

@@ -1,0 +1,92 @@
+"""The commands for users and roles."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.cli.base.flags import TEXT, Flag
+from raftkv.cli.commands.verb import WITHOUT_FIELDS, Group, Verb
+
+_INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)
+_INTERVAL: Final = (
+    Flag("prefix", "all keys that begin with KEY"),
+    Flag("from-key", "KEY and all keys after it"),
+)
+
+AUTH: Final = Group(
+    "auth",
+    "Turn authentication on and off",
+    (
+        Verb(
+            "enable",
+            "",
+            "Let in only users who log in",
+            "users:enable",
+            details="The user root must exist. It gets the role root if it does not have it.",
+            examples=("raftkv user add root:secret", "raftkv auth enable"),
+        ),
+        Verb("disable", "", "Let all clients in", "users:disable"),
+        Verb("status", "", "Print whether authentication is on", "users:auth_status", formats=WITHOUT_FIELDS),
+    ),
+)
+USER: Final = Group(
+    "user",
+    "See and change users",
+    (
+        Verb(
+            "add",
+            "NAME[:PASSWORD]",
+            "Add a user",
+            "users:add_user",
+            (
+                _INTERACTIVE,
+                Flag("new-user-password", "the password", TEXT),
+                Flag("no-password", "the user can log in by certificate only"),
+            ),
+        ),
+        Verb("delete", "NAME", "Delete a user", "users:delete_user", takes=("user",)),
+        Verb(
+            "get",
+            "NAME",
+            "Print the roles of a user",
+            "users:get_user",
+            (Flag("detail", "also what the roles permit"),),
+            formats=WITHOUT_FIELDS,
+            takes=("user",),
+        ),
+        Verb("list", "", "Print all users", "users:list_users", formats=WITHOUT_FIELDS),
+        Verb(
+            "passwd", "NAME", "Change the password of a user", "users:change_password", (_INTERACTIVE,), takes=("user",)
+        ),
+        Verb("grant-role", "NAME ROLE", "Give a role to a user", "users:grant_role", takes=("user", "role")),
+        Verb("revoke-role", "NAME ROLE", "Take a role from a user", "users:revoke_role", takes=("user", "role")),
+    ),
+)
+ROLE: Final = Group(
+    "role",
+    "See and change what roles permit",
+    (
+        Verb("add", "NAME", "Add a role", "users:add_role"),
+        Verb("delete", "NAME", "Delete a role", "users:delete_role", takes=("role",)),
+        Verb("get", "NAME", "Print what a role permits", "users:get_role", takes=("role",)),
+        Verb("list", "", "Print all roles", "users:list_roles"),
+        Verb(
+            "grant-permission",
+            "NAME read|write|readwrite KEY [END]",
+            "Permit a role to use a key or an interval",
+            "users:grant_permission",
+            _INTERVAL,
+            examples=("raftkv role grant-permission workers readwrite --prefix jobs/",),
+            takes=("role", "permission", "key"),
+        ),
+        Verb(
+            "revoke-permission",
+            "NAME KEY [END]",
+            "Take a permission from a role",
+            "users:revoke_permission",
+            _INTERVAL,
+            takes=("role", "key"),
+        ),
+    ),
+)
+COMMANDS: Final = (AUTH, USER, ROLE)

@@ -1,0 +1,244 @@
+"""`raftkv top`: what clients ask of the cluster now, by prefix and by client."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from queue import SimpleQueue
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, VerbError, described
+from raftkv.cli.base.session import call
+from raftkv.cli.commands.signals import Stopped, stoppable
+from raftkv.cli.output.gotext import size
+from raftkv.cli.output.programs import text
+from raftkv.cli.output.stream import Format
+from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
+from raftkv.client._methods import MEMBER_LIST, REQUESTS
+from raftkv.display.escape import visible
+from raftkv.pb import inspect_pb2, rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+
+ETCD: Final = "Only changes are shown: etcd and earlier raftkv do not say who asks, and for what."
+LONGEST_S: Final = 60.0
+SHORTEST_S: Final = 0.1
+DEEPEST: Final = 1000
+SPARE_S: Final = 5.0
+"""An answer may come so much later than the end of its interval."""
+_REQUESTS: Final = REQUESTS._replace(repeatable=False)
+"""One attempt with all the time. An interval may be longer than the part of one endpoint, and a member that is down
+would be asked for until the time is over."""
+
+
+class Row(NamedTuple):
+    """The requests for one prefix, or of one client."""
+
+    name: bytes
+    writes: int
+    reads: int | None
+    """None: unknown."""
+    written_bytes: int
+    read_bytes: int | None
+    others: int = 0
+
+
+class Measured(NamedTuple):
+    seconds: float
+    prefixes: list[Row]
+    clients: list[Row] | None
+    """None: unknown."""
+
+
+def top(session: Session) -> None:
+    session.no_arguments()
+    seconds, depth, limit, count = (session.flag(name) for name in ("interval", "depth", "limit", "count"))
+    if not SHORTEST_S <= seconds <= LONGEST_S:
+        raise VerbError(f"--interval must be between {SHORTEST_S:g}s and {LONGEST_S:g}s", code=EXIT_BAD_VALUE)
+    if not 1 <= depth <= DEEPEST:
+        raise VerbError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+    if limit < 1 or count < 0:
+        raise VerbError("--limit must be at least 1, and --count at least 0", code=EXIT_BAD_VALUE)
+    out = session.out
+    measured = islice(_measure(session, seconds, depth), count or (None if out.is_pretty else 1))
+    with stoppable():
+        try:
+            if out.is_pretty:
+                _show(measured, limit)
+                return
+            for each in measured:
+                if out.form is Format.PROGRAMS:
+                    out.json(_as_json(each))
+                else:
+                    out.lines(_lines(each, limit))
+                out.flush()
+        except Stopped:
+            pass
+
+
+# --- asking -----------------------------------------------------------------------------------------------------------
+
+
+def _measure(session: Session, seconds: float, depth: int) -> Iterator[Measured]:
+    """For ever. Raises EtcdError."""
+    try:
+        while True:
+            yield _ask_members(session, seconds, depth)
+    except EtcdError as failure:
+        if failure.code is not Code.UNIMPLEMENTED:
+            raise
+    sys.stderr.write(f"{ETCD}\n")
+    yield from _watch_changes(session, seconds, depth)
+
+
+def _ask_members(session: Session, seconds: float, depth: int, *, is_last: bool = False) -> Measured:
+    """A member counts only its own clients. Those that do not answer are named on stderr. `is_last`: no further try."""
+    client = session.client.with_timeout(seconds + SPARE_S)
+    members = call(client, MEMBER_LIST, rpc_pb2.MemberListRequest()).members
+
+    come: SimpleQueue[tuple[int, inspect_pb2.RequestsResponse | Exception]] = SimpleQueue()
+
+    def ask(member_id: int) -> None:
+        request = inspect_pb2.RequestsRequest(seconds=seconds, depth=depth, member_id=member_id)
+        try:
+            come.put((member_id, call(client, _REQUESTS, request)))
+        except OutcomeUnknown as failure:
+            come.put((member_id, Unavailable(failure.text, failure.code)))  # nothing was to be written
+        except Exception as failure:  # whatever it is: the main thread waits for each answer
+            come.put((member_id, failure))
+
+    for member in members:  # without a pool, which would wait for all answers after Ctrl-C too
+        Thread(target=ask, args=(member.ID,), daemon=True).start()
+    by_id = dict(come.get() for _ in members)
+    found = [(member, by_id[member.ID]) for member in members]
+    for _, answer in found:
+        if isinstance(answer, PermissionDenied) or not isinstance(answer, EtcdError | inspect_pb2.RequestsResponse):
+            raise answer
+    answers = [answer for _, answer in found if isinstance(answer, inspect_pb2.RequestsResponse)]
+    failures = [(member, answer) for member, answer in found if isinstance(answer, EtcdError)]
+    if not answers:
+        if isinstance(failures[0][1], Unavailable) and not is_last:
+            return _ask_members(session, seconds, depth, is_last=True)  # the member that passed it on has ended
+        raise failures[0][1]
+    for member, failure in failures:
+        sys.stderr.write(
+            f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n"
+        )
+    prefixes = _summed((each.prefix, each, 0) for answer in answers for each in answer.prefixes)
+    clients = _summed((_who(each), each, each.others) for answer in answers for each in answer.clients)
+    return Measured(max(each.seconds for each in answers), prefixes, clients)
+
+
+def _summed(rows: Iterator[tuple[bytes, Any, int]]) -> list[Row]:
+    """Those with most requests first."""
+    sums: dict[bytes, list[int]] = {}
+    for name, each, others in rows:
+        counts = sums.setdefault(name, [0] * 5)
+        for at, more in enumerate((each.writes, each.reads, each.written_bytes, each.read_bytes, others)):
+            counts[at] += more
+    return sorted((Row(name, *counts) for name, counts in sums.items()), key=lambda row: (-_total(row), row.name))
+
+
+def _total(row: Row) -> int:
+    return row.writes + (row.reads or 0) + row.others
+
+
+def _who(client: inspect_pb2.ClientRequests) -> bytes:
+    name, address = client.user or client.certificate, client.address or "unix"
+    more = f", {client.connections} connections" if client.connections > 1 else ""
+    return (f"{name} ({address}{more})" if name else f"{address}{more}").encode()
+
+
+def _watch_changes(session: Session, seconds: float, depth: int) -> Iterator[Measured]:
+    """Counts the events of a watch, so it also works with etcd."""
+    # Imported here, because it loads the store.
+    from raftkv.state.mvcc.usage import prefix_of
+
+    with session.client.watch(prefix="") as changes:
+        while True:
+            counts: dict[bytes, list[int]] = {}
+            began = time.monotonic()
+            while (left_s := began + seconds - time.monotonic()) > 0:
+                answer = changes.next_answer(left_s)
+                for event in answer.events if answer is not None else ():
+                    count = counts.setdefault(prefix_of(event.key, 0, depth), [0, 0])
+                    count[0] += 1
+                    count[1] += len(event.key) + len(event.value)
+            rows = [Row(name, writes, None, written, None) for name, (writes, written) in counts.items()]
+            yield Measured(time.monotonic() - began, sorted(rows, key=lambda row: (-row.writes, row.name)), None)
+
+
+# --- output -----------------------------------------------------------------------------------------------------------
+
+
+def _as_json(measured: Measured) -> dict[str, Any]:
+    def counts(row: Row) -> dict[str, Any]:
+        return {each: getattr(row, each) for each in ("writes", "reads", "written_bytes", "read_bytes")}
+
+    clients = measured.clients
+    return {
+        "seconds": round(measured.seconds, 3),
+        "prefixes": [text("prefix", row.name) | counts(row) for row in measured.prefixes],
+        "clients": None
+        if clients is None
+        else [{"client": row.name.decode(errors="replace")} | counts(row) | {"others": row.others} for row in clients],
+    }
+
+
+def _lines(measured: Measured, limit: int) -> Iterator[str]:
+    for kind, rows in (("prefix", measured.prefixes), ("client", measured.clients or [])):
+        for row in rows[:limit]:
+            cells = _cells(row, measured.seconds, "", lambda value: f"{value:.0f}")
+            yield ", ".join((kind, *cells, visible(row.name)))
+
+
+def _cells(row: Row, seconds: float, separator: str, show_bytes: Callable[[float], str]) -> tuple[str, ...]:
+    """A second. `separator`: of thousands."""
+
+    def show_count(value: float) -> str:
+        return f"{value:{separator}.0f}" if value >= 10 or not value else f"{value:.1f}"
+
+    def rate(value: int | None, show: Callable[[float], str]) -> str:
+        return "-" if value is None else show(value / seconds)
+
+    return (
+        rate(row.writes, show_count),
+        rate(row.reads, show_count),
+        rate(row.written_bytes, show_bytes),
+        rate(row.read_bytes, show_bytes),
+    )
+
+
+def _show(measured: Iterator[Measured], limit: int) -> None:
+    from rich.live import Live
+    from rich.text import Text
+
+    from raftkv.cli.output.pretty import Column, console, table
+
+    sheet = console()  # that of Live adds its own control sequences
+    numbers = [
+        Column(name, is_number=True, may_go=at > 1) for at, name in enumerate(("WRITES/S", "READS/S", "IN/S", "OUT/S"))
+    ]
+
+    def tables(each: Measured) -> str:
+        with sheet.capture() as captured:
+            for title, rows in (("PREFIX", each.prefixes), ("CLIENT", each.clients)):
+                if rows is not None:
+                    table([*numbers, Column(title, "bold")], _pretty_rows(rows, limit, each.seconds), sheet)
+                    sheet.print()
+        return captured.get()
+
+    with Live(Text("counting ..."), console=console(), auto_refresh=False, vertical_overflow="crop") as live:
+        for each in measured:
+            live.update(Text.from_ansi(tables(each)), refresh=True)
+
+
+def _pretty_rows(rows: Sequence[Row], limit: int, seconds: float) -> list[tuple[str, ...]]:
+    shown = [
+        (*_cells(row, seconds, ",", lambda value: size(int(value))), visible(row.name) or "(no slash)") for row in rows
+    ]
+    return shown[:limit] or [("0", "0", "-", "-", "nothing")]

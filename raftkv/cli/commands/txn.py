@@ -1,0 +1,68 @@
+"""`raftkv txn`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.commands.stdin import read_line
+from raftkv.cli.commands.txn_text import comparison, operation
+from raftkv.client._methods import READ_TXN, TXN
+from raftkv.pb import rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.cli.output.stream import Output
+
+T = TypeVar("T")
+
+
+def txn(session: Session) -> None:
+    session.no_arguments()
+    out = session.out
+    # On a terminal the same lines say what is expected, but they must not become a part of the output.
+    say = out.line if session.flag("interactive") else out.note
+    say("compares:")
+    compare = _read(comparison)
+    say("success requests (get, put, del):")
+    success = _read(operation)
+    say("failure requests (get, put, del):")
+    failure = _read(operation)
+    request = rpc_pb2.TxnRequest(compare=compare, success=success, failure=failure)
+    only_reads = all(each.HasField("request_range") for each in (*success, *failure))
+    answer = session.call(READ_TXN if only_reads else TXN, request)
+    out.answer(answer, lambda: _print(out, answer))
+
+
+def _read(parse: Callable[[str], T]) -> list[T]:
+    """The lines up to an empty one. Raises VerbError."""
+    found: list[T] = []
+    while True:
+        line = read_line()
+        if not line.endswith(b"\n"):
+            text = "the input ends too early"
+            hint = (
+                "Write three lists: comparisons, operations if all hold, operations otherwise. An empty line ends each"
+            )
+            raise VerbError(text, hint, EXIT_BAD_INPUT)
+        stripped = line.decode(errors="surrogateescape").strip()
+        if not stripped:
+            return found
+        found.append(parse(stripped))
+
+
+def _print(out: Output, answer: rpc_pb2.TxnResponse) -> None:
+    out.line("SUCCESS" if answer.succeeded else "FAILURE")
+    for response in answer.responses:
+        out.line()
+        if response.HasField("response_range"):
+            kvs = list(response.response_range.kvs)
+        elif response.HasField("response_put"):
+            out.line("OK")
+            kvs = [response.response_put.prev_kv] if response.response_put.HasField("prev_kv") else []
+        else:
+            out.line(str(response.response_delete_range.deleted))
+            kvs = list(response.response_delete_range.prev_kvs)
+        for kv in kvs:
+            out.kv(kv)

@@ -1,0 +1,152 @@
+"""`raftkv du`: which prefixes fill the store."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
+from raftkv.cli.base.session import call
+from raftkv.cli.output.gotext import size
+from raftkv.cli.output.programs import text
+from raftkv.cli.output.stream import Format
+from raftkv.cli.progress import busy, progress_bar
+from raftkv.client import Code, EtcdError, PermissionDenied
+from raftkv.client._interval import after_prefix
+from raftkv.client._methods import USAGE
+from raftkv.display.escape import visible
+from raftkv.pb import inspect_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.client import Client, KeyValue
+
+NOT_ALL: Final = "The numbers are those of the keys as they are now: {why}."
+ETCD: Final = "etcd and earlier raftkv do not say what older revisions take"
+NOT_ROOT: Final = "only the user root sees what older revisions take"
+DEEPEST: Final = 1000
+LONGEST_S: Final = 600.0
+"""For a large store, if --command-timeout is shorter. A million keys take some seconds."""
+FIRST_PAGE: Final = 500
+LARGEST_PAGE: Final = 10_000
+PAGE_BYTES: Final = 4 << 20
+"""How much is read at once from etcd."""
+
+
+class Row(NamedTuple):
+    prefix: bytes
+    keys: int
+    revisions: int | None
+    """None: unknown."""
+    size_bytes: int
+
+
+_ORDERS: Final[dict[str, Callable[[Row], Any]]] = {
+    "size": lambda row: (-row.size_bytes, row.prefix),
+    "keys": lambda row: (-row.keys, row.prefix),
+    "revisions": lambda row: (-(row.revisions or 0), row.prefix),
+    "name": lambda row: row.prefix,
+}
+
+
+def du(session: Session) -> None:
+    if len(session.arguments) > 1:
+        raise VerbError("du takes one prefix at most", code=EXIT_BAD_ARGUMENTS)
+    prefix = os.fsencode(session.arguments[0]) if session.arguments else b""
+    depth, order = session.flag("depth"), session.flag("sort")
+    if not 1 <= depth <= DEEPEST:
+        raise VerbError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+    if order not in _ORDERS:
+        raise VerbError(f"--sort={order}: there is no such order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
+    rows, why_less = _usage(session, prefix, depth)
+    rows.sort(key=_ORDERS[order])
+    out, total = session.out, _total(prefix, rows)
+    if out.form is Format.PROGRAMS:
+        out.json({"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]})
+        return
+    if why_less:
+        sys.stderr.write(f"{NOT_ALL.format(why=why_less)}\n")
+    if out.is_pretty:
+        _show(rows, total)
+    else:
+        out.lines(", ".join(_cells(row)) for row in (*rows, total))
+
+
+def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], str]:
+    """And why revisions are missing, if they are."""
+    client = session.client.with_timeout(max(session.flag("command-timeout"), LONGEST_S))
+    request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth)
+    try:
+        with busy("counting keys and revisions"):
+            found = call(client, USAGE, request).prefixes
+    except PermissionDenied as refusal:
+        if "permission denied" not in str(refusal):
+            raise
+        return _counted(session.client, prefix, depth), NOT_ROOT
+    except EtcdError as failure:
+        if failure.code is not Code.UNIMPLEMENTED:
+            raise
+        return _counted(session.client, prefix, depth), ETCD
+    return [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found], ""
+
+
+def _counted(client: Client, prefix: bytes, depth: int) -> list[Row]:
+    """By reading all keys."""
+    # Imported here, because it loads the store.
+    from raftkv.state.mvcc.usage import prefix_of
+
+    keys: dict[bytes, int] = {}
+    sizes: dict[bytes, int] = {}
+    begin = len(prefix)
+    for kv in _all(client, prefix):
+        name = prefix_of(kv.key, begin, depth)
+        keys[name] = keys.get(name, 0) + 1
+        sizes[name] = sizes.get(name, 0) + len(kv.key) + len(kv.value)
+    return [Row(name, count, None, sizes[name]) for name, count in keys.items()]
+
+
+def _all(client: Client, prefix: bytes) -> Iterator[KeyValue]:
+    """In pages whose size follows from that of the values."""
+    total, done = client.count(prefix=prefix), 0
+    start: bytes | None = prefix or None
+    revision, limit = 0, FIRST_PAGE
+    with progress_bar("reading keys", of_bytes=False) as progress:
+        while True:
+            page = client.range(start=start, end=after_prefix(prefix), limit=limit, revision=revision)
+            yield from page
+            done += len(page)
+            if progress is not None:
+                progress(done, max(total, done))
+            if not page.more:
+                return
+            revision = revision or page.revision
+            start = page[-1].key + b"\0"
+            mean_bytes = max(1, sum(len(kv.value) + len(kv.key) for kv in page) // len(page))
+            limit = max(1, min(PAGE_BYTES // mean_bytes, LARGEST_PAGE))
+
+
+def _total(prefix: bytes, rows: list[Row]) -> Row:
+    revisions = None if any(row.revisions is None for row in rows) else sum(row.revisions or 0 for row in rows)
+    return Row(prefix, sum(row.keys for row in rows), revisions, sum(row.size_bytes for row in rows))
+
+
+def _as_json(row: Row) -> dict[str, Any]:
+    return text("prefix", row.prefix) | {"keys": row.keys, "revisions": row.revisions, "bytes": row.size_bytes}
+
+
+def _cells(row: Row) -> tuple[str, ...]:
+    revisions = "-" if row.revisions is None else str(row.revisions)
+    return str(row.size_bytes), str(row.keys), revisions, visible(row.prefix)
+
+
+def _show(rows: list[Row], total: Row) -> None:
+    from raftkv.cli.output.pretty import Column, table
+
+    columns = [Column("SIZE", is_number=True), Column("KEYS", is_number=True), Column("REVISIONS", is_number=True)]
+    lines = [
+        [size(row.size_bytes), f"{row.keys:,}", "-" if row.revisions is None else f"{row.revisions:,}", name]
+        for row, name in ((*((row, visible(row.prefix) or "(no slash)") for row in rows), (total, "total")))
+    ]
+    table([*columns, Column("PREFIX", "bold")], lines)

@@ -1,0 +1,257 @@
+"""`raftkv auth`, `user` and `role`."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.cli.base.connection import ask_password
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
+from raftkv.cli.commands.stdin import read_line
+from raftkv.cli.output.gotext import yes_or_no
+from raftkv.cli.output.stream import Format
+from raftkv.client import EtcdError
+from raftkv.client._interval import TO_THE_END, after_prefix
+from raftkv.client._methods import (
+    AUTH_DISABLE,
+    AUTH_ENABLE,
+    AUTH_STATUS,
+    ROLE_ADD,
+    ROLE_DELETE,
+    ROLE_GET,
+    ROLE_GRANT,
+    ROLE_LIST,
+    ROLE_REVOKE,
+    USER_ADD,
+    USER_CHANGE_PASSWORD,
+    USER_DELETE,
+    USER_GET,
+    USER_GRANT_ROLE,
+    USER_LIST,
+    USER_REVOKE_ROLE,
+)
+from raftkv.pb import auth_pb2, rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.cli.output.stream import Output
+
+_ROOT: Final = "root"
+_PERMISSIONS: Final = frozenset(auth_pb2.Permission.Type.keys())
+_FROM_STDIN: Final = "add --interactive=false, and send it to stdin"
+_ROLE_EXISTS: Final = "etcdserver: role name already exists"
+_ROOT_HAS_NO_ROLE: Final = "etcdserver: root user does not have root role"
+
+
+# --- auth -------------------------------------------------------------------------------------------------------------
+
+
+def enable(session: Session) -> None:
+    """The user root gets the role root if it does not have it."""
+    session.no_arguments()
+    try:
+        answer = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+    except EtcdError as refusal:
+        if str(refusal) != _ROOT_HAS_NO_ROLE:
+            raise
+        _add_root_role(session)
+        session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=_ROOT, role=_ROOT))
+        answer = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+    session.out.confirm(answer, "Authentication Enabled")
+
+
+def _add_root_role(session: Session) -> None:
+    try:
+        session.call(ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=_ROOT))
+    except EtcdError as refusal:
+        if str(refusal) != _ROLE_EXISTS:
+            raise
+
+
+def disable(session: Session) -> None:
+    session.no_arguments()
+    session.out.confirm(session.call(AUTH_DISABLE, rpc_pb2.AuthDisableRequest()), "Authentication Disabled")
+
+
+def auth_status(session: Session) -> None:
+    session.no_arguments()
+    out = session.out
+    answer = session.call(AUTH_STATUS, rpc_pb2.AuthStatusRequest())
+    lines = (f"Authentication Status: {yes_or_no(answer.enabled)}", f"AuthRevision: {answer.authRevision}")
+    out.answer(answer, lambda: out.lines(lines))
+
+
+# --- user -------------------------------------------------------------------------------------------------------------
+
+
+def add_user(session: Session) -> None:
+    name = session.one_argument("the name of the user")
+    password = ""
+    if not session.flag("no-password"):
+        password = session.flag("new-user-password")
+        if not password:
+            name, colon, password = name.partition(":")
+            if colon and not name:
+                raise VerbError("the name of the user is empty", code=EXIT_BAD_ARGUMENTS)
+            password = password if colon else _new_password(session, name)
+    request = rpc_pb2.AuthUserAddRequest(
+        name=name, password=password, options=auth_pb2.UserAddOptions(no_password=session.flag("no-password"))
+    )
+    _say(session, session.call(USER_ADD, request), f"User {name} created")
+
+
+def change_password(session: Session) -> None:
+    name = session.one_argument("the name of the user")
+    request = rpc_pb2.AuthUserChangePasswordRequest(name=name, password=_new_password(session, name))
+    _say(session, session.call(USER_CHANGE_PASSWORD, request), "Password updated")
+
+
+def _new_password(session: Session, name: str) -> str:
+    """Asked for twice on a terminal; with --interactive=false the first word of stdin."""
+    if not session.flag("interactive"):
+        return (os.fsdecode(read_line()).split() or [""])[0]
+    password = ask_password(f"Password of {name}: ", _FROM_STDIN)
+    if not password:
+        raise VerbError("the password is empty", code=EXIT_BAD_ARGUMENTS)
+    if ask_password(f"Type password of {name} again for confirmation: ", _FROM_STDIN) != password:
+        raise VerbError("the two passwords differ", "Nothing was changed. Try again", EXIT_BAD_ARGUMENTS)
+    return password
+
+
+def delete_user(session: Session) -> None:
+    name = session.one_argument("the name of the user")
+    _say(session, session.call(USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name=name)), f"User {name} deleted")
+
+
+def get_user(session: Session) -> None:
+    name = session.one_argument("the name of the user")
+    out = session.out
+    answer = session.call(USER_GET, rpc_pb2.AuthUserGetRequest(name=name))
+    if not session.flag("detail"):
+        out.answer(answer, lambda: out.lines((f"User: {name}", " ".join(("Roles:", *answer.roles)))))
+        return
+    roles = {role: session.call(ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=role)) for role in answer.roles}
+    if out.form is Format.PROGRAMS:
+        from raftkv.cli.output.programs import of_message
+
+        out.json({"user": name, "roles": [{"role": role} | of_message(each) for role, each in roles.items()]})
+        return
+    out.line(f"User: {name}")
+    for role, each in roles.items():
+        out.line()
+        _print_role(out, role, each)
+
+
+def list_users(session: Session) -> None:
+    session.no_arguments()
+    answer = session.call(USER_LIST, rpc_pb2.AuthUserListRequest())
+    session.out.answer(answer, lambda: session.out.lines(answer.users))
+
+
+def grant_role(session: Session) -> None:
+    user, role = _two(session)
+    answer = session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
+    _say(session, answer, f"Role {role} is granted to user {user}")
+
+
+def revoke_role(session: Session) -> None:
+    user, role = _two(session)
+    answer = session.call(USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role))
+    _say(session, answer, f"Role {role} is revoked from user {user}")
+
+
+def _two(session: Session) -> tuple[str, str]:
+    if len(session.arguments) != 2:
+        raise VerbError("the name of a user and of a role are needed", code=EXIT_BAD_ARGUMENTS)
+    return session.arguments[0], session.arguments[1]
+
+
+def _say(session: Session, answer: Any, text: str) -> None:
+    session.out.answer(answer, lambda: session.out.line(text))
+
+
+# --- role -------------------------------------------------------------------------------------------------------------
+
+
+def add_role(session: Session) -> None:
+    name = session.one_argument("the name of the role")
+    _say(session, session.call(ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=name)), f"Role {name} created")
+
+
+def delete_role(session: Session) -> None:
+    name = session.one_argument("the name of the role")
+    _say(session, session.call(ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=name)), f"Role {name} deleted")
+
+
+def get_role(session: Session) -> None:
+    name = session.one_argument("the name of the role")
+    _print_role(session.out, name, session.call(ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=name)))
+
+
+def list_roles(session: Session) -> None:
+    session.no_arguments()
+    answer = session.call(ROLE_LIST, rpc_pb2.AuthRoleListRequest())
+    session.out.answer(answer, lambda: session.out.lines(answer.roles))
+
+
+def _print_role(out: Output, name: str, answer: rpc_pb2.AuthRoleGetResponse) -> None:
+    def simple() -> None:
+        out.line(f"Role {name}")
+        for title, others in (("KV Read:", auth_pb2.Permission.WRITE), ("KV Write:", auth_pb2.Permission.READ)):
+            out.line(title)
+            if name == _ROOT and not answer.perm:
+                out.line("\t[, <open ended>")
+            for permission in answer.perm:
+                if permission.permType != others:
+                    out.line(b"\t" + _interval(permission.key, permission.range_end))
+
+    out.answer(answer, simple)
+
+
+def _interval(key: bytes, end: bytes) -> bytes:
+    """As etcdctl shows it."""
+    if not end:
+        return key
+    text = b"[%s, <open ended>" % key if end == TO_THE_END else b"[%s, %s)" % (key, end)
+    return text + (b" (prefix %s)" % key if key and after_prefix(key) == end else b"")
+
+
+def grant_permission(session: Session) -> None:
+    if len(session.arguments) not in (3, 4):
+        text = "a role, a kind of permission and a key are needed"
+        raise VerbError(text, "Write for example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
+    role, kind = session.arguments[:2]
+    if kind.upper() not in _PERMISSIONS:
+        raise VerbError(f"{kind!r} is no permission", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
+    key, end = _permission_interval(session, session.arguments[2:])
+    permission = auth_pb2.Permission(permType=auth_pb2.Permission.Type.Value(kind.upper()), key=key, range_end=end)
+    answer = session.call(ROLE_GRANT, rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+    _say(session, answer, f"Role {role} updated")
+
+
+def revoke_permission(session: Session) -> None:
+    if len(session.arguments) not in (2, 3):
+        raise VerbError("a role and a key are needed", code=EXIT_BAD_ARGUMENTS)
+    role = session.arguments[0]
+    key, end = _permission_interval(session, session.arguments[1:])
+    answer = session.call(ROLE_REVOKE, rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end))
+    shown = os.fsencode(session.arguments[1])
+    what = b"key %s" % shown
+    if end:
+        what = b"range [%s, <open ended>" % shown if end == TO_THE_END else b"range [%s, %s)" % (shown, end)
+    text = b"Permission of %s is revoked from role %s" % (what, os.fsencode(role))
+    session.out.answer(answer, lambda: session.out.line(text))
+
+
+def _permission_interval(session: Session, words: tuple[str, ...]) -> tuple[bytes, bytes]:
+    is_prefix, is_open = session.flag("prefix"), session.flag("from-key")
+    if is_prefix and is_open:
+        raise VerbError("--prefix and --from-key exclude each other", "Give only one", EXIT_BAD_ARGUMENTS)
+    if (is_prefix or is_open) and len(words) == 2:
+        raise VerbError("--prefix and --from-key take one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+    key = os.fsencode(words[0])
+    if len(words) == 2:
+        return key or TO_THE_END, os.fsencode(words[1])
+    if is_prefix:
+        return key or TO_THE_END, after_prefix(key)
+    return key or TO_THE_END, TO_THE_END if is_open else b""

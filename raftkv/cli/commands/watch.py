@@ -1,0 +1,204 @@
+"""`raftkv watch`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.cli.base.failures import (
+    EXIT_BAD_ARGUMENTS,
+    EXIT_BAD_INPUT,
+    EXIT_ENDED,
+    VerbError,
+    complain,
+    described,
+    exit_code,
+    remedy,
+)
+from raftkv.cli.base.flags import Given, by_name, read
+from raftkv.cli.commands.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.cli.commands.stdin import read_line
+from raftkv.cli.commands.tables.keys import WATCH
+from raftkv.cli.commands.txn_text import words_of
+from raftkv.cli.output.gotext import quoted
+from raftkv.cli.output.stream import Format
+from raftkv.client import EtcdError, Refused
+from raftkv.client._interval import TO_THE_END, after_prefix
+from raftkv.pb import kv_pb2, rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+    from raftkv.client import Event, Watch, WatchAnswer
+
+LOOK_S: Final = 0.2
+"""How soon a watch notices that `progress` was typed."""
+_NO_KEY: Final = "watch needs a key, or the two ends of an interval"
+
+
+class Wanted(NamedTuple):
+    key: bytes
+    range_end: bytes
+    command: tuple[str, ...]
+    """To run for each change."""
+
+
+def watch(session: Session) -> None:
+    end_at_interrupt()
+    if session.flag("interactive"):
+        with failing_together():
+            _interactive(session)
+    wanted = _wanted(session.given)
+    _follow(session, session.given, wanted, _begun(session, session.given, wanted))
+
+
+def _wanted(given: Given) -> Wanted:
+    """Raises VerbError. ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may name what to watch."""
+    words, command = given.arguments[: given.before_dashes], given.arguments[given.before_dashes :]
+    if given.has_dashes and not command:
+        raise VerbError("there is no command after --", code=EXIT_BAD_ARGUMENTS)
+    key, end = os.environ.get("ETCDCTL_WATCH_KEY", ""), os.environ.get("ETCDCTL_WATCH_RANGE_END", "")
+    if end and not key:
+        raise VerbError("ETCDCTL_WATCH_RANGE_END is set without ETCDCTL_WATCH_KEY", code=EXIT_BAD_ARGUMENTS)
+    if key and words:
+        text = f"the key {words[0]!r} is given, and ETCDCTL_WATCH_KEY names another one"
+        raise VerbError(text, "Leave one of them out", EXIT_BAD_ARGUMENTS)
+    words = words or ((key, end) if end else (key,) if key else ())
+    if not words or len(words) > 2:
+        raise VerbError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)
+    first = os.fsencode(words[0])
+    if len(words) == 2:
+        if given["prefix"]:
+            raise VerbError("--prefix takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+        return Wanted(first, os.fsencode(words[1]), command)
+    if given["prefix"]:
+        return Wanted(first or TO_THE_END, after_prefix(first), command)
+    return Wanted(first, b"", command)
+
+
+def _begun(session: Session, given: Given, wanted: Wanted) -> Watch:
+    """Raises VerbError if the server refuses the watch, and Unavailable."""
+    revision, previous = given["rev"], given["prev-kv"]
+    if wanted.range_end:
+        changes = session.client.watch(start=wanted.key, end=wanted.range_end, revision=revision, previous=previous)
+    else:
+        changes = session.client.watch(wanted.key, revision=revision, previous=previous)
+    try:
+        return changes.__enter__()
+    except Refused as refusal:
+        raise _ended(refusal) from refusal
+
+
+def _ended(failure: EtcdError) -> VerbError:
+    text = described(failure)
+    return VerbError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_ENDED))
+
+
+def _follow(session: Session, given: Given, wanted: Wanted, changes: Watch, is_asked: bool = False) -> None:
+    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises VerbError if the server has ended
+    the watch."""
+    try:
+        while True:
+            answer = changes.next_answer(LOOK_S if is_asked else None)
+            if answer is None:
+                continue
+            if answer.events or is_asked or given["progress-notify"]:
+                _print(session, answer)
+            for event in answer.events:
+                _run(wanted.command, event, answer.revision)
+    except EtcdError as failure:
+        raise _ended(failure) from failure
+    finally:
+        changes.close()
+
+
+_printing: Final = threading.Lock()
+
+
+def _print(session: Session, answer: WatchAnswer) -> None:
+    out = session.out
+    header = rpc_pb2.ResponseHeader(**answer.header._asdict())
+    message = rpc_pb2.WatchResponse(header=header, events=[_message(event) for event in answer.events])
+
+    def simple() -> None:
+        for event in message.events:
+            out.line(kv_pb2.Event.EventType.Name(event.type))
+            if event.HasField("prev_kv"):
+                out.kv(event.prev_kv)
+            out.kv(event.kv)
+
+    def pretty() -> None:
+        for event in message.events:
+            out.change(event)
+
+    with _printing:
+        if not answer.events and out.form is not Format.PROGRAMS:
+            out.line(f"progress notify: {answer.revision}")
+        out.answer(message, simple, pretty)
+        out.flush()
+
+
+def _message(event: Event) -> kv_pb2.Event:
+    kind = kv_pb2.Event.DELETE if event.kind == "delete" else kv_pb2.Event.PUT
+    previous = None if event.previous is None else kv_pb2.KeyValue(**event.previous._asdict())
+    return kv_pb2.Event(type=kind, kv=kv_pb2.KeyValue(**event.kv._asdict()), prev_kv=previous)
+
+
+def _run(command: Sequence[str], event: Event, revision: int) -> None:
+    if not command:
+        return
+    variables = {
+        "ETCD_WATCH_REVISION": str(revision),
+        "ETCD_WATCH_EVENT_TYPE": quoted(event.kind.upper()),
+        "ETCD_WATCH_KEY": quoted(event.key),
+        "ETCD_WATCH_VALUE": quoted(event.value),
+    }
+    try:
+        # Without stdin: the first change's command would take what is meant for the others, or for `watch -i`.
+        code = subprocess.run(command, stdin=subprocess.DEVNULL, env=os.environ | variables, check=False).returncode
+    except OSError as failure:
+        raise VerbError(f"cannot run {command[0]}: {failure.strerror}") from None
+    if code:
+        raise VerbError(f"{command[0]} has failed with exit code {code}", "The watch has ended")
+
+
+# --- interactive ------------------------------------------------------------------------------------------------------
+
+
+def _interactive(session: Session) -> None:
+    """Lines of stdin say what to watch. All watches go on until stdin ends."""
+    watches: list[Watch] = []
+    while data := read_line():
+        line = os.fsdecode(data.rstrip(b"\n"))
+        words = words_of(line)
+        if words == ["watch"] and not os.environ.get("ETCDCTL_WATCH_KEY"):
+            complain(_NO_KEY)
+        elif words[:1] == ["watch"]:
+            try:
+                given = read(words[1:], by_name(WATCH.flags), "watch")
+            except VerbError as why:
+                raise VerbError(why.text, why.hint, EXIT_BAD_ARGUMENTS) from None
+            wanted = _wanted(given)
+            try:
+                changes = _begun(session, given, wanted)
+            except VerbError as why:
+                complain(why.text, why.hint)
+                continue
+            watches.append(changes)
+            start_beside(_follow_typed, session, given, wanted, changes)
+        elif words[:1] == ["progress"]:
+            for changes in watches:
+                changes.request_progress()
+        else:
+            complain(f"{line.strip()!r} is no command. Write watch or progress")
+    raise VerbError("stdin has ended", code=EXIT_BAD_INPUT)
+
+
+def _follow_typed(session: Session, given: Given, wanted: Wanted, changes: Watch) -> None:
+    """The other watches go on when this one ends."""
+    try:
+        _follow(session, given, wanted, changes, is_asked=True)
+    except VerbError as why:
+        complain(why.text, why.hint)

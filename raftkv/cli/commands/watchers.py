@@ -1,0 +1,132 @@
+"""`raftkv watchers`: who watches, and how far behind they are."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.cli.base.connection import endpoints_of_member
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError, described, remedy
+from raftkv.cli.base.session import call
+from raftkv.cli.output.gotext import size
+from raftkv.cli.output.programs import text
+from raftkv.cli.output.stream import Format
+from raftkv.client import Code, EtcdError, PermissionDenied
+from raftkv.client._interval import TO_THE_END, after_prefix
+from raftkv.client._methods import MEMBER_LIST, WATCHERS
+from raftkv.display.escape import visible
+from raftkv.pb import inspect_pb2, rpc_pb2
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+
+NOT_ETCD: Final = "only raftkv says who watches, and this server is etcd or an earlier raftkv"
+MOST_ASKED: Final = 2**31 - 1
+"""The field of the request has room for no more, and no member has so many watchers."""
+HINT: Final = "Its /metrics have the number of watchers: etcd_debugging_mvcc_watcher_total"
+
+Found = tuple[str, inspect_pb2.Watcher]
+"""Name of the member, and one of its watchers."""
+
+
+def watchers(session: Session) -> int:
+    session.no_arguments()
+    limit = session.flag("limit")
+    if limit < 0:
+        raise VerbError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
+    found: list[Found] = []
+    total = code = 0
+    for name, answer in _ask_members(session, limit):
+        if answer is None:
+            code = EXIT_FAILED
+        else:
+            total += answer.count
+            found += [(name, each) for each in answer.watchers]
+    found.sort(key=lambda each: (-each[1].revisions_behind, -each[1].queued_bytes, each[1].key, each[1].address))
+    found = found[:limit] if limit else found
+    out = session.out
+    if out.form is Format.PROGRAMS:
+        out.json({"count": total, "watchers": [_as_json(*each) for each in found]})
+    elif out.is_pretty:
+        _show(found)
+    else:
+        out.lines(", ".join(_cells(*each)) for each in found)
+    if len(found) < total:
+        out.note(f"{len(found):,} of {total:,} watchers.")
+    elif not total and not code:
+        out.note("There are no watchers.")
+    return code
+
+
+def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.WatchersResponse | None]]:
+    """A member knows only its own clients. What fails is told on stderr. Raises VerbError, PermissionDenied."""
+    members = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True)).members
+    request = inspect_pb2.WatchersRequest(limit=min(limit, MOST_ASKED))
+    found: list[tuple[str, inspect_pb2.WatchersResponse | None]] = []
+    for member in members:
+        if not member.name:
+            continue  # it has never started
+        try:
+            # A single member may be reachable only as --endpoints says, such as through a tunnel.
+            client = session.client if len(members) == 1 else session.client_of(*endpoints_of_member(member))
+            found.append((member.name, call(client, WATCHERS, request)))
+        except PermissionDenied:
+            raise
+        except EtcdError as failure:
+            if failure.code is Code.UNIMPLEMENTED:
+                raise VerbError(NOT_ETCD, HINT) from None
+            why = described(failure)
+            sys.stderr.write(f"raftkv: {member.name} does not say who watches there: {why}\n        {remedy(why)}\n")
+            found.append((member.name, None))
+    return found
+
+
+def _what(watcher: inspect_pb2.Watcher) -> str:
+    """A prefix with a star behind it, as people write it."""
+    key, end = watcher.key, watcher.range_end
+    if not end:
+        return visible(key)
+    if end == TO_THE_END:
+        return "everything" if key in (b"", TO_THE_END) else f"{visible(key)} and all after it"
+    return f"{visible(key)}*" if end == after_prefix(key) else f"{visible(key)} to {visible(end)}"
+
+
+def _who(watcher: inspect_pb2.Watcher) -> str:
+    name, address = watcher.user or watcher.certificate, watcher.address or "unix"
+    return f"{visible(name)} ({address})" if name else address
+
+
+def _cells(member: str, watcher: inspect_pb2.Watcher) -> tuple[str, ...]:
+    return member, _who(watcher), _what(watcher), str(watcher.revisions_behind), str(watcher.queued_bytes)
+
+
+def _as_json(member: str, watcher: inspect_pb2.Watcher) -> dict[str, Any]:
+    return {
+        "member": member,
+        "address": watcher.address,
+        "user": watcher.user or None,
+        "certificate": watcher.certificate or None,
+        **text("key", watcher.key),
+        **text("range_end", watcher.range_end),
+        "revisions_behind": watcher.revisions_behind,
+        "queued_bytes": watcher.queued_bytes,
+    }
+
+
+def _show(found: list[Found]) -> None:
+    from raftkv.cli.output.pretty import Column, table
+
+    if not found:
+        return
+    columns = (
+        Column("CLIENT"),
+        Column("WATCHES", "bold"),
+        Column("BEHIND", is_number=True),
+        Column("QUEUED", is_number=True, may_go=True),
+        Column("MEMBER", may_go=True),
+    )
+    rows = [
+        (_who(watcher), _what(watcher), f"{watcher.revisions_behind:,}", size(watcher.queued_bytes), member)
+        for member, watcher in found
+    ]
+    table(columns, rows)

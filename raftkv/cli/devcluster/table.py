@@ -1,0 +1,114 @@
+"""The status of a cluster as text: coloured for a terminal, plain for a pipe, JSON for programs.
+
+Owns the formatting only. The figures come from `view`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.cli.output import gotext
+from raftkv.tools.devcluster.directory import LocalCluster
+from raftkv.tools.devcluster.processes import State
+from raftkv.tools.devcluster.view import Row, View
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+_NOTHING: Final = "-"
+
+Cell = Callable[[Row], str]
+
+_COLUMNS: Final[dict[str, tuple[bool, Cell]]] = {
+    "MEMBER": (False, lambda row: row.name),
+    "STATE": (False, lambda row: row.state_text),
+    "ROLE": (False, lambda row: row.role or _NOTHING),
+    "TERM": (True, lambda row: _number(row.term)),
+    "INDEX": (True, lambda row: _number(row.index)),
+    "APPLIED": (True, lambda row: _number(row.applied)),
+    "LAG": (True, lambda row: _number(row.lag)),
+    "DB SIZE": (True, lambda row: _size(row.db_size_bytes)),
+    "RTT": (True, lambda row: _milliseconds(row.rtt_s)),
+    "PID": (True, lambda row: _number(row.pid)),
+    "ID": (True, lambda row: row.id or _NOTHING),
+}
+"""Title -> (align to the right?, text)."""
+
+_ROOM_FOR_IDS: Final = 100
+"""Terminal width from which the ids are shown. They are long and rarely needed."""
+
+_STYLES: Final = {"dead": "red", "paused": "yellow", "starting": "yellow", "no answer": "yellow"}
+
+
+def _number(value: int | None) -> str:
+    return _NOTHING if value is None else str(value)
+
+
+def _size(size_bytes: int | None) -> str:
+    return _NOTHING if size_bytes is None else gotext.size(size_bytes)
+
+
+def _milliseconds(seconds: float | None) -> str:
+    return _NOTHING if seconds is None else f"{seconds * 1000:.1f} ms"
+
+
+def headline(view: View) -> str:
+    size = len(view.rows)
+    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members serve"
+    if view.leader is not None:
+        return f"{view.leader} leads in term {view.term}, {serving}"
+    running = sum(row.state not in (State.DEAD.value, State.PAUSED.value) for row in view.rows)
+    if not running:
+        return "no member is running"
+    if running <= size // 2:
+        return f"waiting for a majority: {running} of {size} members running"
+    return f"no leader, {serving}"
+
+
+def as_text(view: View) -> str:
+    """A line for each member, then the alarms, then the headline."""
+    lines = [list(_COLUMNS), *([cell(row) for _, cell in _COLUMNS.values()] for row in view.rows)]
+    widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
+    rights = [right for right, _ in _COLUMNS.values()]
+    aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
+    notes = [f"alarm: {alarm}" for alarm in view.alarms]
+    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, headline(view)])
+
+
+def _aligned(text: str, width: int, right: bool) -> str:
+    return text.rjust(width) if right else text.ljust(width)
+
+
+def as_json(view: View, cluster: LocalCluster) -> str:
+    """One line. Times in seconds, sizes in bytes, ids in hex; `page` is the answer of the member's /raftkv/member."""
+    members = [_json_row(row, cluster) for row in view.rows]
+    whole = {"leader": view.leader, "term": view.term, "alarms": list(view.alarms), "members": members}
+    return json.dumps(whole) + "\n"
+
+
+def _json_row(row: Row, cluster: LocalCluster) -> dict[str, Any]:
+    member = cluster.member(row.name)
+    assert member is not None, "a view of this cluster"
+    addresses = {"client_url": member.client_url, "peer_url": member.peer_url, "log": str(member.log)}
+    return {key: value for key, value in vars(row).items() if key != "page"} | addresses | {"page": row.page}
+
+
+def as_rich(view: View, width: int, story: Sequence[str] = ()) -> RenderableType:
+    """For a terminal with `width` columns; the newest events are below the table."""
+    from rich.console import Group
+    from rich.table import Table
+    from rich.text import Text
+
+    columns = {title: column for title, column in _COLUMNS.items() if title != "ID" or width >= _ROOM_FOR_IDS}
+    table = Table(box=None, padding=(0, 1), pad_edge=False, header_style="bold")
+    for title, (right, _) in columns.items():
+        table.add_column(title, justify="right" if right else "left", no_wrap=True, overflow="ellipsis")
+    for row in view.rows:
+        style = _STYLES.get(row.state, "bold green" if row.name == view.leader else "")
+        table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
+    parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
+    parts += [Text(f"alarm: {alarm}", style="bold red") for alarm in view.alarms]
+    parts += [Text(line, style="dim") for line in story]
+    return Group(*parts)

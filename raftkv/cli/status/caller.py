@@ -1,0 +1,73 @@
+"""How this command was called, so that the commands that it suggests reach the same cluster in the same way."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from raftkv.cli.base.connection import DEFAULT_ENDPOINTS, SHARED, variable
+from raftkv.errors import StartError
+from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
+from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
+from raftkv.tools.devcluster.hints import DEFAULT_DIR, program, typed
+from raftkv.tools.devcluster.processes import State
+
+if TYPE_CHECKING:
+    from raftkv.cli.base.session import Session
+
+_REPEATED: Final = ("cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport", "user", "auth-jwt-token")
+
+
+def caller_of(session: Session) -> Caller:
+    in_container = _own_supervisor().kind == COMPOSE
+    caller = Caller(program(), tuple(_flags(session)), os.environ.get("ETCD_NAME", "") if in_container else "")
+    # If none of its members runs, the responses came from another cluster on the same ports.
+    is_default = any(each.process.state is State.RUNNING for each in _default_members(session))
+    return caller._replace(cluster_dir=str(DEFAULT_DIR)) if is_default else caller
+
+
+def start_command(session: Session) -> str:
+    """For when no member responds and could tell how it is run. Empty if there is no sign of that here either."""
+    if _default_members(session):
+        return typed(DEFAULT_DIR, "start")
+    supervisor = _own_supervisor()
+    return Commands(supervisor, Caller()).control("start") if supervisor.kind == COMPOSE else ""
+
+
+def _own_supervisor() -> Supervisor:
+    return Supervisor.parse(os.environ.get(SUPERVISOR_VARIABLE))
+
+
+def _default_members(session: Session) -> list[LocalMember]:
+    """The members of ./raftkv.cluster that the endpoints name."""
+    try:
+        cluster = LocalCluster.load(DEFAULT_DIR)
+    except (StartError, OSError):
+        return []
+    addresses = {each.removeprefix("http://").replace("localhost:", "127.0.0.1:") for each in session.endpoints}
+    return [each for each in cluster.members if each.endpoint in addresses] if cluster is not None else []
+
+
+def _flags(session: Session) -> Iterator[str]:
+    """Those that the next command does not get from the environment anyway. Never a password or a token."""
+    if session.endpoints != (_without_flag("endpoints") or DEFAULT_ENDPOINTS):
+        yield f"--endpoints={','.join(session.endpoints)}"
+    for name in _REPEATED:
+        value = session.flag(name)
+        if value == _without_flag(name):
+            continue
+        if name == "user":
+            value = value.partition(":")[0]
+        elif name == "auth-jwt-token":
+            value = "TOKEN"
+        yield f"--{name}={str(value).lower() if isinstance(value, bool) else value}"
+
+
+def _without_flag(name: str) -> object:
+    flag = SHARED[name]
+    text = os.environ.get(variable(flag))
+    try:
+        return flag.kind.parse(text) if text else flag.unset
+    except ValueError:  # the flag overrides an invalid variable, and must do so again
+        return None

@@ -1,0 +1,108 @@
+"""The answer of `raftkv status`: a verdict, what to do, and a table of the members."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import sys
+import textwrap
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from raftkv.cli.output.gotext import size
+from raftkv.observability.health.readings import (
+    certificate_end_s,
+    entries_behind,
+    quota_bytes,
+    quota_share,
+    round_trip_s,
+    sync_p99_s,
+    used_bytes,
+    version_of,
+)
+from raftkv.observability.health.summary import state_of, verdict
+
+if TYPE_CHECKING:
+    from raftkv.observability.health.findings import Finding
+    from raftkv.observability.health.view import Answer, Seen, View
+
+_PIPE_COLUMNS: Final = 100
+_GLUE: Final = "\N{NO-BREAK SPACE}"
+
+
+def as_text(view: View, found: Sequence[Finding]) -> str:
+    """Everything but the table."""
+    lines = [*_filled(verdict(view, found))]
+    first = next((each for each in found if each.command), None)
+    if first is not None:
+        lines += ["", f"Next{_where(first)}: {first.command}"]
+    for each in found:
+        lines += ["", *_filled(each.text, "- ")]
+        lines += _filled(each.remedy, "  ") if each.remedy else []
+        lines += [f"  Then{_where(each)}: {each.command}"] if each.command and each is not first else []
+    return "\n".join(lines)
+
+
+def _where(finding: Finding) -> str:
+    return f", on the machine of {finding.member}" if finding.is_there else ""
+
+
+def _filled(text: str, first: str = "") -> list[str]:
+    """A command between backticks stays on one line, so that it can be pasted."""
+    width = shutil.get_terminal_size((_PIPE_COLUMNS, 24)).columns
+    lines = textwrap.wrap(
+        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _GLUE), text),
+        max(40, min(width, _PIPE_COLUMNS)),
+        initial_indent=first,
+        subsequent_indent=" " * len(first),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    return [line.replace(_GLUE, " ") for line in lines]
+
+
+def print_table(view: View, now_s: float) -> None:
+    from raftkv.cli.output.pretty import Column, Screen, console, table
+
+    columns = (
+        Column("MEMBER", "bold"),
+        Column("STATE"),
+        Column("STORE", is_number=True),
+        Column("BEHIND", is_number=True),
+        Column("SYNC", is_number=True, may_go=True, goes_if_empty=True),
+        Column("TRIP", is_number=True, may_go=True, goes_if_empty=True),
+        Column("CERTIFICATE", is_number=True, may_go=True, goes_if_empty=True),
+        Column("VERSION", may_go=True, goes_if_empty=True),
+    )
+    screen = console() if sys.stdout.isatty() else Screen(highlight=False, width=_PIPE_COLUMNS)
+    table(columns, [_row(view, each, now_s) for each in view.members], screen)
+
+
+def _row(view: View, seen: Seen, now_s: float) -> list[str]:
+    state = state_of(view, seen)
+    if seen.answer is None:
+        return [seen.name, state, *["-"] * 6]
+    end_s = certificate_end_s(seen)
+    return [
+        seen.name,
+        state,
+        _store(seen.answer),
+        f"{entries_behind(view, seen):,}",
+        _milliseconds(sync_p99_s(seen)),
+        _milliseconds(round_trip_s(seen)),
+        "-" if end_s is None else _days((end_s - now_s) / 86400),
+        version_of(seen),
+    ]
+
+
+def _days(days: float) -> str:
+    return "ended" if days < 0 else "1 day" if round(days) == 1 else f"{days:.0f} days"
+
+
+def _store(answer: Answer) -> str:
+    share = f", {quota_share(answer):.0%}" if quota_bytes(answer) else ""
+    return f"{size(used_bytes(answer))}{share}"
+
+
+def _milliseconds(seconds: float | None) -> str:
+    return "-" if seconds is None else f"{seconds * 1000:.1f} ms"

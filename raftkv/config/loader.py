@@ -1,0 +1,357 @@
+"""Makes a `Config`: choose the source, add defaults, check, build."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from raftkv.config.capabilities import UNSUPPORTED, Unsupported
+from raftkv.config.checks import MAX_QUOTA_BYTES, Subject, check_all
+from raftkv.config.compound import (
+    parse_allowed,
+    parse_auth_token,
+    parse_auto_compaction,
+    parse_endpoints,
+    parse_feature_gates,
+    parse_initial_cluster,
+    parse_log_rotation,
+)
+from raftkv.config.durations import format_duration, parse_duration
+from raftkv.config.flags import FlagLine, read_flags
+from raftkv.config.inputs import Given, Inputs, Notice, read_environ
+from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
+from raftkv.config.problems import Problems
+from raftkv.config.settings import MIB, SECOND_NS, env_name
+from raftkv.config.shared import shared_of
+from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.config.tidy import tidy
+from raftkv.errors import ConfigError, StartError
+from raftkv.system.paths import exists
+
+DEFAULT_QUOTA_BYTES: Final = 2 * 1024 * MIB
+_FILE_VARIABLE: Final = env_name("config-file")
+DEFAULTS_VARIABLE: Final = "RAFTKV_DEFAULTS"
+"""Flags that replace the built-in defaults. The image sets it: ETCD_* variables would conflict with a user's flags."""
+_MIN_RAFT_IO_NS: Final = 5 * SECOND_NS
+_ZERO_MEANS_DEFAULT: Final = (
+    "snapshot-count",
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "watch-progress-notify-interval",
+    "warning-unary-request-duration",
+)
+
+
+def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupported = UNSUPPORTED) -> Config:
+    """argv: the arguments after `raftkv serve`. Raises ConfigError (exit code 1) or UsageError (exit code 2).
+
+    Reads no file but --config-file. The caller must log the notices of the result.
+    """
+    return load_from(read_flags(argv), environ, unsupported=unsupported)
+
+
+def load_from(
+    line: FlagLine, environ: Mapping[str, str], *, defaults: Sequence[str] = (), unsupported: Unsupported = UNSUPPORTED
+) -> Config:
+    """`load` for a command line that is already parsed. `defaults`: flags that yield to every other source."""
+    inputs = _pick_source(line.inputs, environ)
+    _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
+    _add_defaults(inputs, defaults, "default for this program name")
+    values = {name: setting.default_value() for name, setting in SETTINGS.items()}
+    values |= {name: given.value for name, given in inputs.values.items()}
+    unparsed = dict(values)
+    _fill_in(values, inputs)
+    _notice_idle_gates(values["feature-gates"], inputs)
+    check_all(Subject(values, inputs, unsupported))
+    inputs.problems.raise_any()
+    if inputs.idle:
+        inputs.notices.append(Notice("settings are accepted but have no effect", inputs.idle))
+    return _build(values, inputs, shared_of(unparsed | _canonical(values)))
+
+
+def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:
+    """One spelling for values that have several, so that members with the same behaviour report the same."""
+    compaction, token = values["auto-compaction"], values["auth-token"]
+    retention = "0"
+    if compaction is not None:
+        retention = str(compaction.revisions or format_duration(round(compaction.period_s * SECOND_NS)))
+    quota = _quota(values["quota-backend-bytes"])
+    gates = (
+        f"{name}={str(on).lower()}" for name, on in values["feature-gates"].items() if on != FEATURE_GATES[name].default
+    )
+    options = dict(token.options)
+    if "ttl" in options:
+        options["ttl"] = format_duration(parse_duration(options["ttl"]))
+    return {name: values[name] for name in _ZERO_MEANS_DEFAULT} | {
+        "auto-compaction-mode": "revision" if compaction is not None and compaction.revisions else "periodic",
+        "auto-compaction-retention": retention,
+        "quota-backend-bytes": 0 if quota == DEFAULT_QUOTA_BYTES else quota or -1,
+        "feature-gates": ",".join(gates),
+        "auth-token": ",".join((token.kind, *(f"{name}={text}" for name, text in sorted(options.items())))),
+    }
+
+
+def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
+    """With a configuration file, flags and environment variables are ignored, as in etcd; a notice lists them."""
+    path = _config_file(flags, environ)
+    if path is None:
+        read_environ(environ, flags)
+        return flags
+    flags.problems.raise_any()  # an unreadable command line is an error, even if its flags would be ignored
+    ignored = [given.origin for name, given in flags.values.items() if name != "config-file"]
+    ignored += [given.origin for given in flags.gates.values()]
+    ignored += [
+        f"environment variable {key}"
+        for key in sorted(environ)
+        if key.startswith("ETCD_") and environ[key] and key != _FILE_VARIABLE
+    ]
+    # Without a file the parser for YAML would only lengthen the start.
+    from raftkv.config.yamlfile import read_yaml
+
+    inputs = read_yaml(Path(path.value))
+    inputs.values["config-file"] = path
+    if ignored:
+        fields = {"config_file": path.value, "ignored": ignored}
+        inputs.notices.append(Notice("a configuration file is used, other settings are ignored", fields))
+    return inputs
+
+
+def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
+    defaults = read_flags(flags).inputs
+    try:
+        defaults.problems.raise_any()
+    except StartError as why:
+        raise ConfigError(f"{origin}: {why.text}", why.hint) from None
+    if "config-file" in inputs.values and _has_data_in_builtin_directory(inputs):
+        defaults.values.pop("data-dir", None)
+    for name, given in defaults.values.items():
+        inputs.values.setdefault(name, Given(given.value, origin))
+
+
+def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
+    """Images before 0.2.0 had no defaults beside a configuration file, so such a member's data is in NAME.etcd."""
+    name = inputs.values["name"].value if "name" in inputs.values else SETTINGS["name"].default_value()
+    try:
+        return exists(Path(f"{name}.etcd", "member"))
+    except OSError:
+        return True  # opening it reports the cause
+
+
+def _config_file(flags: Inputs, environ: Mapping[str, str]) -> Given | None:
+    named = flags.values.get("config-file")
+    variable = tidy(environ.get(_FILE_VARIABLE, ""))
+    if named is not None and variable:
+        raise ConfigError(
+            f"{named.origin} and environment variable {_FILE_VARIABLE} set the same thing",
+            "Remove one of the two.",
+        )
+    if variable:
+        return Given(variable, f"environment variable {_FILE_VARIABLE}")
+    return named if named is not None and named.value else None
+
+
+def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
+    """Parses the settings with a syntax of their own, and computes defaults that depend on other settings.
+
+    An invalid text becomes a problem of `inputs`, and the default takes its place.
+    """
+    read = partial(_read, values, inputs.problems)
+    for name in _ZERO_MEANS_DEFAULT:
+        values[name] = values[name] or SETTINGS[name].default_value()
+    for name in ("raft-read-timeout", "raft-write-timeout"):
+        values[name] = max(values[name], _MIN_RAFT_IO_NS)
+    members = read(parse_initial_cluster, "initial-cluster")
+    if not members and not (values["discovery"] or values["discovery-endpoints"] or values["discovery-srv"]):
+        members = {values["name"]: values["initial-advertise-peer-urls"]}
+    values["initial-cluster"] = members
+    values["feature-gates"] = read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")
+    values["auto-compaction"] = read(parse_auto_compaction, "auto-compaction-mode", "auto-compaction-retention")
+    values["auth-token"] = read(parse_auth_token, "auth-token")
+    values["client-tls"] = _client_tls(values)
+    values["peer-tls"] = _peer_tls(values)
+    values["discovery-config"] = _discovery(values, read)
+    values["cors"] = parse_allowed(values["cors"])
+    values["host-whitelist"] = parse_allowed(values["host-whitelist"])
+    values["log-outputs"] = values["log-outputs"] or ("default",)
+    values["log-rotation"] = read(parse_log_rotation, "log-rotation-config-json")
+    of_audit = "audit-log-rotation-config-json"
+    values["audit-log-rotation"] = read(partial(parse_log_rotation, flag=f"--{of_audit}"), of_audit)
+
+
+def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any], *names: str) -> Any:
+    try:
+        return parse(*(values[name] for name in names))
+    except ConfigError as why:
+        problems.add_unread(why, *names)
+        return parse(*(SETTINGS[name].default_value() for name in names))
+    finally:
+        for name in names:
+            del values[name]
+
+
+def _discovery(values: dict[str, Any], read: Callable[..., Any]) -> Discovery | None:
+    """None without a token and endpoints. `checks` refuses one without the other."""
+    scheme = "http" if values.pop("discovery-insecure-transport") else "https"
+    endpoints = read(partial(parse_endpoints, "--discovery-endpoints", scheme=scheme), "discovery-endpoints")
+    user, _, password = values.pop("discovery-user").partition(":")
+    found = Discovery(
+        token=values.pop("discovery-token"),
+        endpoints=endpoints,
+        dial_timeout_s=values.pop("discovery-dial-timeout") / SECOND_NS,
+        request_timeout_s=values.pop("discovery-request-timeout") / SECOND_NS,
+        keepalive_time_s=values.pop("discovery-keepalive-time") / SECOND_NS,
+        keepalive_timeout_s=values.pop("discovery-keepalive-timeout") / SECOND_NS,
+        insecure_skip_tls_verify=values.pop("discovery-insecure-skip-tls-verify"),
+        cert_file=values.pop("discovery-cert"),
+        key_file=values.pop("discovery-key"),
+        cacert_file=values.pop("discovery-cacert"),
+        user=user,
+        password=values.pop("discovery-password") or password,
+    )
+    return found if found.token or found.endpoints else None
+
+
+def _client_tls(values: dict[str, Any]) -> TlsFiles:
+    return TlsFiles(
+        **_common_tls(values, ""),
+        crl_file=values.pop("client-crl-file"),
+        allowed_cns=(),
+        allowed_hostnames=values.pop("client-cert-allowed-hostname"),
+        skip_client_san_verification=False,
+    )
+
+
+def _peer_tls(values: dict[str, Any]) -> TlsFiles:
+    return TlsFiles(
+        **_common_tls(values, "peer-"),
+        crl_file=values.pop("peer-crl-file"),
+        allowed_cns=values.pop("peer-cert-allowed-cn"),
+        allowed_hostnames=values.pop("peer-cert-allowed-hostname"),
+        skip_client_san_verification=values.pop("peer-skip-client-san-verification"),
+    )
+
+
+def _common_tls(values: dict[str, Any], side: str) -> dict[str, Any]:
+    return {
+        "cert_file": values.pop(f"{side}cert-file"),
+        "key_file": values.pop(f"{side}key-file"),
+        "trusted_ca_file": values.pop(f"{side}trusted-ca-file"),
+        "client_cert_auth": values.pop(f"{side}client-cert-auth"),
+        "client_cert_file": values.pop(f"{side}client-cert-file"),
+        "client_key_file": values.pop(f"{side}client-key-file"),
+        "auto_tls": values.pop(f"{side}auto-tls"),
+    }
+
+
+def _notice_idle_gates(gates: Mapping[str, bool], inputs: Inputs) -> None:
+    for name, on in gates.items():
+        gate = FEATURE_GATES[name]
+        if on != gate.default and gate.no_effect:
+            fields = {"feature": name, "because": gate.no_effect}
+            inputs.notices.append(Notice("a feature gate is accepted but has no effect", fields))
+
+
+def _quota(given_bytes: int) -> int | None:
+    """None means no quota."""
+    if given_bytes < 0 or given_bytes > MAX_QUOTA_BYTES:
+        return None
+    return given_bytes or DEFAULT_QUOTA_BYTES
+
+
+def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) -> Config:
+    """Moves every value to its field. The rest goes to `other`."""
+    rest = dict(values)
+    take = rest.pop
+
+    def seconds(name: str) -> float:
+        return float(take(name) / SECOND_NS)
+
+    name = take("name")
+    data_dir = Path(take("data-dir") or f"{name}.etcd")
+    wal_dir = take("wal-dir")
+    rotation = take("log-rotation")
+    audit_log, audit_rotation = take("audit-log"), take("audit-log-rotation")
+    return Config(
+        name=name,
+        data_dir=data_dir,
+        wal_dir=Path(wal_dir) if wal_dir else data_dir / "member" / "wal",
+        snapshot_count=take("snapshot-count"),
+        snapshot_catchup_entries=take("snapshot-catchup-entries"),
+        heartbeat_interval_ms=take("heartbeat-interval"),
+        election_timeout_ms=take("election-timeout"),
+        initial_election_tick_advance=take("initial-election-tick-advance"),
+        quota_backend_bytes=_quota(take("quota-backend-bytes")),
+        auto_disarm=take("auto-disarm"),
+        value_compression=take("value-compression"),
+        feature_gates=take("feature-gates"),
+        rpc_server=take("rpc-server"),
+        listen_client_urls=take("listen-client-urls"),
+        advertise_client_urls=take("advertise-client-urls"),
+        listen_client_http_urls=take("listen-client-http-urls"),
+        listen_metrics_urls=take("listen-metrics-urls"),
+        listen_peer_urls=take("listen-peer-urls"),
+        initial_advertise_peer_urls=take("initial-advertise-peer-urls"),
+        socket_reuse_port=take("socket-reuse-port"),
+        socket_reuse_address=take("socket-reuse-address"),
+        max_txn_ops=take("max-txn-ops"),
+        max_request_bytes=take("max-request-bytes"),
+        max_list_bytes_in_flight=take("max-list-bytes-in-flight"),
+        list_cache_bytes=take("list-cache-bytes"),
+        max_concurrent_streams=take("max-concurrent-streams"),
+        grpc_keepalive_min_time_s=seconds("grpc-keepalive-min-time"),
+        grpc_keepalive_interval_s=seconds("grpc-keepalive-interval"),
+        grpc_keepalive_timeout_s=seconds("grpc-keepalive-timeout"),
+        enable_grpc_gateway=take("enable-grpc-gateway"),
+        enable_grpc_reflection=take("enable-grpc-reflection"),
+        cors=take("cors"),
+        host_whitelist=take("host-whitelist"),
+        initial_cluster=take("initial-cluster"),
+        discovery=take("discovery-config"),
+        discovery_srv=take("discovery-srv"),
+        discovery_srv_name=take("discovery-srv-name"),
+        initial_cluster_state=take("initial-cluster-state"),
+        initial_cluster_token=take("initial-cluster-token"),
+        strict_reconfig_check=take("strict-reconfig-check"),
+        pre_vote=take("pre-vote"),
+        max_learners=take("max-learners"),
+        learner_auto_promote=take("learner-auto-promote"),
+        raft_read_timeout_s=seconds("raft-read-timeout"),
+        raft_write_timeout_s=seconds("raft-write-timeout"),
+        auto_compaction=take("auto-compaction"),
+        compaction_batch_limit=take("compaction-batch-limit"),
+        compaction_sleep_interval_s=seconds("compaction-sleep-interval"),
+        watch_progress_notify_interval_s=seconds("watch-progress-notify-interval"),
+        corrupt_check_time_s=seconds("corrupt-check-time"),
+        compact_hash_check_time_s=seconds("compact-hash-check-time"),
+        downgrade_check_time_s=seconds("downgrade-check-time"),
+        bootstrap_defrag_threshold_bytes=take("bootstrap-defrag-threshold-megabytes") << 20,
+        client_tls=take("client-tls"),
+        peer_tls=take("peer-tls"),
+        self_signed_cert_validity_years=take("self-signed-cert-validity"),
+        cipher_suites=take("cipher-suites"),
+        tls_min_version=take("tls-min-version"),
+        tls_max_version=take("tls-max-version"),
+        auth_token=take("auth-token"),
+        auth_token_ttl_s=take("auth-token-ttl"),
+        bcrypt_cost=take("bcrypt-cost"),
+        log=LogConfig(
+            level=take("log-level"),
+            format=take("log-format"),
+            outputs=tuple("stderr" if out == "default" else out for out in take("log-outputs")),
+            rotation=rotation if take("enable-log-rotation") else None,
+        ),
+        audit=AuditConfig(audit_log, audit_rotation) if audit_log else None,
+        warning_unary_request_duration_s=seconds("warning-unary-request-duration"),
+        warning_apply_duration_s=seconds("warning-apply-duration"),
+        metrics=take("metrics"),
+        console=take("console"),
+        convert_etcd_data=take("convert-etcd-data"),
+        force_new_cluster=take("force-new-cluster"),
+        unsafe_no_fsync=take("unsafe-no-fsync"),
+        other=rest,
+        shared=shared,
+        given={key: given.origin for key, given in inputs.values.items()},
+        notices=tuple(inputs.notices),
+    )

@@ -1,0 +1,210 @@
+"""Runs one member, from `raftkv serve` to its exit.
+
+Owns the order in which data directory, node, services and sockets are opened and closed, and the signals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import signal
+import sys
+from collections.abc import Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import uvloop
+
+from raftkv.api import errors, listeners
+from raftkv.api.gateway.gateway import Gateway
+from raftkv.api.http.metrics_page import MetricsPage
+from raftkv.api.http.router import Guard, Pages, health_pages
+from raftkv.api.registry_counts import new_registry_counts
+from raftkv.api.services import Services
+from raftkv.config import StartError
+from raftkv.server import Founding, Node, boot, find_founding
+from raftkv.server.bootstrap.etcd_data import is_conversion_committed
+from raftkv.server.bootstrap.force_new_cluster import is_due
+from raftkv.server.bootstrap.peer_check import refuse_unless_alone
+from raftkv.server.bootstrap.readiness import Readiness
+from raftkv.server.errors import MemberEnded, Removed
+from raftkv.server.security.tls import load_tls
+from raftkv.state.etcdfiles.recognition import is_etcd_directory
+from raftkv.system.systemd import STOPPING, notify
+
+if TYPE_CHECKING:
+    from raftkv.api.audit.recorder import AuditRecorder
+    from raftkv.config import Config
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.security.authenticator import SignedTokens
+
+_log = logging.getLogger(__name__)
+
+SWITCH_INTERVAL_S: Final = 0.0005
+"""How long the event loop may keep the GIL when a thread's system call has returned. With the default of 5 ms this wait
+would be most of a put's latency under load."""
+
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+
+Result = TypeVar("Result")
+
+GC_THRESHOLD: Final = 50_000
+"""The garbage collector runs when so many more objects were made than freed. Requests make no reference cycles, so it
+need not run as often as by default (700)."""
+
+
+def run(config: Config) -> int:
+    """Serve until SIGINT, SIGTERM or a failure; the exit code. Raises StartError."""
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    gc.set_threshold(GC_THRESHOLD)
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(_run(config))
+
+
+async def _run(config: Config) -> int:
+    loop = asyncio.get_running_loop()
+    ended = asyncio.Event()
+    for each in _STOP_SIGNALS:
+        loop.add_signal_handler(each, ended.set)
+    signed_tokens = _load_signed_tokens(config)
+    tls = load_tls(config)
+    recorder = _open_audit_log(loop, config)
+    bound_urls = listeners.bind(config)
+    founding = None
+    try:
+        # After everything that rejects wrong settings, because etcd cannot start on a converted directory.
+        if not _convert_etcd_data(config):
+            return 0
+        founding = await _unless_ended(ended, _find_founding(config, tls.to_peers))
+        if founding is None:
+            return 0
+        node = Node(loop, config, boot(config, founding.result()), errors.status_of, signed_tokens, tls.to_peers)
+    finally:
+        if sys.exc_info()[0] is not None or founding is None:
+            listeners.close(bound_urls)
+    node.stopped.add_done_callback(lambda _: ended.set())
+    server = listeners.Serving(loop, config, bound_urls, tls, node.scheduler)
+    if recorder is not None:
+        node.on_tick(recorder.on_tick)
+    health, registry = health_pages(node), new_registry_counts()
+    metrics = MetricsPage(node, server, health, registry, recorder)
+    pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.answer})
+    services = Services(node, registry, metrics.excerpt, recorder)
+    try:
+        await server.open_probes(pages.handle_probe)
+        await server.open_peers(services.peer_service, pages.handle_peer)
+        readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
+        node.on_tick(readiness.on_tick)
+        if await _unless_ended(ended, node.start()) is None:
+            return await _stop(node, server, recorder)
+        routes = services.routes()
+        gateway = None
+        if config.enable_grpc_gateway:
+            gateway = Gateway(
+                routes,
+                server.stats,
+                node.auth,
+                node.scheduler,
+                loop,
+                config.max_recv_bytes,
+                by_certificate=config.client_tls.client_cert_auth,
+            )
+        await server.open_clients(routes, partial(pages.handle, gateway=gateway))
+    except Exception as failure:
+        code = await _stop(node, server, recorder)
+        if isinstance(failure, Removed):  # while it was down
+            return code
+        if isinstance(failure, StartError):
+            raise
+        raise StartError(f"this member cannot start: {failure}") from failure
+    # Objects from the start stay until the end, so the garbage collector can skip them.
+    gc.collect()
+    gc.freeze()
+    readiness.serves_clients()
+    await ended.wait()
+    notify(STOPPING)
+    _log.info("stopping", extra={"kv": {"failed": node.stopped.done()}})
+    await node.hand_over()
+    # Directly before the connections are closed. On an open one, clients would begin their streams here again.
+    services.end_streams()
+    return await _stop(node, server, recorder)
+
+
+def _open_audit_log(loop: asyncio.AbstractEventLoop, config: Config) -> AuditRecorder | None:
+    """Raises StartError if it cannot be written."""
+    if config.audit is None:
+        return None
+    # Imported here, because few members need it.
+    from raftkv.api.audit.recorder import AuditRecorder
+
+    return AuditRecorder(loop, config.audit)
+
+
+def _load_signed_tokens(config: Config) -> SignedTokens | None:
+    """None for simple tokens. Raises StartError for unusable keys, before any file or socket is opened."""
+    if config.auth_token.kind != "jwt":
+        return None
+    # Imported here, because it takes 12 MB that few members need.
+    from raftkv.server.security.jwt_tokens import load_jwt
+
+    return load_jwt(config.auth_token)
+
+
+def _convert_etcd_data(config: Config) -> bool:
+    """Converts if that is due. False if this process was told to stop meanwhile. Raises StartError."""
+    is_asked = config.convert_etcd_data and is_etcd_directory(config.data_dir)
+    if not is_asked and not is_conversion_committed(config.data_dir):
+        return True
+    # Imported here, because a member needs it once at most.
+    from raftkv.tools.snapshot.in_place import convert_in_place
+
+    # It blocks the event loop, which has nothing else to do yet. So a signal must raise an exception to stop it.
+    handlers = {each: signal.signal(each, signal.default_int_handler) for each in _STOP_SIGNALS}
+    try:
+        convert_in_place(config)
+    except KeyboardInterrupt:
+        _log.warning(
+            "stopped while converting etcd's data directory; the next start tries again. If a probe has stopped this "
+            "member, allow it more time: raise failureThreshold of the startup probe"
+        )
+        return False
+    finally:
+        for each, handler in handlers.items():
+            signal.signal(each, handler)
+    return True
+
+
+async def _find_founding(config: Config, tls: Tls | None) -> Founding | None:
+    """How a new member begins. None for one that has data: the flags about it no longer count then.
+
+    Raises StartError also if --force-new-cluster must not be used."""
+    if is_due(config):
+        await refuse_unless_alone(config, tls)
+    return None if config.has_data() else await find_founding(config, tls)
+
+
+async def _unless_ended(ended: asyncio.Event, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result] | None:
+    """The finished `work`; None if this process was told to stop before. Raises what `work` raises."""
+    task, stop = asyncio.ensure_future(work), asyncio.ensure_future(ended.wait())
+    await asyncio.wait((task, stop), return_when=asyncio.FIRST_COMPLETED)
+    stop.cancel()
+    if task.done():
+        task.result()
+        return task
+    task.cancel()
+    await asyncio.wait((task,))
+    return None
+
+
+async def _stop(node: Node, server: listeners.Serving, recorder: AuditRecorder | None) -> int:
+    """The exit code. 0 also for a member that was removed, so that a supervisor does not start it again (CL-34)."""
+    await server.drain()
+    await node.stop()
+    if recorder is not None:
+        await recorder.close()
+    reason = node.stopped.result()  # the last flush may have failed only now
+    if isinstance(reason, MemberEnded):
+        _log.warning(str(reason))
+    _log.info("stopped")
+    return 0 if reason is None or isinstance(reason, Removed) else 1

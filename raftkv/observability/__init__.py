@@ -1,0 +1,1 @@
+"""Logs, metrics and the assessment of a cluster's health."""

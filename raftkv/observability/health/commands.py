@@ -1,0 +1,154 @@
+"""The commands that advice suggests, written for the way the members are run and for the caller's connection.
+
+A word in capitals, such as DIR, is a placeholder for what cannot be known here.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from raftkv.observability.health.view import View
+
+SUPERVISOR_VARIABLE: Final = "RAFTKV_SUPERVISOR"
+SYSTEMD: Final = "systemd"
+COMPOSE: Final = "compose"
+LOCAL: Final = "cluster"
+"""`raftkv cluster`."""
+_SUPERVISOR: Final = re.compile(rf"({SYSTEMD}|{COMPOSE}):(\w[\w.-]*)|{LOCAL}", re.ASCII)
+
+# As in deploy/Dockerfile and deploy/compose.tls.yaml.
+_COMPOSE_DATA_DIR: Final = "/var/lib/raftkv"
+_COMPOSE_TLS: Final = ("--cacert=/etc/raftkv/ca.pem", "--cert=/etc/raftkv/cert.pem", "--key=/etc/raftkv/key.pem")
+_PEER_TLS: Final = ("--cacert=PEER-CA-FILE", "--cert=PEER-CERT-FILE", "--key=PEER-KEY-FILE")
+
+
+class Supervisor(NamedTuple):
+    """What starts and stops the members."""
+
+    kind: str = ""
+    """Empty: unknown, so no command is suggested for that."""
+    name: str = ""
+    """The systemd unit, or the Compose project."""
+
+    @classmethod
+    def parse(cls, text: object) -> Supervisor:
+        """`systemd:UNIT`, `compose:PROJECT` or `cluster`. Strict, because a member's text ends up in commands."""
+        found = _SUPERVISOR.fullmatch(text) if isinstance(text, str) else None
+        return cls() if found is None else cls(found[1] or LOCAL, found[2] or "")
+
+
+def supervisor_of(view: View) -> Supervisor:
+    """A member that is down cannot say, so it counts as run like the others, if those agree."""
+    found = {Supervisor.parse(each.pages.member.get("supervisor")) for each in view.members if each.pages is not None}
+    return found.pop() if len(found) == 1 else Supervisor()
+
+
+class Caller(NamedTuple):
+    """How the reader of the advice reaches the cluster."""
+
+    program: str = "raftkv"
+    flags: tuple[str, ...] = ()
+    """Connection flags, without secrets."""
+    service: str = ""
+    """The Compose service in whose container the caller runs."""
+    cluster_dir: str = "DIR"
+    """The --dir of `raftkv cluster`."""
+
+
+class Commands:
+    """Each method returns a line for a shell, or an empty one if there is no such command."""
+
+    def __init__(self, supervisor: Supervisor, caller: Caller) -> None:
+        self.kind: Final = supervisor.kind
+        self._name = supervisor.name
+        self._caller = caller
+
+    @property
+    def is_remote(self) -> bool:
+        """Commands that concern one member must be typed on its machine."""
+        return self.kind not in (COMPOSE, LOCAL)
+
+    def client(self, *words: str) -> str:
+        """A command that calls the cluster."""
+        caller = self._caller
+        if self.kind == COMPOSE and caller.service:
+            return self._compose("exec", caller.service, "raftkv", *words, *caller.flags)
+        return shlex.join((caller.program, *words, *caller.flags))
+
+    def control(self, verb: str, *members: str) -> str:
+        """`verb`: start, stop or restart."""
+        if self.kind == COMPOSE:
+            return self._compose(verb, *members)
+        if self.kind == LOCAL:
+            return self._cluster(verb, *members)
+        return f"systemctl {verb} {self._name}" if self.kind == SYSTEMD else ""
+
+    def disk_usage(self, member: str) -> str:
+        return self._compose("exec", member, "df", "-h") if self.kind == COMPOSE else "df -h"
+
+    def doctor_disk(self, member: str) -> str:
+        directory = {COMPOSE: _COMPOSE_DATA_DIR, LOCAL: self._caller.cluster_dir}.get(self.kind, "DIR")
+        return self._beside(member, "doctor", "disk", f"--dir={directory}")
+
+    def doctor_network(self, member: str, peer_urls: Iterable[str]) -> str:
+        urls = [url for url in peer_urls if url.startswith("http")]  # a Unix socket has no network to measure
+        return self._beside(member, "doctor", "network", *urls, *self._peer_tls(urls)) if urls else ""
+
+    def rebuild(self, member: str, peer_url: str) -> str:
+        source = ("--from", peer_url, *self._peer_tls([peer_url]))
+        if self.kind == COMPOSE:
+            return self._in_new_container(member, "rebuild", "--data-dir", _COMPOSE_DATA_DIR, *source)
+        directory = self._local_data_dir(member) if self.kind == LOCAL else "DIR"
+        return self._beside(member, "rebuild", "--data-dir", directory, *source)
+
+    def rejoin(self, member: str) -> list[str]:
+        """The steps that start a member of Compose or of `raftkv cluster` again, without its data."""
+        if self.kind == COMPOSE:
+            up = self._compose("-f", "FILE", "up", "--detach", "--no-deps", member)
+            wipe = self._in_new_container("--entrypoint=rm", member, "-rf", f"{_COMPOSE_DATA_DIR}/member")
+            return [self.control("stop", member), wipe, f"RAFTKV_CLUSTER_STATE=existing {up}"]
+        wipe = shlex.join(("rm", "-rf", self._local_data_dir(member)))
+        return [self.control("stop", member), wipe, self._cluster("start", member, "--join")]
+
+    def _beside(self, member: str, *words: str) -> str:
+        """A command of raftkv that must run where the member does."""
+        if self.kind == COMPOSE:
+            return self._compose("exec", member, "raftkv", *words)
+        return shlex.join((self._caller.program if self.kind == LOCAL else "raftkv", *words))
+
+    def _peer_tls(self, urls: Sequence[str]) -> tuple[str, ...]:
+        """Peer URLs want the member's own certificate, not the caller's."""
+        if not any(url.startswith(("https:", "unixs:")) for url in urls):
+            return ()
+        return _COMPOSE_TLS if self.kind == COMPOSE else _PEER_TLS
+
+    def _compose(self, *words: str) -> str:
+        """With the project's name, Compose finds existing containers from any directory, without its files."""
+        return shlex.join(("docker", "compose", "-p", self._name, *words))
+
+    def _in_new_container(self, *words: str) -> str:
+        return self._compose("-f", "FILE", "run", "--rm", "--no-deps", *words)
+
+    def _cluster(self, *words: str) -> str:
+        return shlex.join((self._caller.program, "cluster", *words, f"--dir={self._caller.cluster_dir}"))
+
+    def _local_data_dir(self, member: str) -> str:
+        return f"{self._caller.cluster_dir}/{member}"
+
+
+_PLACEHOLDERS: Final = {
+    " -f FILE ": "-f FILE stands for the -f flags that the project was started with.",
+    "--dir=DIR": "DIR is the directory that holds the data.",
+    "--data-dir DIR/": "DIR is the directory of the cluster.",
+    "--data-dir DIR ": "DIR is its data directory.",
+    "PEER-CA-FILE": "The files are those of its --peer-* settings.",
+}
+
+
+def legend(command: str) -> str:
+    """What the placeholders in a command stand for."""
+    return " ".join(text for placeholder, text in _PLACEHOLDERS.items() if placeholder in command)

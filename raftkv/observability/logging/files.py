@@ -1,0 +1,167 @@
+"""Log files: a plain one, which tools such as logrotate may rename, and one that rotates itself.
+
+Old files are called `name-2026-05-01T12-00-00.000.log`, with `.gz` at the end if compressed, as in etcd. Only files
+with such names are ever deleted.
+"""
+
+from __future__ import annotations
+
+import gzip
+import logging
+import os
+import re
+import shutil
+import stat
+import threading
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from raftkv.config.model import LogRotation
+from raftkv.system.paths import exists
+
+_STAMP: Final = "%Y-%m-%dT%H-%M-%S"
+_STAMP_FORM: Final = r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}"
+_CLOSE_WAIT_S: Final = 4.0
+
+
+def backups_of(path: Path) -> list[Path]:
+    """The old files of a log, oldest first, by the time in their names."""
+    form = re.compile(rf"{re.escape(path.stem)}-{_STAMP_FORM}{re.escape(path.suffix)}(\.gz)?")
+    return sorted(each for each in path.parent.iterdir() if form.fullmatch(each.name))
+
+
+class LogFile:
+    """Appends lines. Starts a new file when the old one was renamed or deleted, for example by logrotate."""
+
+    def __init__(self, filename: str) -> None:
+        self._path = Path(os.path.abspath(filename))
+        self._mode = 0o666
+        self._torn = False
+        """The last line was written only in part, because the disk was full."""
+        self._fd = self._open()
+
+    def _open(self) -> int:
+        return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, self._mode)
+
+    def write(self, line: bytes) -> None:
+        """Raises OSError."""
+        if self._fd < 0 or self._was_moved():
+            self._end_file()
+            self._fd = self._open()
+        self._append(line)
+
+    def _was_moved(self) -> bool:
+        try:
+            there = os.stat(self._path)
+        except FileNotFoundError:
+            return True
+        ours = os.fstat(self._fd)
+        return (there.st_dev, there.st_ino) != (ours.st_dev, ours.st_ino)
+
+    def _append(self, line: bytes) -> None:
+        rest = b"\n" + line if self._torn else line
+        while rest:
+            written = os.write(self._fd, rest)
+            rest = rest[written:]
+            self._torn = bool(rest)
+
+    def _end_file(self) -> None:
+        fd, self._fd, self._torn = self._fd, -1, False
+        if fd >= 0:
+            self._mode = stat.S_IMODE(os.fstat(fd).st_mode)  # no more users may read the next file than this one
+            os.close(fd)
+
+    def close(self) -> None:
+        self._end_file()
+
+    def abandon(self) -> None:
+        """Nothing to do: no other part writes to this file."""
+
+
+class RotatingFile(LogFile):
+    """Starts a new file before the line that would exceed max_size_bytes."""
+
+    def __init__(self, filename: str, rotation: LogRotation) -> None:
+        super().__init__(filename)
+        self._rotation = rotation
+        self._size_bytes = os.fstat(self._fd).st_size
+        self._tidier: threading.Thread | None = None
+        """Compresses and deletes old files. Only one runs at a time; the next rotation does what it missed."""
+
+    def write(self, line: bytes) -> None:
+        if self._size_bytes and self._size_bytes + len(line) > self._rotation.max_size_bytes:
+            self._rotate()
+        if self._fd < 0:
+            self._fd = self._open()
+        self._append(line)
+        self._size_bytes += len(line)
+
+    def close(self) -> None:
+        if self._tidier is not None:
+            self._tidier.join(_CLOSE_WAIT_S)
+        super().close()
+
+    def _rotate(self) -> None:
+        self._end_file()
+        # Reset even if the rename fails, for example in a read-only directory. Otherwise every line would try to
+        # rename again; now the old file is used for another max_size_bytes.
+        self._size_bytes = 0
+        try:
+            os.rename(self._path, self._backup_name(time.time()))
+        except OSError:
+            pass
+        self._fd = self._open()
+        if self._tidier is None or not self._tidier.is_alive():
+            self._tidier = threading.Thread(target=self._tidy, name="log-rotation", daemon=True)
+            self._tidier.start()
+
+    def _backup_name(self, now_s: float) -> Path:
+        moment = datetime.fromtimestamp(now_s, UTC)
+        if self._rotation.local_time:
+            moment = moment.astimezone()
+        while True:
+            stamp = f"{moment.strftime(_STAMP)}.{moment.microsecond // 1000:03}"
+            path = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
+            if not exists(path) and not exists(_compressed(path)):
+                return path
+            moment += timedelta(milliseconds=1)
+
+    def backups(self) -> list[Path]:
+        return backups_of(self._path)
+
+    def _tidy(self) -> None:
+        try:
+            keep = self.backups()
+            if self._rotation.max_backups:
+                first_kept = max(0, len(keep) - self._rotation.max_backups)
+                for path in keep[:first_kept]:
+                    path.unlink(missing_ok=True)
+                keep = keep[first_kept:]
+            if self._rotation.max_age_days:
+                oldest_s = time.time() - self._rotation.max_age_days * 86_400
+                for path in [path for path in keep if path.stat().st_mtime < oldest_s]:
+                    path.unlink(missing_ok=True)
+                    keep.remove(path)
+            if self._rotation.compress:
+                for path in keep:
+                    if path.suffix != ".gz":
+                        _compress(path)
+        except OSError:
+            # The disk is full, or the directory is read-only. The next rotation tries again.
+            logging.getLogger(__name__).warning("old log files could not be compressed or deleted", exc_info=True)
+
+
+def _compressed(path: Path) -> Path:
+    return path.with_name(path.name + ".gz")
+
+
+def _compress(path: Path) -> None:
+    """After a crash there is either the plain file, with a .part that is overwritten later, or the complete .gz."""
+    part = path.with_name(path.name + ".gz.part")
+    with path.open("rb") as source, gzip.open(part, "wb") as target:
+        part.chmod(stat.S_IMODE(path.stat().st_mode))
+        shutil.copyfileobj(source, target)
+    part.replace(_compressed(path))
+    path.unlink()

@@ -1,0 +1,270 @@
+"""Keeps the links to other members in line with the member list, and reports what happens on them to Raft's core.
+
+What other members send is dispatched by `inbox`.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import NOBODY, MessageType
+from raftkv.raft.codec import encode_conf_state
+from raftkv.server.cluster.first_election import FirstElection
+from raftkv.server.cluster.own_removal import OwnRemoval
+from raftkv.server.errors import DataForgotten, Removed
+from raftkv.server.hooks import Hook
+from raftkv.server.maintenance.log_readers import LogReaders
+from raftkv.server.transport import (
+    Copies,
+    Identity,
+    KnownDirectories,
+    Links,
+    Refused,
+    RefusedAsRemoved,
+    RefusedByCluster,
+    RefusedWithOtherData,
+)
+from raftkv.server.transport.protocol import TEXT_REMOVED
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from raftkv.config import Config
+    from raftkv.observability.histogram import Histogram
+    from raftkv.raft import Message
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.bootstrap.data_dir import Booted
+    from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.transport.link import Link
+    from raftkv.state.membership import Member
+
+_log = logging.getLogger(__name__)
+
+REPORT_REFUSAL_EVERY_S: Final = 30.0
+
+
+class Peering:
+    def __init__(
+        self, raft: RaftNode, config: Config, booted: Booted, sent_snapshots: Histogram, tls: Tls | None
+    ) -> None:
+        """`tls`: for calling members over https."""
+        loop, life = raft.loop, raft.life
+        self._raft = raft
+        self._loop = loop
+        self._life = life
+        self._rawnode = raft.core
+        self._config = config
+        self._applier = booted.applier
+        self._log_in_memory = booted.storage
+        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
+        self.members = booted.members
+        self.directories = KnownDirectories(config.data_dir / "member", booted.members)
+        self.links = Links(loop, self.identity, self._own_urls, self, tls)
+        self.copies = Copies(loop, booted.backend, self._encoded_conf_state, self._on_copy_ended, sent_snapshots)
+        self.log_readers = LogReaders()
+        self.first_election = FirstElection(
+            raft.core,
+            raft.is_only_member,
+            loop.time(),
+            config.election_ticks,
+            enabled=config.initial_election_tick_advance,
+        )
+        self.own_removal = OwnRemoval(
+            raft.member_id, self.links, raft.voters, lambda: life.end(removed(raft.member_id)), config.request_timeout_s
+        )
+        self.members_updated: Final[Hook[[]]] = Hook()
+        self.link_closed: Final[Hook[[int]]] = Hook()
+        """With the id of a removed member."""
+        self.store_replaced: Final[Hook[[]]] = Hook()
+        """A snapshot was installed: all state in memory must be loaded again."""
+        self._known: tuple[Member, ...] = ()
+        """The members as of the last update of the links."""
+        self._reported_s: dict[int, float] = {}
+        """Peer -> when its refusal was last logged."""
+
+    def _own_urls(self) -> Sequence[str]:
+        """Where this member listens for others, according to the member list and to its settings. They differ while its
+        URLs are being changed."""
+        own = self.members.get(self.identity.member_id)
+        listed = own.peer_urls if own is not None else ()
+        return tuple(dict.fromkeys((*listed, *map(str, self._config.initial_advertise_peer_urls))))
+
+    def _encoded_conf_state(self) -> bytes:
+        return encode_conf_state(self._applier.conf_state)
+
+    # --- start and stop -----------------------------------------------------------------------------------------------
+
+    def on_tick(self, now: float) -> None:
+        self.update_links()
+        self.links.on_tick(now)
+        self.own_removal.on_tick(now)
+        self.copies.on_tick(now)
+        self.first_election.on_tick(now)
+        self.trim_log()
+
+    def update_links(self) -> None:
+        """Make the links follow the member list. Cheap if nothing has changed."""
+        members = tuple(self.members)
+        if members != self._known:
+            self._known = members
+            self.links.update(members)
+            self._loop.call_soon(self._check_connected)  # not in the middle of an entry that is being applied
+
+    def _check_connected(self) -> None:
+        """A member has perhaps published another data directory than that of the member that is connected."""
+        self.members_updated.emit()
+        for link in self.links:
+            link.check()
+
+    def on_members_changed(self) -> None:
+        """A change of the membership was applied."""
+        self.trim_log()  # a member that joins must not be sent the log's first entry: see ReplicaLog.trim
+        self.update_links()
+        if self.members.was_removed(self.identity.member_id):
+            self.own_removal.begin(self._loop.time())
+
+    def trim_log(self) -> None:
+        """Forget entries of the log in memory that no other member will ask for. On disk the log reaches back to the
+        last checkpoint, or as far as this."""
+        keep = 0 if self._raft.is_only_member() else self._config.snapshot_catchup_entries
+        keep = self.log_readers.entries_to_keep(keep, self._loop.time())
+        self._log_in_memory.trim(keep, self.copies.oldest_index)
+
+    async def stop(self) -> None:
+        await self.copies.stop()
+        self.links.close()
+
+    # --- links --------------------------------------------------------------------------------------------------------
+
+    def accepts(self, peer_id: int, data_id: int) -> bool:
+        """False for a member that lost its data directory. The others would count on votes and log entries that it no
+        longer has, and acknowledged writes could be lost."""
+        recognised = self.directories.recognises(peer_id, data_id)
+        if not recognised and self._may_log_refusal(peer_id):
+            _log.error(
+                "ignoring a member whose data directory was replaced: remove it from the cluster and add it again",
+                extra={"kv": {"peer": f"{peer_id:x}"}},
+            )
+        return recognised
+
+    def on_link_up(self, peer_id: int) -> None:
+        self.first_election.on_peer_connected()
+
+    def on_link_down(self, peer_id: int) -> None:
+        self._rawnode.report_unreachable(peer_id)
+        self.copies.on_member_lost(peer_id)
+        self._raft.wake()
+
+    def on_refused(self, peer_id: int, refusal: Refused) -> None:
+        if isinstance(refusal, RefusedAsRemoved) and self.own_removal.under_way:
+            self.own_removal.on_refused(peer_id)
+        elif isinstance(refusal, RefusedAsRemoved):
+            self._life.end(removed(self.identity.member_id))
+        elif isinstance(refusal, RefusedWithOtherData):
+            self._life.end(forgotten(self.identity.member_id))
+        elif self._may_log_refusal(peer_id):
+            hint = ""
+            if isinstance(refusal, RefusedByCluster):
+                hint = "its peer URL leads to a member of another cluster: check --initial-cluster and the token"
+            fields = {"peer": f"{peer_id:x}", "reason": str(refusal), "hint": hint}
+            _log.error("another member refuses to talk to this one", extra={"kv": fields})
+
+    def _may_log_refusal(self, peer_id: int) -> bool:
+        now = self._loop.time()
+        if now - self._reported_s.get(peer_id, float("-inf")) < REPORT_REFUSAL_EVERY_S:
+            return False
+        self._reported_s[peer_id] = now
+        return True
+
+    def on_member_connected(self, member_id: int, urls: Sequence[str]) -> None:
+        link = self.links.get(member_id)
+        if link is not None:
+            link.try_also(urls)
+            link.connect_now()
+        self.copies.on_member_connected(member_id)
+
+    def on_unknown_member(self, member_id: int, urls: Sequence[str]) -> None:
+        self.links.add_unlisted(member_id, urls)
+
+    def on_unknown_member_gone(self, member_id: int) -> None:
+        self.links.drop_unlisted(member_id)
+
+    def on_link_closed(self, peer_id: int) -> None:
+        """The link to a removed member has closed."""
+        self._reported_s.pop(peer_id, None)
+        self.link_closed.emit(peer_id)
+
+    def on_message_lost(self, message: Message) -> None:
+        if message.type is MessageType.SNAP:
+            self._rawnode.report_snapshot(message.to, False)
+        else:
+            self._rawnode.report_unreachable(message.to)
+
+    def on_snapshot_offered(self, member_id: int) -> None:
+        self.copies.expect(member_id)
+
+    def _on_copy_ended(self, member_id: int, received: bool) -> None:
+        self._rawnode.report_snapshot(member_id, received)
+        self._raft.wake()
+
+    # --- for the installer --------------------------------------------------------------------------------------------
+
+    def on_snapshot_ready(self, message: Message) -> bool:
+        rawnode = self._rawnode
+        if message.term < rawnode.term and rawnode.lead not in (NOBODY, self.identity.member_id):
+            # Another member leads by now. What was committed under the last leader stays committed, so the copy is
+            # still valid.
+            message.term, message.sender = rawnode.term, rawnode.lead
+        assert message.snapshot is not None
+        # The copy may be newer than the offer, and have entries of a leader that this member has not heard of yet.
+        message.term = max(message.term, message.snapshot.term)
+        self._raft.step(message)
+        return self._rawnode.pending_snapshot is message.snapshot
+
+    @property
+    def last_index(self) -> int:
+        return self._rawnode.last_index
+
+    def on_store_replaced(self) -> None:
+        self.store_replaced.emit()
+
+    # --- what is known of the members ---------------------------------------------------------------------------------
+
+    def cluster_versions(self) -> list[str | None]:
+        """The highest version that each other member supports; None for one that has not answered yet."""
+        return [None if link is None else link.cluster_version for link in self._other_links()]
+
+    def clocks_ahead_s(self) -> list[float | None]:
+        """See `Link.clock_ahead_s`, for each other member."""
+        return [None if link is None else link.clock_ahead_s for link in self._other_links()]
+
+    def _other_links(self) -> list[Link | None]:
+        return [self.links.get(each.id) for each in self.members if each.id != self.identity.member_id]
+
+    def known_members(self) -> peer_pb2.MembersResponse:
+        return peer_pb2.MembersResponse(
+            cluster_id=self.identity.cluster_id,
+            members=[each.to_record() for each in self.members],
+            removed=self.members.removed,
+            leader=self._rawnode.lead,
+            committed=self._applier.index,  # the member list is as of this entry; the core may have committed more
+        )
+
+
+def removed(member_id: int) -> Removed:
+    return Removed(
+        f"{TEXT_REMOVED}, so {member_id:x} stops. To add it again, remove its data directory, run etcdctl member add, "
+        "and start it with --initial-cluster-state=existing"
+    )
+
+
+def forgotten(member_id: int) -> DataForgotten:
+    return DataForgotten(
+        f"member {member_id:x} joined the cluster with another data directory than this one. The other members refuse "
+        "it, because without that data it no longer knows its votes and log entries. If --data-dir is wrong, correct "
+        f"it. If the data is lost, replace the member: etcdctl member remove {member_id:x}; etcdctl member add; then "
+        "start it with an empty data directory and --initial-cluster-state=existing. If the cluster has never served "
+        "clients, you can also empty the data directories of all members and start them again"
+    )

@@ -1,0 +1,298 @@
+"""Fetches a copy of the leader's store and replaces this member's store by it.
+
+A leader offers a snapshot if its log no longer has the entries that this member needs next. This member then fetches a
+copy of the leader's store, while its own store still serves reads. When the copy is complete and on disk, the core gets
+the snapshot message. If the core accepts it, the log is restarted behind the snapshot, and then the stores are
+exchanged between two turns of the loop. After a crash at any point, a record in the log decides whether the old store
+or the new one is used (raftkv.storage.backend.snapshot.received).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftkv.observability.metrics import new_histogram
+from raftkv.raft import Snapshot
+from raftkv.raft.codec import WireError, decode_conf_state
+from raftkv.server.transport import CopyFacts, PeerCallError, fetch_copy
+from raftkv.server.transport.transfers import TransferTable
+from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedStore
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from raftkv.raft import Message
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.maintenance.defragment import Pausable
+    from raftkv.server.transport import Identity
+    from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
+
+PATIENT_S: Final = 1.0
+"""How long the exchange waits for long reads before it refuses new ones."""
+RETRY_S: Final = 0.01
+PROGRESS_S: Final = 5.0
+"""How often the progress of a transfer is logged."""
+NO_ROOM_S: Final = 5.0
+"""How long to wait between attempts on a full disk: each costs the leader work."""
+OPEN_S: Final = 30.0
+"""A leader offers its store again after this long if no copy was opened. Until then it is asked again."""
+GO_ON_S: Final = 1.0
+"""A leader whose log continues a copy has sent the next entries by then."""
+
+
+class Receiver(Protocol):
+    """What the installer needs from the rest of the member."""
+
+    def on_snapshot_ready(self, message: Message) -> bool:
+        """Step the snapshot message into the core. False: the core does not need it."""
+
+    def on_store_replaced(self) -> None:
+        """The store was replaced: load everything in memory from the new one."""
+
+    @property
+    def last_index(self) -> int:
+        """Where the log ends."""
+
+
+class Installer:
+    def __init__(
+        self,
+        identity: Identity,
+        backend: Backend,
+        store_dir: Path,
+        pausables: Sequence[Pausable],
+        exchange: asyncio.Lock,
+        receiver: Receiver,
+        spawn: Callable[..., asyncio.Task[None]],
+        on_failed: Callable[[Exception], None],
+        tls: Tls | None = None,
+    ) -> None:
+        self._identity = identity
+        self._backend = backend
+        self._store_dir = store_dir
+        self._pausables = pausables
+        self._exchange_lock = exchange
+        self._receiver = receiver
+        self._spawn = spawn
+        self._on_failed = on_failed
+        self._tls = tls
+        self._received: ReceivedStore | None = None
+        """The copy, once it is complete and on disk and offered to the core."""
+        self._fetch_task: tuple[int, asyncio.Task[None]] | None = None
+        """The member that a copy is being fetched from, and the task."""
+        self._fetched = False
+        """The copy is complete, and is being checked in a thread."""
+        self._ending = False
+        """The fetch has failed, or was given up for that of a new leader, and is being cleared away."""
+        self._next_offer: tuple[Message, str] | None = None
+        """What to fetch if the fetch under way fails, or if the leader's log does not continue the copy."""
+        self._stopped = False
+        self._full_at: int | None = None
+        """Where the log ended when the disk was too full for a copy."""
+        self.installed = 0
+        self.failed = 0
+        self.transfers = TransferTable("etcd_network_snapshot_receive_total_duration_seconds")
+        self.saves = new_histogram("etcd_snap_db_save_total_duration_seconds")
+
+    @property
+    def installing(self) -> bool:
+        """A complete copy is being put in place."""
+        return self._received is not None
+
+    @property
+    def lacks_room(self) -> bool:
+        """The disk was too full for the last copy that was offered, and no entries have come since."""
+        return self._full_at == self._receiver.last_index
+
+    @property
+    def busy(self) -> bool:
+        return self._fetch_task is not None or self._received is not None
+
+    # --- fetching -----------------------------------------------------------------------------------------------------
+
+    def on_offer(self, message: Message, url: str) -> None:
+        """A leader offers a snapshot. One is fetched at a time. A leader that hears of a failure repeats its offer, and
+        that may come before the failed fetch has ended here."""
+        if self._stopped:
+            return
+        if not self.busy:
+            self._begin_fetch(message, url)
+            return
+        self._next_offer = (message, url)
+        if self._fetch_task is None or self._fetched:
+            return  # a complete copy is used, even if another member leads by now
+        if self._fetch_task[0] == message.sender or self._ending:
+            return
+        # The leader has changed, and the old one may not answer any more. Cancel that transfer; the next begins when
+        # the cancelled one has removed its file. Cancelling twice would interrupt that.
+        self._ending = True
+        self._fetch_task[1].cancel()
+
+    def _begin_fetch(self, message: Message, url: str) -> None:
+        self._next_offer = None
+        task = self._spawn(self._fetch(message, url))
+        self._fetch_task = (message.sender, task)
+        task.add_done_callback(self._on_fetched)
+
+    def _on_fetched(self, _task: asyncio.Task[None]) -> None:
+        succeeded, self._fetched = self._fetched, False
+        self._fetch_task, self._ending = None, False
+        if self._next_offer is not None and not self._stopped and not succeeded:
+            self._begin_fetch(*self._next_offer)
+
+    def _watch_log(self) -> None:
+        """A complete copy is in place, or was not needed. The last offer came before that, so the leader may wait for
+        this member to take it."""
+        if self._next_offer is not None:
+            asyncio.get_running_loop().call_later(GO_ON_S, self._reconsider, self._receiver.last_index)
+
+    def _reconsider(self, last_index: int) -> None:
+        if self._next_offer is None or self.busy or self._stopped:
+            return
+        message, url = self._next_offer
+        self._next_offer = None
+        assert message.snapshot is not None
+        if self._receiver.last_index == last_index < message.snapshot.index:
+            self._begin_fetch(message, url)
+
+    async def _fetch(self, message: Message, url: str) -> None:
+        assert message.snapshot is not None
+        loop = asyncio.get_running_loop()
+        receiving: list[ReceivedStore] = []
+        given_up = threading.Event()
+        began_s = told_s = loop.time()
+        transfers = self.transfers.of(message.sender)
+        transfers.under_way += 1
+
+        def begin(facts: CopyFacts) -> ReceivedStore:
+            fields = {"from": f"{message.sender:x}", "index": facts.applied, "size_bytes": facts.size_bytes}
+            _log.info("fetching a copy of the store: the leader's log is too short", extra={"kv": fields})
+            received = ReceivedStore(self._store_dir, facts.size_bytes)
+            if given_up.is_set():
+                received.discard()
+                raise BackendError("the transfer was cancelled")
+            receiving.append(received)
+            self._full_at = None
+            return received
+
+        def progress(done_bytes: int, size_bytes: int) -> None:
+            nonlocal told_s
+            if loop.time() - told_s >= PROGRESS_S:
+                told_s = loop.time()
+                percent = 100 * done_bytes // size_bytes
+                _log.info("fetching the store", extra={"kv": {"percent": percent, "bytes": done_bytes}})
+
+        try:
+            facts = await fetch_copy(
+                self._identity,
+                message.sender,
+                url,
+                message.snapshot.index,
+                begin,
+                progress,
+                self._tls,
+                patience_s=OPEN_S,
+            )
+            self._fetched = True
+            await loop.run_in_executor(None, self._finish, receiving[0], facts)
+        except (PeerCallError, BackendError, OSError, WireError) as failure:
+            self._fetched, self._ending = False, True
+            self.failed += 1
+            transfers.failed += 1
+            for each in receiving:
+                await loop.run_in_executor(None, each.discard)
+            fields = {"from": f"{message.sender:x}", "error": str(failure)}
+            _log.warning("could not fetch the store; the leader will offer it again", extra={"kv": fields})
+            if isinstance(failure, NoSpaceError):
+                self._full_at = self._receiver.last_index
+                await asyncio.sleep(NO_ROOM_S)
+        except asyncio.CancelledError:
+            given_up.set()
+            transfers.failed += 1
+            for each in receiving:
+                await loop.run_in_executor(None, each.discard)
+            raise
+        else:
+            transfers.succeeded += 1
+            transfers.durations.observe(loop.time() - began_s)
+            self.saves.observe(loop.time() - began_s)
+            self._offer_to_core(message, receiving[0], facts)
+        finally:
+            transfers.under_way -= 1
+
+    def _finish(self, received: ReceivedStore, facts: CopyFacts) -> None:
+        """In a thread: check the copy, write this member's identity into it, and sync it."""
+        identity = self._identity
+        expect = Expected(facts.applied, facts.term, identity.cluster_id, facts.conf_state, identity.member_id)
+        received.finish(expect)
+
+    def _offer_to_core(self, message: Message, received: ReceivedStore, facts: CopyFacts) -> None:
+        if self._stopped:
+            return  # the next start removes it, because the log has no record of it
+        message.snapshot = Snapshot(facts.applied, facts.term, decode_conf_state(facts.conf_state))
+        self._received = received
+        if not self._receiver.on_snapshot_ready(message):
+            self._received = None
+            self._spawn(_discard(received))
+            self._watch_log()
+
+    # --- exchanging ---------------------------------------------------------------------------------------------------
+
+    def install(self, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        """The log has been restarted behind this snapshot, durably: put its store in place, then call `done`."""
+        received = self._received
+        assert received is not None, "the core gets snapshots only from here"
+        assert (received.consistent_index, received.term) == (snapshot.index, snapshot.term), (
+            "one is under way at a time"
+        )
+        self._spawn(self._wait_and_exchange(received, snapshot, done))
+
+    async def _wait_and_exchange(self, received: ReceivedStore, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        async with self._exchange_lock:  # a defragmentation may be under way
+            await self._exchange(received, snapshot, done)
+
+    async def _exchange(self, received: ReceivedStore, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        for each in self._pausables:
+            each.pause()
+        try:
+            for each in self._pausables:
+                await each.settled()
+            await self._readers_gone()
+            if self._stopped:
+                return  # the next start puts it in place
+            self._backend.install(received)
+            self._receiver.on_store_replaced()
+        except Exception as failure:
+            # The log refers to a store that is not in place, so the member must stop. The next start finishes this.
+            self._on_failed(failure)
+            return
+        finally:
+            self._backend.refuse_pins = False
+        self._received = None
+        self.installed += 1
+        _log.info("the store was replaced by a copy", extra={"kv": {"index": snapshot.index, "term": snapshot.term}})
+        for each in self._pausables:
+            each.resume()
+        done()
+        self._watch_log()
+
+    async def _readers_gone(self) -> None:
+        """Wait until no long read uses the old store. After PATIENT_S new ones are refused."""
+        loop = asyncio.get_running_loop()
+        patient_until_s = loop.time() + PATIENT_S
+        while self._backend.blocking_pin_count:
+            self._backend.refuse_pins = loop.time() >= patient_until_s
+            await asyncio.sleep(RETRY_S)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+
+async def _discard(received: ReceivedStore) -> None:
+    await asyncio.get_running_loop().run_in_executor(None, received.discard)

@@ -1,0 +1,49 @@
+"""What the compactor and the converter share: they write to the store between apply batches, and can be paused."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.server.scheduler import Signal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.server.scheduler import Job
+    from raftkv.storage.backend import Backend, WriteTxn
+
+HELD_S: Final = 0.01
+"""How often to try again while a long entry is applied: nothing else may be written then."""
+
+
+class BackgroundWriter:
+    __slots__ = ("_backend", "_paused", "_resumed")
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._paused = False
+        self._resumed = Signal()
+
+    def pause(self) -> None:
+        self._paused = True
+
+    async def settled(self) -> None:
+        """A step is never interrupted, so there is nothing to wait for."""
+
+    def resume(self) -> None:
+        self._paused = False
+        self._resumed.notify()
+
+    def _wait_for_store(self) -> Job:
+        """Must come before each step that touches the store."""
+        while self._paused or self._backend.is_held:
+            yield self._resumed if self._paused else HELD_S
+
+    def _write(self, pages: int, change: Callable[[WriteTxn], None]) -> None:
+        """Run `change` in the open transaction. Raises NoSpaceError before it if there is no space for `pages`."""
+        self._backend.reserve_batch(0, pages)
+        try:
+            change(self._backend.begin_write())
+        except Exception as failure:
+            self._backend.poison(failure)
+            raise

@@ -1,0 +1,140 @@
+"""Decides when to make a durable checkpoint of the store, and removes the log before it.
+
+Every few seconds, or sooner when much was written, a snapshot is pinned on the loop and synced in a thread, and the
+older pin is released. Then the WAL only needs to reach back to that checkpoint. A page is synced once per checkpoint,
+however often it changed, so a longer interval means less disk work and more log to replay after a crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Final
+
+from raftkv.observability.metrics import new_histogram
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.observability.histogram import Histogram
+    from raftkv.storage.backend import Backend, Checkpoint
+    from raftkv.storage.wal import Wal
+
+_log = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 5.0
+"""After a crash, the next start replays everything since the last checkpoint from the log."""
+APPLIED_S: Final = 0.5
+"""A checkpoint is due earlier after so much time spent applying: replaying takes about as long."""
+LOG_BYTES: Final = 64 << 20
+"""A checkpoint is due earlier after this much log, one segment. Large values fill it in less than five seconds."""
+
+
+class Checkpoints:
+    __slots__ = (
+        "_applied",
+        "_applied_s",
+        "_backend",
+        "_checkpoint",
+        "_last_s",
+        "_log_floor",
+        "_loop",
+        "_on_failed",
+        "_paused",
+        "_syncing",
+        "_threads",
+        "_wal",
+        "durable_s",
+        "durations",
+        "log_bytes",
+    )
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        backend: Backend,
+        wal: Wal,
+        applied: Histogram,
+        log_floor: Callable[[int], int],
+        on_failed: Callable[[Exception], None],
+    ) -> None:
+        """`applied`: how long entries took to apply. `log_floor(durable index)`: entries before the returned index are
+        not needed on disk; followers may need more than this member."""
+        self._loop = loop
+        self._backend = backend
+        self._wal = wal
+        self._applied = applied
+        self._applied_s = applied.total
+        """`applied.total` when the last checkpoint began."""
+        self._log_floor = log_floor
+        self._on_failed = on_failed
+        self._threads = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
+        self._checkpoint: Checkpoint | None = None
+        """The one being synced."""
+        self._syncing: asyncio.Future[None] | None = None
+        self._paused = False
+        self._last_s = loop.time()
+        self.durable_s = self._last_s
+        """When the last durable checkpoint began, or when there was last nothing to sync (loop time)."""
+        self.durations = new_histogram("raftkv_checkpoint_duration_seconds")
+        self.log_bytes = 0
+        """Log flushed since the last checkpoint began; counted from outside."""
+
+    def on_tick(self, now: float) -> None:
+        if self._paused or self._checkpoint is not None or self._backend.is_torn:
+            return
+        if now - self._last_s < INTERVAL_S and self.log_bytes < LOG_BYTES and not self._much_was_applied:
+            return
+        self._last_s = now
+        self._applied_s = self._applied.total
+        self.log_bytes = 0
+        checkpoint = self._backend.begin_checkpoint()
+        if checkpoint is not None:
+            self._checkpoint = checkpoint
+            self._syncing = self._loop.run_in_executor(self._threads, checkpoint.sync)
+            self._syncing.add_done_callback(self._on_synced)
+        else:
+            self.durable_s = now
+
+    @property
+    def _much_was_applied(self) -> bool:
+        return self._applied.total - self._applied_s >= APPLIED_S
+
+    def _on_synced(self, future: asyncio.Future[None]) -> None:
+        checkpoint, self._checkpoint = self._checkpoint, None
+        assert checkpoint is not None
+        self._backend.end_checkpoint(checkpoint)
+        failure = future.exception()
+        if failure is not None:
+            self._note_failure(checkpoint, failure)
+            return
+        self.durable_s = self._last_s
+        self.durations.observe(self._loop.time() - self._last_s)
+        self._wal.release_before(self._log_floor(self._backend.durable_index))
+
+    def _note_failure(self, checkpoint: Checkpoint, failure: BaseException) -> None:
+        if checkpoint.trusted:
+            # The pages are on disk, but not the file that names them (a full disk). The previous checkpoint is valid.
+            _log.warning("checkpoint failed; trying again", extra={"kv": {"error": str(failure)}})
+            return
+        # The kernel may have dropped the pages that it could not write, so the content of the disk is unknown.
+        self._on_failed(failure if isinstance(failure, Exception) else RuntimeError(str(failure)))
+
+    def pause(self) -> None:
+        self._paused = True
+
+    async def settled(self) -> None:
+        while self._checkpoint is not None:
+            assert self._syncing is not None
+            await asyncio.wait((self._syncing,))
+            await asyncio.sleep(0)  # `_on_synced` is called in the turn after the future is done
+
+    def resume(self) -> None:
+        self._paused = False
+
+    async def stop(self) -> None:
+        """Wait for the sync under way, so that the backend can be closed."""
+        self.pause()
+        await self.settled()
+        self._threads.shutdown()

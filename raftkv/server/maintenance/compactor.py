@@ -1,0 +1,94 @@
+"""Deletes compacted revisions in the background.
+
+A compaction makes old revisions unreadable at once; this part deletes them in slices between apply batches. Each slice
+is part of the open transaction. After a crash it continues where it was. Before it deletes, the revision is hashed
+(`compaction_hashes`). The store knows what to delete and how far that has come.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from raftkv.observability.metrics import new_histogram
+from raftkv.server.maintenance.background_writer import BackgroundWriter
+from raftkv.server.maintenance.compaction_hashes import CompactionHashes
+from raftkv.storage.backend import NoSpaceError
+
+if TYPE_CHECKING:
+    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
+
+RETRY_S: Final = 1.0
+PAGES_PER_EVENT: Final = 3
+"""Tables that one superseded revision is deleted from; each may copy a page."""
+
+
+class Compactor(BackgroundWriter):
+    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store, slice_events: int, pause_s: float) -> None:
+        super().__init__(backend)
+        self._scheduler = scheduler
+        self._store = store
+        self._slice_events = slice_events
+        self.hashes = CompactionHashes(backend, store)
+        self._pause_s = pause_s
+        self._working = False
+        self._waiting: list[Callable[[], None]] = []
+        """Called when nothing is left to delete. Bounded by the open Compact requests."""
+        self.last_s = 0
+        """Unix time at which the last one began; 0: none yet."""
+        self.slices_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
+        self.totals_ms = new_histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds")
+
+    def wake(self) -> None:
+        """Called after each apply batch, and after the start. Begins to delete if there is something."""
+        if self._store.compaction.pending and not self._working:
+            self._working = True
+            self.last_s = int(time.time())
+            self._scheduler.add(self._compact())
+
+    def when_finished(self, callback: Callable[[], None]) -> None:
+        """Call back when nothing is left to delete, perhaps at once."""
+        self.wake()
+        if self._working:
+            self._waiting.append(callback)
+        else:
+            callback()
+
+    def _compact(self) -> Job:
+        started_s = time.perf_counter()
+        while True:
+            yield from self._wait_for_store()
+            for _ in self.hashes.steps():  # in each round, because a newer compaction may have come
+                yield 0.0 if self._waiting else self._pause_s
+                yield from self._wait_for_store()
+            try:
+                self._delete_slice()
+            except NoSpaceError as failure:
+                # Deleting needs a few new pages. It can wait until the disk has them.
+                _log.warning("compaction waits for disk space", extra={"kv": {"error": str(failure)}})
+                yield RETRY_S
+                continue
+            if not self._store.compaction.pending:
+                break
+            yield self._pause_s
+        took_ms = (time.perf_counter() - started_s) * 1000
+        self.totals_ms.observe(took_ms)
+        fields = {"revision": self._store.compacted_revision, "took_ms": round(took_ms, 3)}
+        _log.info("compacted the store", extra={"kv": fields})
+        self._working = False
+        waiting, self._waiting = self._waiting, []
+        for callback in waiting:
+            callback()
+
+    def _delete_slice(self) -> None:
+        began_s, compaction, events = time.perf_counter(), self._store.compaction, self._slice_events
+        self._write(PAGES_PER_EVENT * events, lambda txn: compaction.remove_batch(txn, events))
+        if self._backend.commit_due or (self._waiting and not compaction.pending):
+            self._backend.commit()  # the response to `compact --physical` says that the deletion is committed
+        self.slices_ms.observe((time.perf_counter() - began_s) * 1000)

@@ -1,0 +1,35 @@
+"""Gives free memory back to the system.
+
+glibc does so by itself only at the end of the heap. After a list of 100 MB, the heap has holes of nearly that size
+between what is still in use, and the process would keep them for ever.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.system.libc import find_function
+
+if TYPE_CHECKING:
+    from raftkv.state.mvcc.range_cache import FrameCache
+
+INTERVAL_S: Final = 10.0
+"""The event loop waits meanwhile: about 7 ms for 100 MB."""
+
+
+_trim: Final = find_function("malloc_trim")
+
+
+class FreeMemory:
+    __slots__ = ("_cache", "_given_s")
+
+    def __init__(self, now_s: float, cache: FrameCache) -> None:
+        self._given_s = now_s
+        self._cache = cache
+
+    def on_tick(self, now_s: float) -> None:
+        if now_s - self._given_s >= INTERVAL_S:
+            self._given_s = now_s
+            self._cache.clear_unused()
+            if _trim is not None:
+                _trim(0)

@@ -1,0 +1,180 @@
+"""As leader, revokes leases that have expired, and saves remaining times for the next leader.
+
+An expired lease is revoked through the log, as a client would do it; no member drops a lease by its own clock. This
+part limits how many are revoked at a time; the lessor knows the deadlines.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from raftkv.pb import peer_pb2
+from raftkv.server.callbacks import Context
+from raftkv.state.apply import Kind, Response, Result
+
+if TYPE_CHECKING:
+    from raftkv.server.callbacks import Finish, Propose
+    from raftkv.state.lease import Lessor
+
+SCAN_INTERVAL_S: Final = 0.5
+MAX_IN_FLIGHT: Final = 500
+"""Revokes that are proposed and not applied yet. With two scans a second this limits expiry to 1000 leases a second, as
+in etcd (L-51). etcd has at most 16 on the way because each needs a log entry; here they share one."""
+
+Renewed: TypeAlias = Callable[[Context, int | Exception], None]
+"""Gets the TTL in seconds."""
+
+
+class LeaseKeeper:
+    __slots__ = (
+        "_checkpoints",
+        "_extend_s",
+        "_has_room_for",
+        "_heard_s",
+        "_in_flight",
+        "_last_scan_s",
+        "_last_tick_s",
+        "_late_s",
+        "_led_term",
+        "_lessor",
+        "_propose",
+        "_saves",
+        "_saving",
+        "_term",
+        "expired",
+    )
+
+    def __init__(
+        self,
+        lessor: Lessor,
+        propose: Propose,
+        term: Callable[[], int],
+        election_timeout_s: float,
+        late_s: float,
+        has_room_for: Callable[[int, bytes], bool],
+        *,
+        checkpoints: bool = False,
+    ) -> None:
+        """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
+        `has_room_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
+        self._checkpoints = checkpoints
+        self._has_room_for = has_room_for
+        self._lessor = lessor
+        self._propose = propose
+        self._term = term
+        self._led_term = 0
+        """The term in which this member became leader. Proposals name it, and are refused in a later one. By the time
+        of a proposal, the current term may already be that of the next leader."""
+        self._extend_s = election_timeout_s
+        self._late_s = late_s
+        self._last_tick_s = 0.0
+        self._last_scan_s = 0.0
+        self._heard_s = math.inf
+        """When this process was suspended: renewals that arrived since may still be in the sockets. inf: all were
+        read."""
+        self._in_flight = 0
+        self._saves = 0
+        self._saving: dict[int, int] = {}
+        """Leases whose remaining times are on their way to the log -> number of the last save."""
+        self.expired = 0
+        """etcd_debugging_server_lease_expired_total"""
+
+    @property
+    def primary(self) -> bool:
+        """This member leads and has applied the first entry of its term, so it knows every lease."""
+        return self._lessor.is_primary
+
+    def promote(self, now: float) -> None:
+        self._led_term = self._term()
+        self._saving.clear()  # what an earlier term has proposed is refused in this one
+        self._last_tick_s = now
+        self._heard_s = math.inf
+        self._lessor.promote(now, self._extend_s)
+
+    def demote(self) -> None:
+        self._lessor.demote()
+
+    def on_tick(self, now: float) -> None:
+        self._note_suspension(now)
+        self._last_tick_s = now
+        if not self.primary or now - self._last_scan_s < SCAN_INTERVAL_S:
+            return
+        self._last_scan_s = now
+        self._heard_s = math.inf
+        room = MAX_IN_FLIGHT - self._in_flight
+        for lease_id in self._lessor.expired(now, room) if room else ():
+            # With the term: if another member leads by the time this is applied, it is ignored (see apply).
+            message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._led_term).SerializeToString()
+            if self._has_room_for(Kind.LEASE_EXPIRE, message):  # else the lessor names it again later
+                self._in_flight += 1
+                self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
+        if self._checkpoints:
+            due = self._lessor.due_checkpoints(now)
+            if due:
+                self._checkpoint(due)
+
+    def _note_suspension(self, now: float) -> None:
+        """After a suspension, read what waits in the sockets before the next scan. Not twice in a row: otherwise a
+        process that is always late would never end a lease."""
+        if now - self._last_tick_s > self._late_s and self._heard_s == math.inf:
+            self._heard_s = self._last_tick_s
+            self._last_scan_s = now
+
+    def new_id(self) -> int:
+        """A positive int64 that no lease has now."""
+        while (lease_id := secrets.randbits(63)) == 0 or lease_id in self._lessor:
+            pass
+        return lease_id
+
+    def renew(self, lease_id: int, now: float, finish: Renewed[Context], context: Context) -> None:
+        """Raises as `Lessor.renew`. `finish(context, ttl_s)` is called, perhaps at once, when every later leader will
+        give the lease its whole time too; or with an error if that is not certain.
+
+        A remaining time that was saved, or is being saved, is from before the renewal. So it is reset.
+        """
+        self._note_suspension(now)
+        ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
+        if lease_id in self._saving or self._lessor.has_checkpoint(lease_id):
+            renewal = (lease_id, self._saving.get(lease_id), finish, context, ttl_s)
+            self._save([(lease_id, 0)], self._on_reset, renewal)
+        else:
+            finish(context, ttl_s)
+
+    def _on_reset(self, renewal: tuple[int, int | None, Renewed[Context], Context, int], result: Result) -> None:
+        lease_id, number, finish, context, ttl_s = renewal
+        if isinstance(result, Exception):
+            finish(context, result)
+            return
+        self._forget_save((lease_id,), number)
+        finish(context, ttl_s)
+
+    def _checkpoint(self, leases: Sequence[tuple[int, int]]) -> None:
+        """Save remaining times. If this is lost, the next leader gives these leases more."""
+        self._saves += 1
+        ids = [lease_id for lease_id, _ in leases]
+        self._saving.update(dict.fromkeys(ids, self._saves))
+        self._save(leases, self._on_saved, (ids, self._saves))
+
+    def _on_saved(self, save: tuple[Sequence[int], int], result: Result) -> None:
+        if not isinstance(result, Exception):  # else it may still be applied
+            self._forget_save(*save)
+
+    def _forget_save(self, lease_ids: Sequence[int], number: int | None) -> None:
+        for lease_id in lease_ids:
+            if self._saving.get(lease_id) == number:
+                self._saving.pop(lease_id, None)
+
+    def _save(self, leases: Iterable[tuple[int, int]], finish: Finish[Context], context: Context) -> None:
+        """(lease id, seconds)."""
+        message = peer_pb2.LeaseCheckpoints(term=self._led_term)
+        for lease_id, remaining_s in leases:
+            message.leases.add(ID=lease_id, remaining_s=remaining_s)
+        self._propose(Kind.LEASE_CHECKPOINT, message.SerializeToString(), finish, context)
+
+    def _on_revoked(self, _context: None, result: Result) -> None:
+        self._in_flight -= 1
+        if isinstance(result, Response):
+            self.expired += 1

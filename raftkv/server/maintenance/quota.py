@@ -1,0 +1,128 @@
+"""How much more may be written: the quota, and whether the disk has blocks for it.
+
+`allows` answers this for each request with one comparison. It only decides what this member proposes; the whole cluster
+refuses writes once a NOSPACE alarm is applied.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.storage.backend import NoSpaceError
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend import Backend
+
+AHEAD_BYTES: Final = 64 << 20
+"""Blocks reserved ahead of the store. More than all requests that can be in the log when the disk fills up: those must
+still be applied."""
+NEAR_BYTES: Final = 64 << 20
+"""While the file is further below the quota than this, its free pages need not be counted."""
+RELIEF_PART: Final = 10
+"""A tenth of the quota must be free before the alarm ends, or the next writes would raise it again."""
+
+RELIEF_BYTES: Final = 3 * AHEAD_BYTES
+"""A full disk counts as full until it has room for two further reservations of the store and the next segment of the
+log. With less it would be full again at once."""
+
+
+class Quota:
+    __slots__ = (
+        "_backend",
+        "_limit_bytes",
+        "_refused_bytes",
+        "_refuses_on_full_disk",
+        "_wal_is_full",
+        "disk_is_full",
+        "headroom_bytes",
+        "is_tight",
+    )
+
+    def __init__(self, backend: Backend, limit_bytes: int | None) -> None:
+        """`limit_bytes` None: no quota."""
+        self._backend = backend
+        self._limit_bytes = limit_bytes
+        self._wal_is_full = False
+        self._refuses_on_full_disk = True
+        self._refused_bytes = 0
+        """Cost of the last request that was refused."""
+        self.disk_is_full = False
+        """The last try to reserve blocks failed. Tried again by `retry`."""
+        self.is_tight = True
+        """The disk may not have what a large deletion needs: count its keys before it is applied."""
+        self.headroom_bytes = 0
+        """A request that costs less is certainly within the quota."""
+        self.update()
+
+    def allows(self, cost_bytes: int) -> bool:
+        """A request that adds nothing is always within the quota."""
+        return cost_bytes < self.headroom_bytes or not cost_bytes or self._allows_measured(cost_bytes)
+
+    def _allows_measured(self, cost_bytes: int) -> bool:
+        self.measure()
+        if cost_bytes < self.headroom_bytes:
+            return True
+        self._refused_bytes = cost_bytes
+        return False
+
+    def measure(self) -> None:
+        """Commit the open transaction and measure what is really in use. Until then its size is an estimate on the high
+        side, and the pages that it frees are not known."""
+        if self._backend.is_writing:
+            self._backend.commit()
+            self.update()
+
+    @property
+    def is_relieved(self) -> bool:
+        """There is room for more than the next few requests, as of the last `update`."""
+        if self._limit_bytes is None:
+            return self.headroom_bytes > 0
+        # One request that never fits must not keep the alarm for ever.
+        refused_bytes = min(2 * self._refused_bytes, self._limit_bytes // 2)
+        return self.headroom_bytes > max(self._limit_bytes // RELIEF_PART, refused_bytes)
+
+    def update(self) -> None:
+        """After every commit."""
+        if not self.disk_is_full:
+            self._reserve()
+        if self.has_full_disk and self._refuses_on_full_disk:
+            self.headroom_bytes = 0
+        elif self._limit_bytes is None:
+            self.headroom_bytes = 1 << 62
+        else:
+            self.headroom_bytes = max(0, self._limit_bytes - self._used_bytes() - self._backend.open_bytes)
+
+    def _used_bytes(self) -> int:
+        """Free pages are used again before the file grows, so they do not count."""
+        assert self._limit_bytes is not None
+        is_near = self._backend.size_bytes + self._backend.open_bytes + NEAR_BYTES > self._limit_bytes
+        return self._backend.in_use_bytes if is_near else self._backend.size_bytes
+
+    def retry(self, *, wal_is_full: bool) -> None:
+        """Called once a second: check whether the disk has space again. That lets this member accept writes; the alarm
+        is ended elsewhere."""
+        self._wal_is_full = wal_is_full
+        free_bytes = self._backend.disk_free_bytes
+        if self.disk_is_full and free_bytes >= RELIEF_BYTES:
+            self._reserve()
+        self.is_tight = self.disk_is_full or free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES
+        self.update()
+
+    def refuse_on_full_disk(self, refuses: bool) -> None:
+        """Whether requests are refused because this disk is full. They are not while a majority of members has
+        space."""
+        if refuses != self._refuses_on_full_disk:
+            self._refuses_on_full_disk = refuses
+            self.update()
+
+    @property
+    def has_full_disk(self) -> bool:
+        """The disk has no blocks to reserve for the store or the log. What was reserved before can still be used."""
+        return self.disk_is_full or self._wal_is_full
+
+    def _reserve(self) -> None:
+        try:
+            self._backend.keep_ahead(AHEAD_BYTES)
+            self.disk_is_full = False
+        except NoSpaceError:
+            self.disk_is_full = True

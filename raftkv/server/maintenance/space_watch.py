@@ -1,0 +1,164 @@
+"""Checks the free disk space, and raises or ends this member's NOSPACE alarm.
+
+Space is checked once a second, and before writes are applied. The alarm goes through the log, so that all members
+refuse the same requests. A full disk only raises it if the other members are no majority without this one
+(`full_members`); otherwise this member lags behind and refuses the writes of its own clients. Which requests fit is
+decided in `quota`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.state.apply import NOSPACE, Kind
+from raftkv.state.apply.quota import highest_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from raftkv.raft import Entry
+    from raftkv.server.callbacks import Propose
+    from raftkv.server.maintenance.full_members import FullMembers
+    from raftkv.server.maintenance.quota import Quota
+    from raftkv.server.maintenance.store_space import StoreSpace
+    from raftkv.state.apply import Alarms, Result
+    from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 1.0
+NEAR_BYTES: Final = 64 << 20
+"""With more headroom than this the cost of a batch is not computed: a batch is always far smaller."""
+
+
+class LogIsFull(Protocol):
+    def __call__(self, *, room_was_made: bool) -> bool:
+        """As of the last try; with `room_was_made`, what the file system says now."""
+
+
+class SpaceWatch:
+    def __init__(
+        self,
+        member_id: int,
+        backend: Backend,
+        quota: Quota,
+        alarms: Alarms,
+        store_space: StoreSpace,
+        log_is_full: LogIsFull,
+        propose: Propose,
+        others: FullMembers,
+        lags: Callable[[], bool],
+        *,
+        auto_disarm: bool,
+    ) -> None:
+        """`lags`: whether this member does not keep up because its disk is full. `auto_disarm`: end the alarm once
+        there is space, without `etcdctl alarm disarm`."""
+        self._member_id = member_id
+        self._backend = backend
+        self._quota = quota
+        self._alarms = alarms
+        self._store_space = store_space
+        self._log_is_full = log_is_full
+        self._propose = propose
+        self._others = others
+        self._lags = lags
+        self._others_suffice = False
+        """As of the last check: the others are a majority with space, even if this disk is full."""
+        self._auto_disarm = auto_disarm
+        self._proposed = False
+        """Raising or ending the alarm is proposed and not applied yet."""
+        self._raised = self._is_active()
+        """The alarm was raised, and `after_apply` has not seen it disarmed yet."""
+        self._last_s = 0.0
+
+    def on_tick(self, now: float) -> None:
+        if now - self._last_s >= INTERVAL_S:
+            self._last_s = now
+            self.check()
+
+    def check(self, *, room_was_made: bool = False) -> None:
+        quota = self._quota
+        was_full = quota.headroom_bytes == 0
+        quota.retry(wal_is_full=self._log_is_full(room_was_made=room_was_made))
+        if room_was_made:
+            return  # the next regular check, or the next write, decides about the alarm
+        has_majority = self._others.has_majority_with_space(is_full=quota.has_full_disk)
+        self._others_suffice = has_majority and not self._others.is_alone
+        quota.refuse_on_full_disk(self._lags() or not self._others_suffice)
+        if not has_majority or (quota.headroom_bytes == 0 and not was_full):
+            self.raise_alarm()
+        elif self._auto_disarm and not quota.has_full_disk:
+            self._end_alarms()
+
+    def _end_alarms(self) -> None:
+        """End this member's alarm; as leader also those of members that the majority does not need."""
+        ending = [
+            member_id
+            for member_id, _ in self._alarms.active(NOSPACE)
+            if self._alarms.raised_by_member(member_id, NOSPACE)
+            and (member_id == self._member_id or self._others.is_dispensable(member_id))
+        ]
+        if ending and not self._proposed:
+            self._quota.measure()
+            if self._quota.is_relieved:
+                _log.info("there is disk space again: accepting writes", extra={"kv": {"member": f"{ending[0]:x}"}})
+                self._propose_alarm(rpc_pb2.AlarmRequest.DEACTIVATE, ending[0])
+
+    def before_apply(self, entries: Sequence[Entry]) -> None:
+        """Raise the alarm if these entries exceed this member's quota. They are applied anyway: all members must apply
+        the same entries."""
+        if self._quota.headroom_bytes > NEAR_BYTES or self._is_raised_or_proposed():
+            return
+        if not self._quota.allows(highest_cost(entries)):
+            self.raise_alarm()
+
+    def after_apply(self) -> None:
+        """After the alarm was disarmed there is probably space, so check at once. Otherwise the first write would be
+        refused and raise the alarm again."""
+        if self._raised and not self._is_active():
+            self._raised = False
+            self.check(room_was_made=True)
+
+    def _is_raised_or_proposed(self) -> bool:
+        return self._proposed or self._is_active()
+
+    def _is_active(self) -> bool:
+        return (self._member_id, NOSPACE) in self._alarms.active()
+
+    def raise_alarm(self) -> None:
+        """Tell all members, once, that this one has no space."""
+        if self._is_raised_or_proposed() or (self._others_suffice and self._quota.has_full_disk):
+            return
+        _log.warning(
+            "no space for more data: refusing writes until some is freed"
+            + ("" if self._auto_disarm else " and the alarm disarmed"),
+            extra={
+                "kv": {
+                    "in_use_bytes": self._backend.in_use_bytes,
+                    "disk_is_full": self._quota.has_full_disk,
+                    "full_members": [f"{each:x}" for each in self._others.reported],
+                }
+            },
+        )
+        self._propose_alarm(rpc_pb2.AlarmRequest.ACTIVATE, self._member_id)
+
+    @property
+    def is_left_behind(self) -> bool:
+        """This member lags because its disk is full, and the others can continue without it."""
+        return self._others_suffice and self._lags()
+
+    def _propose_alarm(self, action: rpc_pb2.AlarmRequest.AlarmAction.ValueType, member_id: int) -> None:
+        self._proposed = True
+        message = rpc_pb2.AlarmRequest(action=action, memberID=member_id, alarm=NOSPACE)
+        origin = peer_pb2.AlarmOrigin(by_member=True)
+        self._propose(Kind.ALARM, message.SerializeToString() + origin.SerializeToString(), self._on_applied, None)
+
+    def _on_applied(self, _context: None, _result: Result) -> None:
+        self._proposed = False
+        self._raised = self._is_active()
+
+    def has_room_for(self, kind: int, message: bytes) -> bool:
+        return self._store_space.fits_request(kind, message)

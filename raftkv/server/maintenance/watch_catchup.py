@@ -1,0 +1,47 @@
+"""Gives new events to watchers, and serves those that are behind from the store, in steps between other work."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from raftkv.server.scheduler import Scheduler
+    from raftkv.state.mvcc import Span
+    from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
+    from raftkv.steps import Steps
+    from raftkv.storage.backend import Backend
+
+EVENTS_PER_SLICE: Final = 500
+"""A few milliseconds' work."""
+
+
+class WatchCatchUp:
+    __slots__ = ("_backend", "_hub", "_running", "_scheduler")
+
+    def __init__(self, hub: WatchHub, backend: Backend, scheduler: Scheduler) -> None:
+        self._hub = hub
+        self._backend = backend
+        self._scheduler = scheduler
+        self._running = False
+
+    def publish(self, events: Sequence[RevisionEvents]) -> None:
+        if self._hub.publish(events, self._backend.read()):
+            self.wake()
+
+    def pass_over(self, revision: int, spans: Sequence[Span]) -> None:
+        """A long entry has changed keys in these intervals. Their watchers read its events from the store."""
+        self._hub.pass_over(revision, spans)
+        self.wake()
+
+    def wake(self) -> None:
+        """A watcher has history to read."""
+        if not self._running:
+            self._running = True
+            self._scheduler.add(self._catch_up())
+
+    def _catch_up(self) -> Steps[None]:
+        while self._hub.catch_up(self._backend.read(), EVENTS_PER_SLICE):
+            yield
+        self._running = False

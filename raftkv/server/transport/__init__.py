@@ -1,0 +1,38 @@
+"""The network between members: connections, the gRPC service on the peer URLs, and transfers of whole stores.
+
+It checks the identity of every member that connects. Messages may be lost: sending never blocks, and a message that
+cannot be sent now is dropped and reported. What a message means is decided by the Raft core.
+"""
+
+from raftkv.server.transport.directories import KnownDirectories
+from raftkv.server.transport.link import Link
+from raftkv.server.transport.links import Links
+from raftkv.server.transport.protocol import (
+    TEXT_NOT_LEADER,
+    Identity,
+    PeerCallError,
+    Refused,
+    RefusedAsRemoved,
+    RefusedByCluster,
+    RefusedWithOtherData,
+)
+from raftkv.server.transport.service import PeerService
+from raftkv.server.transport.snapshot_fetch import CopyFacts, fetch_copy
+from raftkv.server.transport.snapshot_server import Copies
+
+__all__ = [
+    "TEXT_NOT_LEADER",
+    "Copies",
+    "CopyFacts",
+    "Identity",
+    "KnownDirectories",
+    "Link",
+    "Links",
+    "PeerCallError",
+    "PeerService",
+    "Refused",
+    "RefusedAsRemoved",
+    "RefusedByCluster",
+    "RefusedWithOtherData",
+    "fetch_copy",
+]

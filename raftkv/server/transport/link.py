@@ -1,0 +1,360 @@
+"""The connection to one other member: a stream of Raft messages, and unary calls beside it.
+
+It connects, closes a connection that no longer answers, and connects again, as long as the member belongs to the
+cluster. Messages that are sent while there is no connection are lost, and the sender is told. Measures round trips.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+import time
+from collections import deque
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from raftkv.config import Url
+from raftkv.observability.metrics import new_histogram
+from raftkv.pb import peer_pb2
+from raftkv.rpc.channel import Channel, ChannelState
+from raftkv.rpc.codes import Code
+from raftkv.rpc.limits import Limits
+from raftkv.server.transport.addresses import Addresses
+from raftkv.server.transport.protocol import MESSAGES, PROBE, WELCOME, PeerCallError, Refused, error_of, seal
+from raftkv.version import FIRST_CLUSTER_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from raftkv.raft import Message
+    from raftkv.rpc.grpc.client_call import OnDone, StreamCall
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport.protocol import Identity
+
+_log = logging.getLogger(__name__)
+
+MIB: Final = 1 << 20
+MAX_QUEUED_BYTES: Final = 64 * MIB
+"""Messages that wait for a peer that reads slowly. More are dropped; Raft sends them again. The core has less than this
+in flight to one follower (`Config.max_inflight_bytes`), so heartbeats still get through."""
+CONNECT_TIMEOUT_S: Final = 2.0
+BACKOFF_FIRST_S: Final = 0.05
+BACKOFF_MAX_S: Final = 0.5
+PROBE_INTERVAL_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 3.0
+"""After this long without an answer the connection is replaced. TCP would wait for its next retransmission, up to two
+minutes after a network outage."""
+RECENT_TRIPS: Final = 16
+REPORT_EVERY_S: Final = 30.0
+"""How often a peer that cannot be reached is logged."""
+REFUSED_RETRY_S: Final = 1.0
+"""After a refusal: the other member may not know this one yet."""
+RTT_WEIGHT: Final = 0.125
+"""Weight of the newest round trip in the mean, as in TCP (RFC 6298)."""
+
+PEER_LIMITS: Final = Limits(recv_window_bytes=8 * MIB, stream_high_bytes=8 * MIB, keepalive_interval_s=0.0)
+"""Windows that hold a batch of entries, for networks with long round trips. Probes replace keepalive pings."""
+
+
+def peer_channel(
+    loop: asyncio.AbstractEventLoop, url: str, connect_timeout_s: float = CONNECT_TIMEOUT_S, *, tls: Tls | None = None
+) -> Channel:
+    """A connection to the member that listens at this peer URL. `tls`: for https; None: the CAs of this system.
+
+    Raises ValueError for an invalid URL: a member of another version may have written it into the member list.
+    """
+    target = Url.parse(url)
+    return Channel(
+        loop,
+        target.host,
+        target.port,
+        path=target.path,
+        tls=None if not target.is_tls else tls or _system_tls(),
+        user_agent="raftkv-peer",
+        limits=PEER_LIMITS,
+        connect_timeout_s=connect_timeout_s,
+        backoff_first_s=BACKOFF_FIRST_S,
+        backoff_max_s=BACKOFF_MAX_S,
+    )
+
+
+@functools.cache
+def _system_tls() -> Tls:
+    from raftkv.rpc.tls.contexts import TlsSettings, client_tls
+
+    return client_tls(TlsSettings())
+
+
+class LinkOwner(Protocol):
+    """What a link reports to. All calls come on the event loop."""
+
+    def accepts(self, peer_id: int, data_id: int) -> bool:
+        """Whether the peer still has the data directory with which it joined. It has just sent the directory's id."""
+
+    def on_link_up(self, peer_id: int) -> None: ...
+
+    def on_link_down(self, peer_id: int) -> None:
+        """Messages may have been lost."""
+
+    def on_refused(self, peer_id: int, refusal: Refused) -> None:
+        """The other member refuses this one."""
+
+
+class Link:
+    """See the module. Call `on_tick` several times a second, and at last `close`."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        identity: Identity,
+        peer_id: int,
+        urls: Sequence[str],
+        own_urls: Sequence[str],
+        owner: LinkOwner,
+        tls: Tls | None = None,
+    ) -> None:
+        """`tls`: for peer URLs that are https, see `peer_channel`."""
+        self.peer_id: Final = peer_id
+        self._addresses = Addresses(urls)
+        self.up_since_s: float | None = None
+        """Loop time; None while there is no working connection."""
+        self.rtt_s: float | None = None
+        """The last round trip; None before the first."""
+        self.mean_rtt_s = 0.0
+        self.round_trips = new_histogram("etcd_network_peer_round_trip_time_seconds")
+        self._recent_rtt_s: deque[float] = deque(maxlen=RECENT_TRIPS)
+        self.version = ""
+        """The peer's version, as it says."""
+        self.cluster_version: str | None = None
+        """The highest cluster version that the peer supports; None until it has answered once, and while it is
+        away: it may come back as an earlier release."""
+        self.clock_ahead_s: float | None = None
+        """By how much the peer's clock is ahead of this member's. None until it has answered once, and for a peer that
+        does not store when revisions were written."""
+        self.sent_bytes = 0
+        self.lost = 0
+        """Messages dropped."""
+        self.disconnects = 0
+        self._loop = loop
+        self._metadata: Final = identity.metadata(peer_id, own_urls)
+        self._owner = owner
+        self._tls = tls
+        self._channel: Channel | None = None
+        self._url_in_use = ""
+        """The URL of `_channel`."""
+        self._data_id = 0
+        """Of the peer's data directory, as it said when it accepted the stream."""
+        self._stream: StreamCall | None = None
+        self._closed = False
+        self._probing = False
+        self._next_probe_s = 0.0
+        self._next_report_s = 0.0
+        self._next_try_s = 0.0
+        self._began_s = loop.time()
+
+    @property
+    def up(self) -> bool:
+        return self.up_since_s is not None
+
+    @property
+    def least_rtt_s(self) -> float:
+        """The shortest of the last round trips: the distance of the peer without its load. 0 before the first."""
+        return min(self._recent_rtt_s, default=0.0)
+
+    @property
+    def url(self) -> str:
+        """The peer URL in use, or to be tried next."""
+        return self._url_in_use or self._addresses.current
+
+    # --- sending ------------------------------------------------------------------------------------------------------
+
+    def send(self, message: Message) -> bool:
+        """Hand a message to the connection. False: it was dropped."""
+        stream = self._stream
+        if stream is None or self.up_since_s is None or stream.queued_bytes > MAX_QUEUED_BYTES:
+            self.lost += 1
+            return False
+        data = seal(message)
+        self.sent_bytes += len(data)
+        stream.send(data)
+        return True
+
+    def flush(self) -> None:
+        """Write queued messages to the socket now, so that the other member's disk starts before this one's."""
+        if self._channel is not None:
+            self._channel.flush()
+
+    def call(self, path: bytes, request: bytes, on_done: OnDone, ctx: Any, timeout_s: float) -> None:
+        """A unary call beside the stream; `on_done(ctx, code, text, response)` is called once, later."""
+        if self._channel is None:
+            self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, "there is no connection available", b"")
+        else:
+            self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
+
+    async def ask(self, path: bytes, request: bytes, timeout_s: float) -> bytes:
+        """The same as a coroutine. Raises PeerCallError."""
+        answer: asyncio.Future[bytes] = self._loop.create_future()
+        self.call(path, request, _settle, answer, timeout_s)
+        return await answer
+
+    # --- the connection -----------------------------------------------------------------------------------------------
+
+    def on_tick(self, now: float) -> None:
+        if self._closed:
+            return
+        if self._stream is None:
+            if now >= self._next_try_s:
+                self._open(now)
+        elif now >= self._next_probe_s and not self._probing:
+            self._next_probe_s = now + PROBE_INTERVAL_S
+            self._probe()
+
+    def connect_now(self) -> None:
+        """The member is known to run, so connect now instead of waiting for the next attempt. Messages are lost until
+        then, and one may be a vote for a member that has just started."""
+        if self._closed or self._stream is not None:
+            return
+        if self._channel is not None and self._channel.state is ChannelState.BACKING_OFF:
+            self._drop_connection()
+        self._open(self._loop.time())
+
+    def set_urls(self, urls: Sequence[str]) -> None:
+        """The member has new URLs in the member list: it has moved, or will. A working connection is kept until the
+        member closes it."""
+        if self._addresses.relist(urls) and not self.up:
+            self._drop_connection()
+
+    def try_also(self, urls: Sequence[str]) -> None:
+        """The member has just connected to this one, and says that it listens at these URLs."""
+        if not self.up:
+            self._addresses.add(urls)
+
+    def check(self) -> None:
+        """The member list has changed, and may say that the peer has lost its data."""
+        if self.up and not self._owner.accepts(self.peer_id, self._data_id):
+            self._refuse()
+
+    def close(self) -> None:
+        self._closed = True
+        self._drop_connection()
+
+    def _open(self, now: float) -> None:
+        channel = self._channel
+        if channel is None:
+            url = self._addresses.current
+            try:
+                channel = self._channel = peer_channel(self._loop, url, tls=self._tls)
+            except ValueError:  # written by a newer version that supports more kinds of URLs
+                self._addresses.try_next(url)
+                self._report_unreachable(now)
+                return
+            self._url_in_use = url
+        if channel.state is ChannelState.BACKING_OFF:
+            self._report_unreachable(now)
+            self._try_another()
+            return
+        self._stream = channel.stream(MESSAGES, self, self._metadata)
+
+    def _try_another(self) -> None:
+        """If the member has several URLs, try the next one."""
+        if len(self._addresses.all) > 1:
+            self._addresses.try_next(self.url)
+            self._drop_connection()
+
+    def _report_unreachable(self, now: float) -> None:
+        if now < self._next_report_s:
+            return
+        self._next_report_s = now + REPORT_EVERY_S
+        since_s = round(now - self._began_s)
+        fields = {"peer": f"{self.peer_id:x}", "urls": list(self._addresses.all), "for_s": since_s}
+        if self._channel is not None:
+            fields["reason"] = self._channel.failure
+        _log.warning("a member cannot be reached", extra={"kv": fields})
+
+    def _drop_connection(self) -> None:
+        channel, self._channel = self._channel, None
+        self._url_in_use = ""
+        if channel is not None:
+            channel.close()  # ends the stream: `on_closed`
+
+    # --- events of the stream -----------------------------------------------------------------------------------------
+
+    def on_message(self, welcome: bytes) -> None:
+        """The other member accepts messages. It sends nothing else on this stream."""
+        if self.up_since_s is None:
+            if len(welcome) != WELCOME.size:
+                self._refuse()
+                return
+            (self._data_id,) = WELCOME.unpack(welcome)
+            if not self._owner.accepts(self.peer_id, self._data_id):
+                self._refuse()
+                return
+            self.up_since_s = self._loop.time()
+            self._addresses.found(self.url)
+            # etcd's words: start scripts wait for them.
+            _log.info(
+                "established TCP streaming connection with remote peer", extra={"kv": {"peer": f"{self.peer_id:x}"}}
+            )
+            self._owner.on_link_up(self.peer_id)
+
+    def _refuse(self) -> None:
+        self._next_try_s = self._loop.time() + REFUSED_RETRY_S
+        self._drop_connection()
+
+    def on_writable(self) -> None: ...
+
+    def on_closed(self, code: Code, text: str) -> None:
+        self._stream = None
+        was_up, self.up_since_s = self.up, None
+        self.cluster_version = None
+        if self._closed:
+            return
+        if was_up:
+            self.disconnects += 1
+            self._began_s = self._loop.time()
+            self._next_report_s = self._began_s + REPORT_EVERY_S
+            fields = {"peer": f"{self.peer_id:x}", "reason": text}
+            _log.warning("lost the connection to a member", extra={"kv": fields})
+            self._owner.on_link_down(self.peer_id)
+        refusal = error_of(code, text)
+        if isinstance(refusal, Refused):
+            self._next_try_s = self._loop.time() + REFUSED_RETRY_S
+            self._try_another()  # another member may listen at this URL now
+            self._owner.on_refused(self.peer_id, refusal)
+
+    # --- round trips --------------------------------------------------------------------------------------------------
+
+    def _probe(self) -> None:
+        self._probing = True
+        request = peer_pb2.ProbeRequest().SerializeToString()
+        # The loop's own clock stands still during a turn, and may only count whole milliseconds.
+        self.call(PROBE, request, self._on_probed, perf_counter(), PROBE_TIMEOUT_S)
+
+    def _on_probed(self, sent_s: float, code: Code, text: str, response: bytes) -> None:
+        self._probing = False
+        if code is Code.OK:
+            answer = peer_pb2.ProbeResponse.FromString(response)
+            self.version = answer.version
+            if self.up:
+                self.cluster_version = answer.cluster_version or FIRST_CLUSTER_VERSION
+            self.rtt_s = perf_counter() - sent_s
+            if answer.clock_ms:
+                self.clock_ahead_s = answer.clock_ms / 1000 + self.rtt_s / 2 - time.time()
+            self._recent_rtt_s.append(self.rtt_s)
+            self.round_trips.observe(self.rtt_s)
+            self.mean_rtt_s += (self.rtt_s - self.mean_rtt_s) * (RTT_WEIGHT if self.mean_rtt_s else 1.0)
+        elif code is Code.DEADLINE_EXCEEDED and self._stream is not None:
+            fields = {"peer": f"{self.peer_id:x}", "after_s": PROBE_TIMEOUT_S}
+            _log.warning("a member does not answer; reconnecting", extra={"kv": fields})
+            self._drop_connection()
+
+
+def _settle(answer: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
+    if answer.done():
+        return
+    if code is Code.OK:
+        answer.set_result(response)
+    else:
+        failure: PeerCallError = error_of(code, text)
+        answer.set_exception(failure)

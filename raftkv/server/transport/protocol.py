@@ -1,0 +1,139 @@
+"""The protocol between members: method names, the caller's identity, the form of a Raft message, texts of refusals.
+
+Members use gRPC on the peer URLs. The messages are in protos/peer.proto, those of Raft in `raftkv.raft.codec`. Every
+call carries the caller's identity as metadata, which costs nothing because the client caches its headers:
+
+    raftkv-cluster   cluster id, hex                 members of other clusters are refused
+    raftkv-from      member id of the caller, hex    removed members are refused
+    raftkv-to        id of the called member, hex    the call is refused if another member listens there now
+    raftkv-data      id of the data directory, hex   a member that lost its data is refused
+    raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still answer it
+    raftkv-protocol  version of this protocol        other versions are refused
+
+A Raft message on a stream is preceded by its CRC-32C: TCP's own checksum is weak, and a damaged entry in the log could
+not be repaired.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import google_crc32c
+
+from raftkv.raft.codec import WireError, decode_message, message_parts
+from raftkv.rpc.codes import Code
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from raftkv.raft import Message
+    from raftkv.rpc.grpc.client_call import Metadata
+
+PROTOCOL_VERSION: Final = "1"
+SERVICE: Final = "raftkvpb.Peer"
+
+MESSAGES: Final = b"/raftkvpb.Peer/Messages"
+PROBE: Final = b"/raftkvpb.Peer/Probe"
+MEMBERS: Final = b"/raftkvpb.Peer/Members"
+FORWARD: Final = b"/raftkvpb.Peer/Forward"
+OPEN_COPY: Final = b"/raftkvpb.Peer/OpenCopy"
+READ_COPY: Final = b"/raftkvpb.Peer/ReadCopy"
+CLOSE_COPY: Final = b"/raftkvpb.Peer/CloseCopy"
+STATE_HASHES: Final = b"/raftkvpb.Peer/StateHashes"
+DIVERGED: Final = b"/raftkvpb.Peer/Diverged"
+INSPECT: Final = b"/raftkvpb.Peer/Inspect"
+
+KEY_CLUSTER: Final = "raftkv-cluster"
+KEY_FROM: Final = "raftkv-from"
+KEY_TO: Final = "raftkv-to"
+KEY_DATA: Final = "raftkv-data"
+KEY_URLS: Final = "raftkv-urls"
+KEY_PROTOCOL: Final = "raftkv-protocol"
+
+TEXT_OTHER_CLUSTER: Final = "cluster ID mismatch"
+TEXT_REMOVED: Final = "the member has been permanently removed from the cluster"
+TEXT_OTHER_DATA: Final = "the member has joined before with another data directory"
+TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
+TEXT_PROTOCOL: Final = "incompatible peer protocol"
+TEXT_NOT_LEADER: Final = "not the leader"
+
+WELCOME: Final = Struct(">Q")
+"""The only message that a receiver of Raft messages sends back: the id of its data directory."""
+
+_CRC: Final = Struct(">I")
+
+
+class Identity(NamedTuple):
+    """Of this member, sent as metadata with every call."""
+
+    cluster_id: int
+    member_id: int
+    data_id: int
+    """Random, made with the data directory; 0 if an early version made it."""
+
+    def metadata(self, to: int, urls: Sequence[str] = ()) -> Metadata:
+        """`urls`: where the caller listens for other members, if it does."""
+        return (
+            (KEY_CLUSTER, f"{self.cluster_id:x}"),
+            (KEY_FROM, f"{self.member_id:x}"),
+            (KEY_TO, f"{to:x}"),
+            (KEY_DATA, f"{self.data_id:x}"),
+            (KEY_URLS, ",".join(urls)),
+            (KEY_PROTOCOL, PROTOCOL_VERSION),
+        )
+
+
+class PeerCallError(Exception):
+    """A call to another member failed: it could not be reached, or it answered with an error."""
+
+    def __init__(self, code: Code, text: str) -> None:
+        super().__init__(text or code.name)
+        self.code = code
+        self.text = text
+
+
+class Refused(PeerCallError):
+    """Another member refuses this one. Subclasses are the reasons that need a reaction."""
+
+
+class RefusedByCluster(Refused):
+    """The other member belongs to another cluster."""
+
+
+class RefusedAsRemoved(Refused):
+    """This member was removed from the cluster."""
+
+
+class RefusedWithOtherData(Refused):
+    """This member's data directory is not the one with which it joined."""
+
+
+_REFUSALS: Final = {
+    TEXT_OTHER_CLUSTER: RefusedByCluster,
+    TEXT_REMOVED: RefusedAsRemoved,
+    TEXT_OTHER_DATA: RefusedWithOtherData,
+    TEXT_WRONG_MEMBER: Refused,
+    TEXT_PROTOCOL: Refused,
+}
+
+
+def error_of(code: Code, text: str) -> PeerCallError:
+    """The exception for a gRPC status from another member."""
+    if code is Code.FAILED_PRECONDITION:
+        return _REFUSALS.get(text, PeerCallError)(code, text)
+    return PeerCallError(code, text)
+
+
+def seal(message: Message) -> bytes:
+    """A Raft message as it is sent: CRC-32C, 4 bytes big endian, then its bytes."""
+    body = b"".join(message_parts(message))
+    return _CRC.pack(google_crc32c.value(body)) + body
+
+
+def unseal(data: bytes) -> Message:
+    """Inverse of `seal`. Raises WireError for damaged bytes."""
+    body = data[_CRC.size :]
+    if len(data) < _CRC.size or google_crc32c.value(body) != _CRC.unpack_from(data)[0]:
+        raise WireError(f"a message of {len(data)} bytes whose checksum does not match")
+    return decode_message(body)

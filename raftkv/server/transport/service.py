@@ -1,0 +1,279 @@
+"""The gRPC service on the peer URLs.
+
+It checks the identity of every caller, and passes messages and requests to the inbox. A malformed message ends its
+stream and changes nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import BadMessage, MessageType
+from raftkv.raft.codec import WireError
+from raftkv.rpc.codes import Code
+from raftkv.rpc.service import Service
+from raftkv.server.transport import protocol
+from raftkv.server.transport.transfers import MAX_MEMBERS
+
+if TYPE_CHECKING:
+    from raftkv.raft import Message
+    from raftkv.rpc.service import Call
+    from raftkv.server.transport.snapshot_server import Copies
+    from raftkv.state.membership import Members
+
+_log = logging.getLogger(__name__)
+
+Request = TypeVar("Request")
+
+FROM_UNKNOWN_MEMBERS: Final = frozenset(
+    {
+        MessageType.APP,
+        MessageType.HEARTBEAT,
+        MessageType.SNAP,
+        MessageType.VOTE,
+        MessageType.PRE_VOTE,
+        MessageType.TIMEOUT_NOW,
+    }
+)
+"""Messages accepted from a member of this cluster that is not in the member list yet: it may be the leader, or become
+it, in a configuration that this member has not applied yet (thesis §4.1). Its proposals and answers are dropped."""
+
+
+class Host(Protocol):
+    """Knows the members, and keeps the links to them."""
+
+    identity: protocol.Identity
+    members: Members
+
+    def accepts(self, peer_id: int, data_id: int) -> bool:
+        """Whether the member still has the data directory with which it joined."""
+
+    def on_member_connected(self, member_id: int, urls: Sequence[str]) -> None:
+        """Another member has connected. It says that it listens at `urls`."""
+
+    def on_unknown_member(self, member_id: int, urls: Sequence[str]) -> None:
+        """A member of this cluster that is not in the member list yet has connected."""
+
+    def on_unknown_member_gone(self, member_id: int) -> None:
+        """That member has disconnected."""
+
+    def known_members(self) -> peer_pb2.MembersResponse: ...
+
+
+class Inbox(Protocol):
+    """Takes what accepted members send."""
+
+    def on_peer_message(self, message: Message) -> None:
+        """Raises BadMessage if it contradicts itself."""
+
+    def probed(self) -> peer_pb2.ProbeResponse: ...
+
+    def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
+        """Answer as leader. A failure carries the status for the client."""
+
+    def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse: ...
+
+    def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None: ...
+
+
+class PeerService:
+    def __init__(self, host: Host, inbox: Inbox, copies: Copies) -> None:
+        self._host = host
+        self._inbox = inbox
+        self._copies = copies
+        self._streams: dict[MessageReceiver, None] = {}
+        self.received_bytes = 0
+        self.received_from: dict[int, int] = {}
+        """Member -> bytes of messages; bounded by MAX_MEMBERS."""
+        self.malformed_from: dict[int, int] = {}
+        """Member -> malformed messages; bounded likewise."""
+
+    def service(self, inspect: Callable[[Call, peer_pb2.InspectRequest], None]) -> Service:
+        """`inspect` responds to what an operator asks of this member through another one."""
+        copies = self._copies
+        open_copy = peer_pb2.OpenCopyRequest.FromString
+        return (
+            Service(protocol.SERVICE)
+            .bidi("Messages", self._open)
+            .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
+            .unary("Members", self._members)
+            .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
+            .unary("OpenCopy", self._checked(open_copy, lambda call, ask: copies.open(call, caller_of(call), ask)))
+            .unary("ReadCopy", self._checked(peer_pb2.ReadCopyRequest.FromString, copies.read))
+            .unary("CloseCopy", self._checked(peer_pb2.CloseCopyRequest.FromString, copies.close))
+            .unary("StateHashes", self._checked(peer_pb2.StateHashesRequest.FromString, self._state_hashes))
+            .unary("Diverged", self._checked(peer_pb2.DivergedRequest.FromString, self._diverged))
+            .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, inspect))
+        )
+
+    def end_streams(self) -> None:
+        for stream in list(self._streams):
+            stream.end()
+
+    def drop(self, member_id: int) -> None:
+        """Close the streams of a removed member, and make room for the counters of the next one."""
+        for stream in list(self._streams):
+            if stream.sender == member_id:
+                stream.refuse(protocol.TEXT_REMOVED)
+        self.received_from.pop(member_id, None)
+        self.malformed_from.pop(member_id, None)
+
+    def check_streams(self) -> None:
+        """The member list has changed, and may say that a connected member has lost its data."""
+        for stream in list(self._streams):
+            stream.check()
+
+    # --- the caller's identity ----------------------------------------------------------------------------------------
+
+    def refusal(self, call: Call) -> str | None:
+        """Why this caller is refused, or None."""
+        identity, members = self._host.identity, self._host.members
+        if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION:
+            return protocol.TEXT_PROTOCOL
+        if call.metadata(protocol.KEY_CLUSTER) != f"{identity.cluster_id:x}":
+            return protocol.TEXT_OTHER_CLUSTER
+        if call.metadata(protocol.KEY_TO) != f"{identity.member_id:x}":
+            return protocol.TEXT_WRONG_MEMBER
+        caller = caller_of(call)
+        if members.was_removed(caller):
+            return protocol.TEXT_REMOVED
+        if not self._host.accepts(caller, _hex(call.metadata(protocol.KEY_DATA))):
+            return protocol.TEXT_OTHER_DATA
+        return None
+
+    def _checked(
+        self, parse: Callable[[bytes], Request], handle: Callable[[Call, Request], None]
+    ) -> Callable[[Call, bytes], None]:
+        def handler(call: Call, message: bytes) -> None:
+            refusal = self.refusal(call)
+            if refusal is not None:
+                call.fail(Code.FAILED_PRECONDITION, refusal)
+                return
+            try:
+                request = parse(message)
+            except Exception as damage:
+                call.fail(Code.INVALID_ARGUMENT, f"not a request of a member: {damage}")
+                return
+            handle(call, request)
+
+        return handler
+
+    # --- requests -----------------------------------------------------------------------------------------------------
+
+    def _open(self, call: Call) -> MessageReceiver:
+        stream = MessageReceiver(self, call)
+        refusal = self.refusal(call)
+        if refusal is not None:
+            _log_refusal(call, refusal)
+            stream.refuse(refusal)
+            return stream
+        self._streams[stream] = None
+        urls = [each for each in (call.metadata(protocol.KEY_URLS) or "").split(",") if each]
+        if self._host.members.get(stream.sender) is not None:
+            self._host.on_member_connected(stream.sender, urls)
+        else:
+            self._host.on_unknown_member(stream.sender, urls)
+        call.send(protocol.WELCOME.pack(self._host.identity.data_id))
+        return stream
+
+    def closed(self, stream: MessageReceiver) -> None:
+        if self._streams.pop(stream, self) is self:
+            return
+        if all(each.sender != stream.sender for each in self._streams):
+            self._host.on_unknown_member_gone(stream.sender)
+
+    def deliver(self, sender: int, data: bytes) -> None:
+        """Raises WireError and BadMessage."""
+        self.received_bytes += len(data)
+        _add(self.received_from, sender, len(data))
+        message = protocol.unseal(data)
+        if message.sender != sender:
+            raise BadMessage(f"member {sender:x} sent a message of {message.sender:x}")
+        members = self._host.members
+        if (
+            message.type in FROM_UNKNOWN_MEMBERS
+            or members.get(sender) is not None
+            # A leader hands over before it is removed, and passes on what others still send it.
+            or (message.type is MessageType.PROP and members.was_removed(sender))
+        ):
+            self._inbox.on_peer_message(message)
+
+    def _probe(self, call: Call, _request: peer_pb2.ProbeRequest) -> None:
+        call.reply(self._inbox.probed().SerializeToString())
+
+    def _members(self, call: Call, _message: bytes) -> None:
+        """Without a check of the caller: a member that joins does not know the cluster's id yet."""
+        call.reply(self._host.known_members().SerializeToString())
+
+    def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
+        call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())
+
+    def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
+        self._inbox.on_diverged(caller_of(call), request)
+        call.reply(peer_pb2.DivergedResponse().SerializeToString())
+
+
+class MessageReceiver:
+    """One stream of Raft messages from one member."""
+
+    __slots__ = ("_call", "_service", "sender")
+
+    def __init__(self, service: PeerService, call: Call) -> None:
+        self._service = service
+        self._call = call
+        self.sender = caller_of(call)
+
+    def on_message(self, data: bytes) -> None:
+        try:
+            self._service.deliver(self.sender, data)
+        except (WireError, BadMessage) as damage:
+            _add(self._service.malformed_from, self.sender, 1)
+            # The rest of the stream may be damaged too. A new stream begins between two messages.
+            fields = {"peer": f"{self.sender:x}", "error": str(damage)}
+            _log.warning("closed a member's stream after a malformed message", extra={"kv": fields})
+            self._call.fail(Code.INVALID_ARGUMENT, str(damage))
+
+    def check(self) -> None:
+        """A removed member is refused later, when it has heard of its removal."""
+        if self._service.refusal(self._call) == protocol.TEXT_OTHER_DATA:
+            self.refuse(protocol.TEXT_OTHER_DATA)
+
+    def refuse(self, why: str) -> None:
+        self._call.fail(Code.FAILED_PRECONDITION, why)
+
+    def end(self) -> None:
+        self._call.fail(Code.UNAVAILABLE, "this member is stopping")
+
+    def on_half_close(self) -> None:
+        self._call.finish()
+
+    def on_closed(self) -> None:
+        self._service.closed(self)
+
+    def on_writable(self) -> None: ...
+
+
+def _add(counts: dict[int, int], member_id: int, count: int) -> None:
+    """Members beyond MAX_MEMBERS are not counted, because a caller can claim any id."""
+    if member_id in counts or len(counts) < MAX_MEMBERS:
+        counts[member_id] = counts.get(member_id, 0) + count
+
+
+def caller_of(call: Call) -> int:
+    """The member id that the caller sends, or 0."""
+    return _hex(call.metadata(protocol.KEY_FROM))
+
+
+def _hex(text: str | None) -> int:
+    try:
+        return int(text or "0", 16) & ((1 << 64) - 1)
+    except ValueError:
+        return 0
+
+
+def _log_refusal(call: Call, why: str) -> None:
+    fields = {"caller": f"{caller_of(call):x}", "address": call.peer, "reason": why}
+    _log.warning("refused a call from another member", extra={"kv": fields})

@@ -1,0 +1,191 @@
+"""Fetches a copy of another member's store. The serving side is `copies`.
+
+The copy is requested piece by piece, with a few requests on the way at a time. Each piece is checked and passed to a
+receiver that writes it. After a broken connection the transfer continues where it was. Used by a running follower and
+by `raftkv rebuild`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+
+import google_crc32c
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.pb import peer_pb2
+from raftkv.rpc.channel import Channel
+from raftkv.rpc.codes import Code, RpcError
+from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.protocol import CLOSE_COPY, OPEN_COPY, READ_COPY, PeerCallError, error_of
+from raftkv.storage.backend import SCHEMA_VERSION
+
+if TYPE_CHECKING:
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport.protocol import Identity
+
+Answer = TypeVar("Answer", bound=Message)
+
+PIECE_BYTES: Final = 256 << 10
+"""Small enough not to delay the event loop on either side."""
+PIECES_UNDER_WAY: Final = 8
+CALL_TIMEOUT_S: Final = 10.0
+CLOSE_TIMEOUT_S: Final = 1.0
+GIVE_UP_S: Final = 30.0
+"""The transfer fails after this long without a piece."""
+RETRY_S: Final = 0.2
+
+
+class CopyFacts(NamedTuple):
+    """What the serving member says about its copy."""
+
+    size_bytes: int
+    applied: int
+    """Index of the last entry in it."""
+    term: int
+    conf_state: bytes
+    """As `raftkv.raft.codec.encode_conf_state` writes it."""
+
+
+class Receiver(Protocol):
+    """Writes the pieces."""
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Called in a thread. The same piece may come again. Raises OSError."""
+
+
+Begin = Callable[[CopyFacts], Receiver]
+"""Called in a thread, because it may have to free disk space."""
+Progress = Callable[[int, int], None]
+"""progress(bytes written, bytes in all)"""
+
+
+async def fetch_copy(
+    identity: Identity,
+    peer_id: int,
+    url: str,
+    min_index: int,
+    begin: Begin,
+    progress: Progress | None = None,
+    tls: Tls | None = None,
+    *,
+    patience_s: float = 0.0,
+) -> CopyFacts:
+    """Fetch a whole copy from the member at `url` (`tls`: if it is https); returns once the last piece was written.
+
+    `patience_s`: how long a member that cannot be reached, or cannot give a copy now, is asked again. The other member
+    keeps its copy open until `fetch_copy` returns, and is told whether all of it arrived. Raises PeerCallError if the
+    transfer fails, and whatever `begin` and `write` raise.
+    """
+    connect = partial(peer_channel, asyncio.get_running_loop(), url, tls=tls)  # so that heartbeats do not wait
+    try:
+        fetch = _Fetch(connect, identity.metadata(peer_id), progress)
+    except ValueError as unknown:
+        raise PeerCallError(Code.UNAVAILABLE, str(unknown)) from unknown
+    try:
+        return await fetch.run(min_index, begin, patience_s)
+    finally:
+        await fetch.close()
+
+
+class _Fetch:
+    def __init__(self, connect: Callable[[], Channel], metadata: Any, progress: Progress | None) -> None:
+        self._connect = connect
+        self._channel = connect()
+        self._metadata = metadata
+        self._progress = progress
+        self._loop = asyncio.get_running_loop()
+        self._copy_id = 0
+        self._written_bytes = 0
+        self._size_bytes = 0
+        self._moved_s = self._loop.time()
+        """When the last piece arrived."""
+
+    async def run(self, min_index: int, begin: Begin, patience_s: float) -> CopyFacts:
+        opened = await self._open(min_index, self._loop.time() + patience_s)
+        facts = CopyFacts(opened.size_bytes, opened.index, opened.term, opened.conf_state)
+        self._copy_id, self._size_bytes = opened.copy_id, facts.size_bytes
+        receiver = await self._loop.run_in_executor(None, begin, facts)
+        self._moved_s = self._loop.time()
+        offsets = iter(range(0, facts.size_bytes, PIECE_BYTES))
+        # Each worker takes the next offset after it has written its piece, so this disk sets the pace.
+        workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(PIECES_UNDER_WAY)]
+        try:
+            await asyncio.gather(*workers)
+        finally:
+            for worker in workers:
+                worker.cancel()
+            await asyncio.gather(*workers, return_exceptions=True)
+        return facts
+
+    async def _open(self, min_index: int, until_s: float) -> peer_pb2.OpenCopyResponse:
+        ask = peer_pb2.OpenCopyRequest(min_index=min_index, schema_version=SCHEMA_VERSION).SerializeToString()
+        while True:
+            try:
+                return _parsed(peer_pb2.OpenCopyResponse, await self._call(OPEN_COPY, ask))
+            except PeerCallError as failure:
+                if failure.code not in (Code.RESOURCE_EXHAUSTED, *_WORTH_A_RETRY) or self._loop.time() >= until_s:
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    async def _work(self, offsets: Any, receiver: Receiver) -> None:
+        for offset in offsets:
+            data = await self._piece(offset, min(PIECE_BYTES, self._size_bytes - offset))
+            await self._loop.run_in_executor(None, receiver.write, offset, data)
+            self._written_bytes += len(data)
+            if self._progress is not None:
+                self._progress(self._written_bytes, self._size_bytes)
+
+    async def _piece(self, offset: int, size: int) -> bytes:
+        """Request a piece until it arrives, or no piece has arrived for GIVE_UP_S."""
+        ask = peer_pb2.ReadCopyRequest(copy_id=self._copy_id, offset=offset, size_bytes=size).SerializeToString()
+        while True:
+            try:
+                answer = _parsed(peer_pb2.ReadCopyResponse, await self._call(READ_COPY, ask))
+                if len(answer.data) == size and google_crc32c.value(answer.data) == answer.crc32c:
+                    self._moved_s = self._loop.time()
+                    return answer.data
+                raise PeerCallError(Code.DATA_LOSS, f"the piece at {offset} does not arrive whole")
+            except PeerCallError as failure:
+                if failure.code not in _WORTH_A_RETRY or self._loop.time() - self._moved_s >= GIVE_UP_S:
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    async def _call(self, path: bytes, request: bytes, timeout_s: float = CALL_TIMEOUT_S) -> bytes:
+        channel = self._channel
+        try:
+            return await channel.unary_future(path, request, timeout_s, self._metadata)
+        except RpcError as failure:
+            if failure.code is Code.DEADLINE_EXCEEDED and channel is self._channel:
+                # Perhaps the connection is dead: after a network outage TCP may not notice for minutes. The other calls
+                # on it end too, and are repeated.
+                self._channel = self._connect()
+                channel.close()
+            raise error_of(failure.code, failure.text) from None
+
+    async def close(self) -> None:
+        try:
+            await self._report()
+        finally:
+            self._channel.close()
+
+    async def _report(self) -> None:
+        if self._copy_id:
+            received = self._written_bytes == self._size_bytes
+            request = peer_pb2.CloseCopyRequest(copy_id=self._copy_id, received=received).SerializeToString()
+            try:
+                await self._call(CLOSE_COPY, request, CLOSE_TIMEOUT_S)
+            except PeerCallError:
+                return  # the other member closes a copy that is not read any more
+
+
+def _parsed(kind: type[Answer], answer: bytes) -> Answer:
+    try:
+        return kind.FromString(answer)
+    except DecodeError as damage:
+        raise PeerCallError(Code.DATA_LOSS, f"an answer does not arrive whole: {damage}") from damage
+
+
+_WORTH_A_RETRY: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL, Code.DATA_LOSS)

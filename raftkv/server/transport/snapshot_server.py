@@ -1,0 +1,264 @@
+"""Serves copies of this member's store to members that lag too far behind for log entries.
+
+A copy is one snapshot of the store, kept open while another member reads it. The reader requests one piece after the
+other at its own pace, and repeats requests that failed, so a broken connection costs only the piece under way. Copies
+that are not read any more are closed. Reading happens in a thread. The receiving side is `fetch`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import google_crc32c
+
+from raftkv.pb import peer_pb2
+from raftkv.rpc.codes import Code
+from raftkv.server.transport.transfers import TransferTable
+from raftkv.storage.backend import SCHEMA_VERSION, BackendError
+
+if TYPE_CHECKING:
+    from raftkv.observability.histogram import Histogram
+    from raftkv.rpc.service import Call
+    from raftkv.storage.backend import Backend, HotCopy
+
+_log = logging.getLogger(__name__)
+
+MAX_COPIES: Final = 16
+"""Open at a time. Further members are told to try again: RESOURCE_EXHAUSTED."""
+MAX_PIECE_BYTES: Final = 1 << 20
+IDLE_S: Final = 30.0
+"""A copy that was not read for so long is closed."""
+READ_ON_S: Final = 2.0
+"""A member that connects again while it has a copy, or was told to fetch one, reads within this time. Otherwise it was
+restarted, or needs none."""
+TOO_OLD_S: Final = 300.0
+"""A member that cannot read the format of this store gets another offer after so long, or once it was restarted."""
+KEEP_LOG_S: Final = 30.0
+"""After a copy was received, the log entries since it are kept for this long: the receiver needs them next."""
+
+
+class _OpenCopy:
+    __slots__ = ("began_s", "copy", "ended", "reader", "reading", "received", "used_s")
+
+    def __init__(self, copy: HotCopy, reader: int, now: float) -> None:
+        self.copy = copy
+        self.reader = reader
+        self.began_s = self.used_s = now
+        self.reading = 0
+        """Reads under way in threads. Until they end, the copy must stay open."""
+        self.ended = False
+        """The reader has finished. The copy is closed after the last read has returned."""
+        self.received: bool | None = None
+        """Whether the reader has all of it. None: the reader has opened another copy instead."""
+
+
+class Copies:
+    """`on_ended(member_id, received)` is called when a member has received its copy, or failed to."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        backend: Backend,
+        conf_state: Callable[[], bytes],
+        on_ended: Callable[[int, bool], None],
+        durations: Histogram | None = None,
+    ) -> None:
+        """`conf_state`: the current configuration, encoded. `durations`: of complete transfers, in seconds."""
+        self._loop = loop
+        self._backend = backend
+        self._conf_state = conf_state
+        self._on_ended = on_ended
+        self._durations = durations
+        self._open: dict[int, _OpenCopy] = {}
+        self._expected: dict[int, float] = {}
+        """Members that were told to fetch a copy, or may have forgotten theirs -> when they should have read from one
+        (loop time)."""
+        self._too_old: set[int] = set()
+        """Members of `_expected` that cannot read the format of this store."""
+        self._kept: list[tuple[float, int]] = []
+        """(until when, index): the log from this index on is kept for a member that has received a copy."""
+        self.sent = 0
+        """Copies that were received completely."""
+        self.failed = 0
+        self.transfers = TransferTable("etcd_network_snapshot_send_total_duration_seconds")
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    @property
+    def oldest_index(self) -> int | None:
+        """Members that read or have received a copy still need the log from this index on. None if there are none."""
+        indexes = [each.copy.consistent_index for each in self._open.values()] + [index for _, index in self._kept]
+        return min(indexes, default=None)
+
+    def expect(self, member_id: int) -> None:
+        """That member has been told to fetch a copy. If it does not begin in time, `on_ended` is called."""
+        self._expected[member_id] = self._loop.time() + IDLE_S
+        self._too_old.discard(member_id)
+
+    def on_member_connected(self, member_id: int) -> None:
+        """That member has connected, perhaps after a restart. If it was too old for a copy, it may have been upgraded:
+        offer one again. If it was reading a copy, see whether it goes on. If it was told to fetch one, its answer that
+        it needs none may have been lost with the last connection."""
+        if member_id in self._too_old:
+            self._give_up_waiting(member_id)
+        elif member_id in self._expected or any(each.reader == member_id for each in self._open.values()):
+            soon_s = self._loop.time() + READ_ON_S
+            self._expected[member_id] = min(self._expected.get(member_id, soon_s), soon_s)
+
+    def on_member_lost(self, member_id: int) -> None:
+        """The connection to that member has broken, perhaps with the offer of a copy. Do not wait for an answer."""
+        if member_id in self._expected and member_id not in self._too_old:
+            self._give_up_waiting(member_id)
+
+    # --- requests -----------------------------------------------------------------------------------------------------
+
+    def open(self, call: Call, reader: int, request: peer_pb2.OpenCopyRequest) -> None:
+        reads = request.schema_version or 1
+        if reads < SCHEMA_VERSION:
+            self._refuse_too_old(call, reader, reads)
+            return
+        for copy_id in [key for key, each in self._open.items() if each.reader == reader]:
+            self._end_when_read(copy_id, received=None)
+        if len(self._open) >= MAX_COPIES:
+            call.fail(Code.RESOURCE_EXHAUSTED, "too many copies of the store are being read; try again")
+            return
+        try:
+            copy = self._backend.begin_copy()
+        except (BackendError, OSError) as failure:
+            call.fail(Code.UNAVAILABLE, f"the store cannot be copied: {failure}")
+            return
+        if copy.consistent_index < request.min_index:
+            behind = f"this member has applied entry {copy.consistent_index}, {request.min_index} is wanted"
+            copy.close()
+            call.fail(Code.OUT_OF_RANGE, behind)
+            return
+        self._expected.pop(reader, None)
+        self._too_old.discard(reader)
+        copy_id = secrets.randbits(64) or 1
+        self._open[copy_id] = _OpenCopy(copy, reader, self._loop.time())
+        self.transfers.of(reader).under_way += 1
+        fields = {"for": f"{reader:x}", "size_bytes": copy.size_bytes, "index": copy.consistent_index}
+        _log.info("another member reads a copy of the store", extra={"kv": fields})
+        answer = peer_pb2.OpenCopyResponse(
+            copy_id=copy_id,
+            size_bytes=copy.size_bytes,
+            index=copy.consistent_index,
+            term=copy.term,
+            conf_state=self._conf_state(),
+        )
+        call.reply(answer.SerializeToString())
+
+    def _refuse_too_old(self, call: Call, reader: int, reads: int) -> None:
+        """Refuse before the transfer, because the member could not read the store afterwards."""
+        if reader in self._expected:
+            self._expected[reader] = self._loop.time() + TOO_OLD_S
+            self._too_old.add(reader)
+        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": SCHEMA_VERSION}
+        _log.warning(
+            "a member that lags cannot read the format of this store: upgrade it, and it will catch up",
+            extra={"kv": fields},
+        )
+        # The other member logs this text.
+        call.fail(
+            Code.FAILED_PRECONDITION,
+            f"upgrade this member first: it reads stores of format {reads}, and the copy would have format "
+            f"{SCHEMA_VERSION}",
+        )
+
+    def read(self, call: Call, request: peer_pb2.ReadCopyRequest) -> None:
+        opened = self._open.get(request.copy_id)
+        if opened is None or opened.ended:
+            call.fail(Code.NOT_FOUND, "this copy is closed")
+            return
+        self._expected.pop(opened.reader, None)
+        self._too_old.discard(opened.reader)
+        opened.used_s = self._loop.time()
+        opened.reading += 1
+        size = min(request.size_bytes, MAX_PIECE_BYTES)
+        reading = self._loop.run_in_executor(None, _read_piece, opened.copy, request.offset, size)
+        reading.add_done_callback(lambda done: self._on_read(call, request.copy_id, done))
+
+    def _on_read(self, call: Call, copy_id: int, reading: asyncio.Future[tuple[bytes, int]]) -> None:
+        opened = self._open[copy_id]
+        opened.reading -= 1
+        if opened.ended and not opened.reading:
+            self._end(copy_id, received=opened.received)
+        failure = reading.exception()
+        if failure is not None:
+            call.fail(Code.INTERNAL, f"the store cannot be read: {failure}")
+            return
+        data, crc = reading.result()
+        call.reply(peer_pb2.ReadCopyResponse(data=data, crc32c=crc).SerializeToString())
+
+    def close(self, call: Call, request: peer_pb2.CloseCopyRequest) -> None:
+        """A copy that is closed already is no error: the answer to the first request may have been lost."""
+        if request.copy_id in self._open:
+            self._end_when_read(request.copy_id, received=request.received)
+        call.reply(peer_pb2.CloseCopyResponse().SerializeToString())
+
+    def _end_when_read(self, copy_id: int, received: bool | None) -> None:
+        """Close the copy after the reads under way, which use its file in threads."""
+        opened = self._open[copy_id]
+        if not opened.ended:
+            opened.ended, opened.received = True, received
+            if not opened.reading:
+                self._end(copy_id, received=received)
+
+    # --- the end of a copy --------------------------------------------------------------------------------------------
+
+    def on_tick(self, now: float) -> None:
+        for copy_id, opened in list(self._open.items()):
+            if now - opened.used_s >= IDLE_S and not opened.reading:
+                self._end(copy_id, received=False)
+        for member_id in [each for each, until_s in self._expected.items() if now >= until_s]:
+            self._give_up_waiting(member_id)
+        if self._kept:
+            self._kept = [each for each in self._kept if now < each[0]]
+
+    def _give_up_waiting(self, member_id: int) -> None:
+        del self._expected[member_id]
+        self._too_old.discard(member_id)
+        self._on_ended(member_id, False)
+
+    def _end(self, copy_id: int, received: bool | None) -> None:
+        """`received` None: the reader has opened another copy, so the transfer goes on."""
+        opened = self._open.pop(copy_id)
+        transfers = self.transfers.of(opened.reader)
+        transfers.under_way -= 1
+        if received:
+            self.sent += 1
+            transfers.succeeded += 1
+            transfers.durations.observe(self._loop.time() - opened.began_s)
+            if self._durations is not None:
+                self._durations.observe(self._loop.time() - opened.began_s)
+            self._kept.append((self._loop.time() + KEEP_LOG_S, opened.copy.consistent_index))
+        else:
+            self.failed += 1
+            transfers.failed += 1
+        opened.copy.close()
+        if received is not None:
+            self._on_ended(opened.reader, received)
+
+    async def stop(self) -> None:
+        """Wait for the reads under way, then close all copies."""
+        while any(each.reading for each in self._open.values()):
+            await asyncio.sleep(0.01)
+        for opened in self._open.values():
+            opened.copy.close()
+        self._open.clear()
+
+
+def _read_piece(copy: HotCopy, offset: int, size: int) -> tuple[bytes, int]:
+    """In a thread. One read may return less than requested. A piece is only shorter at the end of the copy."""
+    parts = []
+    while size and (part := copy.read(offset, size)):
+        parts.append(part)
+        offset += len(part)
+        size -= len(part)
+    data = b"".join(parts)
+    return data, google_crc32c.value(data)

@@ -1,0 +1,1 @@
+"""The replicated state machine: keys, leases, users and members, and how committed entries change them."""

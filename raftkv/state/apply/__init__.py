@@ -1,0 +1,91 @@
+"""raftkv.state.apply: applies committed log entries and returns their results.
+
+Start with `applier`. `batch` has the format of an entry, `handlers` says what each request does, `txn` runs
+transactions, `access` checks permissions, and `state_hash` computes the hash by which members notice that their states
+differ.
+"""
+
+from raftkv.state.apply.access import (
+    Caller,
+    check_access,
+    check_alarm,
+    check_delete_range,
+    check_lease_read,
+    check_lease_write,
+    check_put,
+    check_range,
+    check_txn,
+)
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE, Alarms
+from raftkv.state.apply.applier import Applier, LongApplied, Policy
+from raftkv.state.apply.batch import (
+    AUTH_CHANGES,
+    CLIENT_KINDS,
+    HASHED_RESPONSES,
+    ITEM_BYTES,
+    LOCAL_RESPONSES,
+    Batch,
+    Kind,
+    count_requests,
+    decode_as_user,
+    decode_batch,
+    encode_as_user,
+    encode_batch,
+)
+from raftkv.state.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
+from raftkv.state.apply.growth import COPIES_OF_VALUE, Growth, batch_growth, reserve_record
+from raftkv.state.apply.member_change import MemberChange, encode_member_change
+from raftkv.state.apply.quota import LEASE_GRANT_COST_BYTES, PUT_OVERHEAD_BYTES, txn_cost
+from raftkv.state.apply.read_only_txn import ReadOnlyTxn
+from raftkv.state.apply.results import Applied, Response, Result
+from raftkv.state.apply.state_hash import RecentHashes, first_difference
+
+__all__ = [
+    "AUTH_CHANGES",
+    "CLIENT_KINDS",
+    "COPIES_OF_VALUE",
+    "CORRUPT",
+    "HASHED_RESPONSES",
+    "ITEM_BYTES",
+    "LEASE_GRANT_COST_BYTES",
+    "LOCAL_RESPONSES",
+    "NOSPACE",
+    "PUT_OVERHEAD_BYTES",
+    "Alarms",
+    "Applied",
+    "Applier",
+    "ApplyError",
+    "Batch",
+    "Caller",
+    "CorruptAlarm",
+    "Growth",
+    "Kind",
+    "LongApplied",
+    "MalformedEntry",
+    "MemberChange",
+    "NoSpaceAlarm",
+    "Policy",
+    "ReadOnlyTxn",
+    "RecentHashes",
+    "Response",
+    "ResponseTooLarge",
+    "Result",
+    "batch_growth",
+    "check_access",
+    "check_alarm",
+    "check_delete_range",
+    "check_lease_read",
+    "check_lease_write",
+    "check_put",
+    "check_range",
+    "check_txn",
+    "count_requests",
+    "decode_as_user",
+    "decode_batch",
+    "encode_as_user",
+    "encode_batch",
+    "encode_member_change",
+    "first_difference",
+    "reserve_record",
+    "txn_cost",
+]

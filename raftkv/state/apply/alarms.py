@@ -1,0 +1,78 @@
+"""The active alarms and the members that raised them.
+
+A member that notices a problem proposes an alarm. Once that entry is applied, the alarm is active in the whole cluster.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb import rpc_pb2
+from raftkv.storage.backend.schema import pack_alarm, unpack_alarm
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend import ReadTxn, Tables, WriteTxn
+
+NONE: Final = rpc_pb2.NONE
+NOSPACE: Final = rpc_pb2.NOSPACE
+CORRUPT: Final = rpc_pb2.CORRUPT
+
+_BY_MEMBER: Final = b"\x01"
+"""Stored with an alarm that a member has raised. Alarms of clients have nothing there, and neither has any alarm of the
+first release: those stay until a client disarms them."""
+
+
+class Alarms:
+    __slots__ = ("_active", "_by_member", "_tables")
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._active: list[tuple[int, int]] = []
+        """(member id, alarm type), sorted."""
+        self._by_member: set[tuple[int, int]] = set()
+        """Those that a member has raised, and not a client. The result of no entry depends on it."""
+
+    def load(self, txn: ReadTxn) -> None:
+        stored = [(unpack_alarm(key), origin) for key, origin in txn.cursor(self._tables.alarms)]
+        self._active = [alarm for alarm, _ in stored]
+        self._by_member = {alarm for alarm, origin in stored if origin == _BY_MEMBER}
+
+    def rebind(self, tables: Tables) -> None:
+        """The database was reopened, so its old table handles are invalid."""
+        self._tables = tables
+
+    @property
+    def any_active(self) -> bool:
+        return bool(self._active)
+
+    def active(self, alarm_type: int = NONE) -> list[tuple[int, int]]:
+        """(member id, alarm type) of all active alarms, or of those of one type."""
+        return [each for each in self._active if alarm_type in (NONE, each[1])]
+
+    def raised_by_member(self, member_id: int, alarm_type: int) -> bool:
+        """The alarm is active, and a member has raised it, not a client."""
+        return (member_id, alarm_type) in self._by_member
+
+    def activate(
+        self, txn: WriteTxn, member_id: int, alarm_type: int, *, by_hand: bool = False
+    ) -> list[tuple[int, int]]:
+        """Returns the alarm, even if it was active already. Returns nothing for NONE and unknown types."""
+        if alarm_type not in (NOSPACE, CORRUPT):
+            return []
+        alarm = (member_id, alarm_type)
+        if alarm not in self._active:
+            txn.put(pack_alarm(*alarm), b"" if by_hand else _BY_MEMBER, db=self._tables.alarms)
+            self._active = sorted([*self._active, alarm])
+            if not by_hand:
+                self._by_member.add(alarm)
+        return [alarm]
+
+    def deactivate(self, txn: WriteTxn, member_id: int, alarm_type: int) -> list[tuple[int, int]]:
+        """Returns the alarm, or nothing if it was not active."""
+        alarm = (member_id, alarm_type)
+        if alarm not in self._active:
+            return []
+        txn.delete(pack_alarm(*alarm), db=self._tables.alarms)
+        self._active = [each for each in self._active if each != alarm]
+        self._by_member.discard(alarm)
+        return [alarm]

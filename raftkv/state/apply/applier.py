@@ -1,0 +1,268 @@
+"""Applies committed log entries in order, and keeps the consistent index and the state hash.
+
+The same entries give the same state and the same results on every member. So nothing here may depend on the time, on
+random numbers or on local settings. Only the bodies of responses are local: see `responder`.
+
+Every commit of the database includes the consistent index, the index of the last applied entry. After a crash, entries
+after it are applied again, so each entry takes effect exactly once.
+
+One generator, `_apply_requests`, applies the requests of an entry. Usually it is run to its end at once. If a request
+exceeds the work budget, the rest of the entry is *long*: the caller runs the same generator in steps, on a transaction
+that readers do not see until the last step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.raft import ConfState, Entry, EntryType
+from raftkv.raft.codec import WireError, decode_conf_state, encode_conf_state
+from raftkv.state.apply.batch import HASHED_RESPONSES, Batch, decode_batch
+from raftkv.state.apply.errors import ApplyError, ResponseTooLarge
+from raftkv.state.apply.growth import batch_growth, reserve_bytes
+from raftkv.state.apply.handlers import Handlers, Scope
+from raftkv.state.apply.member_change import change_members, decode_member_change, leave_joint
+from raftkv.state.apply.responder import UNLIMITED, Responder
+from raftkv.state.apply.results import Applied, Response, Result
+from raftkv.state.apply.state_hash import NO_EVENTS, EventSum, RecentHashes, mix, sum_of
+from raftkv.state.apply.versions import Versions
+from raftkv.state.apply.work import BYTES_PER_KEY, OverBudget, WorkBudget
+from raftkv.state.auth import AuthError, AuthStore
+from raftkv.state.lease import LeaseError, Lessor
+from raftkv.state.membership import Members, MembershipError
+from raftkv.state.mvcc import LongWriter, MvccError, Span, Store, Writer
+from raftkv.state.mvcc.watch import RevisionEvents
+from raftkv.steps import Steps, run_to_end
+from raftkv.storage.backend import Meta, SchemaError
+from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_consistent_index, unpack_u64
+
+if TYPE_CHECKING:
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.storage.backend import Backend, WriteTxn
+
+REJECTIONS: Final = (ApplyError, MvccError, LeaseError, MembershipError, AuthError, ResponseTooLarge)
+"""Errors that are results; the last one is local. Any other error in a handler stops the member."""
+
+STEP_WORK: int = 200
+"""Work between two yields of an entry with many requests. Each request counts as at least one key."""
+
+
+class Policy(NamedTuple):
+    """A member's local choices. They decide how entries are applied, and never what the entries do."""
+
+    max_work: int | None = None
+    """The work that one call of `apply` may do (see `work`), and the most requests of one entry. None: no limit."""
+    max_response_bytes: Callable[[Batch], int] | None = None
+    """How much the responses of a batch may hold. None or 0: no client waits for them at this member."""
+
+
+class LongApplied(NamedTuple):
+    applied: Applied
+    revision: int
+    spans: Sequence[Span]
+    """Intervals that contain all changed keys. The events are not kept: watchers read them from the store."""
+
+
+class Progress(NamedTuple):
+    """What a call of `Applier.apply` has done."""
+
+    applied: list[Applied]
+    events: Sequence[RevisionEvents]
+    """Of all new revisions, for watchers."""
+    long_entry: Steps[LongApplied] | None
+    """The rest of the next entry, which raises like `apply`. Nothing else may be written until it is done. If it is
+    abandoned, the member must stop; the next start applies the entry again."""
+
+
+_OFFLINE: Final = Policy()
+
+
+class Applier:
+    def __init__(
+        self, backend: Backend, store: Store, lessor: Lessor, members: Members, alarms: Alarms, auth: AuthStore
+    ) -> None:
+        self._backend = backend
+        self._store = store
+        self._lessor = lessor
+        self._members = members
+        self._alarms = alarms
+        self._auth = auth
+        self.index = 0
+        """Index of the last applied entry (the consistent index). Its changes are in the backend, perhaps not committed
+        yet."""
+        self.term = 0
+        """Term of that entry."""
+        self.conf_state = ConfState()
+        """Raft's configuration after that entry. It always matches the list of members."""
+        self.state_hash = 0
+        """Rolling hash of what all entries up to that one did (`state_hash.mix`)."""
+        self.hashes: Final = RecentHashes()
+        """The state hash after each of the last entries."""
+        self.versions: Final = Versions()
+        self._handlers = Handlers(backend, lessor, members, alarms, auth, self.versions)
+        self._reserve = partial(reserve_bytes, backend)
+        backend.before_commit = self._before_commit
+
+    @property
+    def cluster_version(self) -> str:
+        return self.versions.cluster
+
+    def load(self) -> None:
+        """Read the whole state from the backend, after opening it and after a snapshot has replaced the store. In the
+        second case, `rebind` must be called first for the store, leases and so on.
+
+        Raises SchemaError.
+        """
+        txn, meta = self._backend.read(), self._backend.tables.meta
+        self.index, self.term = unpack_consistent_index(txn.get(Meta.CONSISTENT_INDEX, bytes(16), meta))
+        self.conf_state = _decode_conf_state(txn.get(Meta.CONF_STATE, None, meta))
+        self.state_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), meta))
+        self.hashes.clear()  # those of earlier entries are unknown now, or belong to another store
+        if self.index:
+            self.hashes.note(self.index, self.state_hash)
+        self.versions.load(txn, self._store)
+        self._store.load(txn)
+        self._lessor.load(txn)
+        self._members.load(txn)
+        self._alarms.load(txn)
+        self._auth.load(txn)
+
+    def apply(self, entries: Sequence[Entry], policy: Policy = _OFFLINE) -> Progress:
+        """Apply committed entries in the backend's open transaction, as many as `policy.max_work` allows.
+
+        Raises MalformedEntry and disk errors. Everything since the last commit is undone then; the member must stop.
+        """
+        txn = self._backend.begin_write()
+        try:
+            return self._apply_entries(entries, txn, policy)
+        except Exception as failure:
+            self._backend.poison(failure)
+            raise
+
+    def _apply_entries(self, entries: Sequence[Entry], txn: WriteTxn, policy: Policy) -> Progress:
+        writer, budget = Writer(self._store, txn, self._reserve), WorkBudget(policy.max_work)
+        applied: list[Applied] = []
+        for entry in entries:
+            if entry.index <= self.index:
+                continue
+            assert entry.index == self.index + 1, "entries are applied in order, each once"
+            if entry.type is EntryType.CONF_CHANGE:
+                applied.append(self._apply_conf_change(entry, txn))
+                continue
+            if not entry.data:  # the first entry of a new leader, or a membership change that came too early
+                self._end_entry(entry, NO_EVENTS, ())
+                applied.append(Applied(0, 0, []))
+                continue
+            batch = decode_batch(entry.data)
+            scope = Scope(entry, self._store, txn, writer, _responder(batch, policy), budget)
+            earlier_events, earlier_work = len(writer.events), budget.used
+            results: list[Result] = []
+            try:
+                budget.check_requests(len(batch.requests))
+                run_to_end(self._apply_requests(scope, batch, results))
+            except OverBudget:
+                if earlier_work and not results:
+                    break  # it may fit into the budget of the next call
+                writer.finish()
+                long_entry = self._apply_long(scope, batch, results, sum_of(writer.events[earlier_events:]))
+                next(long_entry)
+                return Progress(applied, writer.events, long_entry)
+            applied.append(self._end_batch(entry, batch, results, sum_of(writer.events[earlier_events:])))
+        writer.finish()
+        return Progress(applied, writer.events, None)
+
+    def _apply_requests(self, scope: Scope, batch: Batch, results: list[Result]) -> Steps[None]:
+        """Apply the requests that have no result yet, and append their results. Raises OverBudget."""
+        handlers, budget, step_work = self._handlers, scope.budget, 0
+        for kind, message in batch.requests[len(results) :]:
+            earlier_work = budget.used
+            budget.charge(0)
+            try:
+                response = yield from handlers.apply(scope, kind, message)
+            except REJECTIONS as rejection:
+                results.append(rejection)
+            else:
+                results.append(response)
+                # The size of a single value is known only now. If it was large, the next requests must wait.
+                budget.used = max(budget.used, earlier_work + len(response.body) // BYTES_PER_KEY)
+            step_work += 1 + budget.used - earlier_work
+            if step_work >= STEP_WORK:
+                step_work = 0
+                handlers.settle(scope)
+                yield
+
+    def _apply_long(self, begun: Scope, batch: Batch, results: list[Result], events_crc: int) -> Steps[LongApplied]:
+        """Apply the rest of an entry. `results`, `events_crc`: of the requests that are applied already.
+
+        The first step only hides further changes from readers, and tells the backend if they see a part of the entry.
+        """
+        entry, backend, events = begun.entry, self._backend, EventSum(events_crc)
+        txn = backend.hold(torn=bool(results))
+        yield
+        try:
+            backend.reserve_batch(*batch_growth((entry,)))
+            fork = self._store.fork()
+            writer = LongWriter(fork, txn, self._reserve, events.add)
+            scope = Scope(entry, fork, txn, writer, begun.responder, WorkBudget(None))
+            yield from self._apply_requests(scope, batch, results)
+            writer.finish()
+            self._store.join(fork, writer.spans)
+            backend.release()
+        except Exception as failure:
+            backend.poison(failure)
+            raise
+        return LongApplied(self._end_batch(entry, batch, results, events.crc), fork.current_revision, writer.spans)
+
+    def _apply_conf_change(self, entry: Entry, txn: WriteTxn) -> Applied:
+        """Change the list of members and Raft's configuration together, or reject both. Alarms do not prevent it, and
+        it uses no revision."""
+        change, request = decode_member_change(entry.data)
+        result: Result
+        try:
+            if change.leaves_joint:
+                self.conf_state, body = leave_joint(self.conf_state), b""
+            else:
+                self.conf_state, body = change_members(txn, self._members, self.conf_state, change, request)
+        except MembershipError as rejection:
+            result = rejection
+        else:
+            result = Response(0, body)
+            txn.put(Meta.CONF_STATE, encode_conf_state(self.conf_state), db=self._backend.tables.meta)
+        self._end_entry(entry, NO_EVENTS, (result, Response(0, encode_conf_state(self.conf_state))))
+        return Applied(request.proposer, request.number, [result], change if isinstance(result, Response) else None)
+
+    def _end_batch(self, entry: Entry, batch: Batch, results: list[Result], events_crc: int) -> Applied:
+        self._end_entry(entry, events_crc, results, with_bodies=batch.format == HASHED_RESPONSES)
+        return Applied(batch.proposer, batch.number, results)
+
+    def _end_entry(self, entry: Entry, events_crc: int, results: Sequence[Result], *, with_bodies: bool = True) -> None:
+        self.index, self.term = entry.index, entry.term
+        revision = self._store.current_revision
+        self.state_hash = mix(
+            self.state_hash, entry.index, entry.term, revision, events_crc, results, with_bodies=with_bodies
+        )
+        self.hashes.note(entry.index, self.state_hash)
+
+    def _before_commit(self, txn: WriteTxn) -> None:
+        """Write what belongs to every commit: the consistent index, the state hash, and what the store has delayed."""
+        self._store.flush(txn)
+        meta = self._backend.tables.meta
+        txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term), db=meta)
+        txn.put(Meta.STATE_HASH, pack_u64(self.state_hash), db=meta)
+
+
+def _responder(batch: Batch, policy: Policy) -> Responder:
+    if batch.format == HASHED_RESPONSES:
+        return Responder(UNLIMITED)
+    return Responder(0 if policy.max_response_bytes is None else policy.max_response_bytes(batch))
+
+
+def _decode_conf_state(raw: bytes | None) -> ConfState:
+    if raw is None:
+        return ConfState()
+    try:
+        return decode_conf_state(raw)
+    except WireError as damage:
+        raise SchemaError(f"meta: the configuration cannot be read: {damage}") from damage

@@ -1,0 +1,203 @@
+"""The format of a log entry, which has many requests, and the kinds of requests.
+
+An entry's data, with big-endian integers:
+
+    format 1B | proposer member id 8B | batch number 8B | count 4B | count x (kind 1B, length 4B, request)
+
+A request is the client's protobuf message, byte for byte. For requests that etcd's API does not have, it is a message
+of raftkv. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position
+in the batch.
+
+Both formats have this layout. They differ in what the state hash covers, and so in what each member must compute.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
+from struct import Struct, error
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.raft import EntryType
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.auth import Identity
+
+if TYPE_CHECKING:
+    from raftkv.raft import Entry
+
+HASHED_RESPONSES: Final = 1
+"""The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""
+LOCAL_RESPONSES: Final = 2
+"""Only the proposer builds responses. Used once every member reads it (`Versions.batch_format`)."""
+
+
+class Kind(IntEnum):
+    """The numbers are on disk, so never use one again."""
+
+    PUT = 1
+    """etcdserverpb.PutRequest"""
+    DELETE_RANGE = 2
+    """etcdserverpb.DeleteRangeRequest"""
+    TXN = 3
+    """etcdserverpb.TxnRequest"""
+    COMPACT = 4
+    """etcdserverpb.CompactionRequest"""
+    LEASE_GRANT = 5
+    """etcdserverpb.LeaseGrantRequest. The proposer has chosen the id and raised the TTL to the minimum"""
+    LEASE_REVOKE = 6
+    """etcdserverpb.LeaseRevokeRequest"""
+    ALARM = 7
+    """etcdserverpb.AlarmRequest"""
+    PUBLISH = 8
+    """raftkvpb.MemberRecord with ID, name, clientURLs and data_id: a member announces its attributes. The first raftkv
+    versions wrote etcdserverpb.Member, which can be read as this"""
+    CLUSTER_VERSION = 9
+    """ASCII, such as 3.6.0"""
+    LEASE_CHECKPOINT = 25
+    """raftkvpb.LeaseCheckpoints: the remaining time of long leases, as counted by the leader"""
+    LEASE_EXPIRE = 11
+    """raftkvpb.LeaseExpiry: the leader revokes an expired lease"""
+    MEMBER_UPDATE = 10
+    """etcdserverpb.MemberUpdateRequest. Other membership changes concern Raft and are separate entries"""
+    AS_USER = 12
+    """A request of one of the CLIENT_KINDS, with the user that makes it. See `encode_as_user`"""
+    AUTH_ENABLE = 13
+    """etcdserverpb.AuthEnableRequest"""
+    AUTH_DISABLE = 14
+    """etcdserverpb.AuthDisableRequest"""
+    AUTHENTICATE = 15
+    """raftkvpb.Authentication: a member has checked a password and found it correct"""
+    USER_ADD = 16
+    """etcdserverpb.AuthUserAddRequest. It has only the hash of the password, like USER_CHANGE_PASSWORD"""
+    USER_DELETE = 17
+    """etcdserverpb.AuthUserDeleteRequest"""
+    USER_CHANGE_PASSWORD = 18
+    """etcdserverpb.AuthUserChangePasswordRequest"""
+    USER_GRANT_ROLE = 19
+    """etcdserverpb.AuthUserGrantRoleRequest"""
+    USER_REVOKE_ROLE = 20
+    """etcdserverpb.AuthUserRevokeRoleRequest"""
+    ROLE_ADD = 21
+    """etcdserverpb.AuthRoleAddRequest"""
+    ROLE_DELETE = 22
+    """etcdserverpb.AuthRoleDeleteRequest"""
+    ROLE_GRANT_PERMISSION = 23
+    """etcdserverpb.AuthRoleGrantPermissionRequest"""
+    ROLE_REVOKE_PERMISSION = 24
+    """etcdserverpb.AuthRoleRevokePermissionRequest"""
+
+
+AUTH_CHANGES: Final = frozenset(
+    {
+        Kind.AUTH_ENABLE,
+        Kind.AUTH_DISABLE,
+        Kind.USER_ADD,
+        Kind.USER_DELETE,
+        Kind.USER_CHANGE_PASSWORD,
+        Kind.USER_GRANT_ROLE,
+        Kind.USER_REVOKE_ROLE,
+        Kind.ROLE_ADD,
+        Kind.ROLE_DELETE,
+        Kind.ROLE_GRANT_PERMISSION,
+        Kind.ROLE_REVOKE_PERMISSION,
+    }
+)
+CLIENT_KINDS: Final = AUTH_CHANGES | {
+    Kind.PUT,
+    Kind.DELETE_RANGE,
+    Kind.TXN,
+    Kind.COMPACT,
+    Kind.LEASE_GRANT,
+    Kind.LEASE_REVOKE,
+    Kind.ALARM,
+    Kind.MEMBER_UPDATE,
+}
+"""Requests of clients. The other kinds come from members only, and have no user."""
+
+
+class Batch(NamedTuple):
+    proposer: int
+    number: int
+    requests: list[tuple[int, bytes]]
+    """(kind, message). Unknown kinds are kept here, and refused when they are applied."""
+    format: int = HASHED_RESPONSES
+
+
+_HEAD: Final = Struct(">BQQI")
+_ITEM: Final = Struct(">BI")
+_AS_USER: Final = Struct(">QBI")
+HEAD_BYTES: Final = _HEAD.size
+ITEM_BYTES: Final = _ITEM.size
+
+
+def encode_batch(
+    proposer: int, number: int, requests: Sequence[tuple[int, bytes]], batch_format: int = HASHED_RESPONSES
+) -> bytes:
+    pack = _ITEM.pack
+    parts = [_HEAD.pack(batch_format, proposer, number, len(requests))]
+    for kind, message in requests:
+        parts.append(pack(kind, len(message)))
+        parts.append(message)
+    return b"".join(parts)
+
+
+def count_requests(data: bytes) -> int:
+    """Number of requests in an entry's data, without decoding them. 0 if the entry is empty or damaged."""
+    return int(_HEAD.unpack_from(data)[3]) if len(data) >= HEAD_BYTES else 0
+
+
+def decode_batch(data: bytes) -> Batch:
+    """Raises MalformedEntry if the data is not exactly one batch."""
+    unpack, step = _ITEM.unpack_from, ITEM_BYTES
+    requests: list[tuple[int, bytes]] = []
+    try:
+        version, proposer, number, count = _HEAD.unpack_from(data)
+        position = HEAD_BYTES
+        for _ in range(count):
+            kind, size = unpack(data, position)
+            position += step
+            requests.append((kind, data[position : position + size]))
+            position += size
+    except error as damage:
+        raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from damage
+    if not HASHED_RESPONSES <= version <= LOCAL_RESPONSES:
+        raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {LOCAL_RESPONSES}: upgrade it")
+    if position != len(data):
+        raise MalformedEntry(f"the requests of an entry have {position} bytes, but the entry has {len(data)}")
+    return Batch(proposer, number, requests, version)
+
+
+# --- requests with a user ---------------------------------------------------------------------------------------------
+#
+#     auth revision 8B | kind 1B | length of the user name 4B | user name, UTF-8 | request
+
+
+def encode_as_user(identity: Identity, kind: int, message: bytes) -> bytes:
+    """The message of an AS_USER request. kind: one of CLIENT_KINDS. identity: NO_IDENTITY if the caller is not
+    authenticated."""
+    assert kind in CLIENT_KINDS, "requests of members have no user"
+    name = identity.user.encode()
+    return _AS_USER.pack(identity.auth_revision, kind, len(name)) + name + message
+
+
+def decode_as_user(data: bytes) -> tuple[Identity, int, bytes]:
+    """Returns (identity, kind, message). Raises MalformedEntry."""
+    try:
+        revision, kind, size = _AS_USER.unpack_from(data)
+        start = _AS_USER.size + size
+        user = data[_AS_USER.size : start].decode()
+    except (error, UnicodeDecodeError) as damage:
+        raise MalformedEntry(f"a user's request of {len(data)} bytes has no valid user name") from damage
+    if start > len(data):
+        raise MalformedEntry(f"a user's request of {len(data)} bytes ends in the middle of the user's name")
+    if kind not in CLIENT_KINDS:
+        raise MalformedEntry(f"a user's request has kind {kind}, which is not for users: upgrade this raftkv")
+    return Identity(user, revision), kind, data[start:]
+
+
+def requests_in(entries: Iterable[Entry]) -> Iterator[tuple[int, bytes]]:
+    """(kind, message) of all requests in these entries, without their users. Raises MalformedEntry."""
+    for entry in entries:
+        if entry.type is EntryType.NORMAL and entry.data:
+            for kind, message in decode_batch(entry.data).requests:
+                yield decode_as_user(message)[1:] if kind == Kind.AS_USER else (kind, message)

@@ -1,0 +1,324 @@
+"""What each kind of request does to the store, leases, members, alarms and users.
+
+Every kind has one handler. Those that may touch many keys are generators. They charge their work to the budget before
+their first write, so that `applier` can still decide to run them in steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb.responses import lease_grant_body
+from raftkv.state.apply import txn as transactions
+from raftkv.state.apply.access import Caller, check_access
+from raftkv.state.apply.alarms import CORRUPT, NOSPACE
+from raftkv.state.apply.auth_changes import CHANGES
+from raftkv.state.apply.batch import AUTH_CHANGES, Kind, decode_as_user
+from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.state.apply.growth import PAGES_PER_REQUEST, reserve_bytes
+from raftkv.state.apply.member_change import members_body
+from raftkv.state.apply.quota import txn_cost
+from raftkv.state.apply.results import Response
+from raftkv.state.apply.work import BYTES_PER_KEY, interval_work
+from raftkv.state.auth import UserEmpty
+from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
+from raftkv.state.mvcc import times
+from raftkv.steps import Steps
+from raftkv.storage.backend import NoSpaceError
+
+if TYPE_CHECKING:
+    from raftkv.raft import Entry
+    from raftkv.state.apply.alarms import Alarms
+    from raftkv.state.apply.auth_changes import AuthChange
+    from raftkv.state.apply.responder import Responder
+    from raftkv.state.apply.versions import Versions
+    from raftkv.state.apply.work import WorkBudget
+    from raftkv.state.auth import AuthStore
+    from raftkv.state.lease import Lessor
+    from raftkv.state.membership import Members
+    from raftkv.state.mvcc import Store, Writer
+    from raftkv.storage.backend import Backend, WriteTxn
+
+_REJECTED_WHEN_CORRUPT: Final = frozenset(
+    {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.COMPACT, Kind.LEASE_GRANT, Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE}
+)
+_USERS_ONLY: Final = AUTH_CHANGES | {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_GRANT, Kind.LEASE_REVOKE}
+"""Rejected without a user while authentication is enabled. A client may have proposed such a request just before it was
+enabled. Kinds that members also propose, without a user, stay allowed."""
+
+_AS_USER: Final = Kind.AS_USER.value
+_parse_put: Final = rpc_pb2.PutRequest.FromString
+
+
+class Scope:
+    """Where the requests of one entry are applied. For a long entry, `store` is a fork and `txn` is hidden."""
+
+    __slots__ = ("budget", "entry", "responder", "store", "txn", "writer")
+
+    def __init__(
+        self, entry: Entry, store: Store, txn: WriteTxn, writer: Writer, responder: Responder, budget: WorkBudget
+    ) -> None:
+        self.entry: Final = entry
+        self.store: Final = store
+        self.txn: Final = txn
+        self.writer: Final = writer
+        self.responder: Final = responder
+        self.budget: Final = budget
+
+    def charge_interval(self, key: bytes, range_end: bytes, *, with_values: bool) -> None:
+        self.budget.charge(interval_work(self.store, self.txn, key, range_end, with_values=with_values))
+
+    def charge_compare(self, compare: rpc_pb2.Compare, value_bytes: int) -> None:
+        if compare.range_end:
+            self.charge_interval(compare.key, compare.range_end, with_values=transactions.needs_value(compare))
+        else:
+            self.budget.charge(value_bytes // BYTES_PER_KEY)
+
+    def charge_kept_value(self, key: bytes) -> None:
+        """A put with `ignore_value` has a few bytes, but its event holds the whole value."""
+        state = self.writer.get(key)
+        if state is not None:
+            self.budget.charge(len(state.value) // BYTES_PER_KEY)
+
+
+class Handlers:
+    def __init__(
+        self, backend: Backend, lessor: Lessor, members: Members, alarms: Alarms, auth: AuthStore, versions: Versions
+    ) -> None:
+        self._backend = backend
+        self._lessor = lessor
+        self._members = members
+        self._alarms = alarms
+        self._auth = auth
+        self._versions = versions
+        self._short: dict[int, Callable[[Scope, bytes], Response]] = {
+            Kind.PUT: self._put,
+            Kind.COMPACT: self._compact,
+            Kind.LEASE_GRANT: self._lease_grant,
+            Kind.LEASE_CHECKPOINT: self._lease_checkpoint,
+            Kind.ALARM: self._alarm,
+            Kind.PUBLISH: self._publish,
+            Kind.CLUSTER_VERSION: self._set_cluster_version,
+            Kind.MEMBER_UPDATE: self._update_member,
+            Kind.AUTHENTICATE: self._authenticate,
+        }
+        for kind, change in CHANGES.items():
+            self._short[kind] = partial(self._change_auth, change)
+        self._long: dict[int, Callable[[Scope, bytes], Steps[Response]]] = {
+            Kind.DELETE_RANGE: self._delete_range,
+            Kind.TXN: self._txn,
+            Kind.LEASE_REVOKE: self._lease_revoke,
+            Kind.LEASE_EXPIRE: self._lease_expire,
+        }
+
+    def apply(self, scope: Scope, kind: int, message: bytes) -> Steps[Response]:
+        """Apply one request. Raises its rejection or OverBudget, and has changed nothing then; or ResponseTooLarge.
+
+        Alarms are checked before permissions, as in etcd 3.6."""
+        identity = None
+        if kind == _AS_USER:
+            identity, kind, message = decode_as_user(message)
+        if self._alarms.any_active:
+            self._check_alarms(kind, message)
+        if self._auth.enabled:
+            if identity is not None:
+                check_access(Caller(identity, self._auth, self._lessor, scope.txn), kind, message)
+            elif kind in _USERS_ONLY:
+                raise UserEmpty
+        scope.writer.begin()
+        if kind in self._short:
+            return self._short[kind](scope, message)
+        if kind in self._long:
+            return (yield from self._long[kind](scope, message))
+        raise MalformedEntry(f"entry {scope.entry.index} has a request of unknown kind {kind}: upgrade this raftkv")
+
+    def _check_alarms(self, kind: int, message: bytes) -> None:
+        if kind in _REJECTED_WHEN_CORRUPT and self._alarms.active(CORRUPT):
+            raise CorruptAlarm
+        if self._alarms.active(NOSPACE) and _needs_quota(kind, message):
+            raise NoSpaceAlarm
+
+    def settle(self, scope: Scope) -> None:
+        """Write what the writer has buffered, so that its buffers stay small during a long request."""
+        self._move_leases(scope)
+        scope.writer.finish()
+
+    # --- keys ---------------------------------------------------------------------------------------------------------
+
+    def _put(self, scope: Scope, message: bytes) -> Response:
+        request = _parse_put(message)
+        if request.lease and request.lease not in self._lessor:
+            raise LeaseNotFound
+        if request.ignore_value:
+            scope.charge_kept_value(request.key)
+        return self._respond(scope, transactions.put(scope.writer, request, scope.responder))
+
+    def _delete_range(self, scope: Scope, message: bytes) -> Steps[Response]:
+        request = rpc_pb2.DeleteRangeRequest.FromString(message)
+        self._prepare_delete(scope, request)
+        body = yield from transactions.delete(scope.writer, request, scope.responder, partial(self.settle, scope))
+        return self._respond(scope, body)
+
+    def _txn(self, scope: Scope, message: bytes) -> Steps[Response]:
+        writer = scope.writer
+        choice = yield from transactions.choose(writer, rpc_pb2.TxnRequest.FromString(message), scope.charge_compare)
+        operations = transactions.operations(choice)
+        transactions.check(writer, scope.store, self._lessor, operations)
+        self._prepare_operations(scope, operations)
+        if len(operations) > 1:
+            scope.store.transactions += 1
+        body = yield from transactions.run(writer, choice, scope.responder, partial(self.settle, scope))
+        return self._respond(scope, body)
+
+    def _prepare_operations(self, scope: Scope, operations: list[transactions.Operation]) -> None:
+        """Charge their work, and reserve disk space: the reservation for the entry counts a transaction as one key."""
+        if len(operations) > 1:
+            self._backend.reserve_more(PAGES_PER_REQUEST * (len(operations) - 1))
+        for each in operations:
+            if isinstance(each, rpc_pb2.PutRequest):
+                if each.ignore_value:
+                    scope.charge_kept_value(each.key)
+            elif isinstance(each, rpc_pb2.DeleteRangeRequest):
+                self._prepare_delete(scope, each)
+            elif each.range_end and scope.responder.is_building:
+                scope.charge_interval(each.key, each.range_end, with_values=not (each.keys_only or each.count_only))
+
+    def _prepare_delete(self, scope: Scope, request: rpc_pb2.DeleteRangeRequest) -> None:
+        """The same for the keys of an interval. Running out of disk space in the middle would kill the process."""
+        key, range_end = request.key, request.range_end
+        if range_end:
+            scope.charge_interval(key, range_end, with_values=request.prev_kv and scope.responder.is_building)
+            self._backend.reserve_more(PAGES_PER_REQUEST * scope.store.most_keys(key, range_end))
+
+    def _respond(self, scope: Scope, body: bytes) -> Response:
+        """End a put, delete or transaction. Raises ResponseTooLarge."""
+        if scope.writer.lease_moves:
+            self._move_leases(scope)
+        return scope.responder.respond(scope.writer.end(), body)
+
+    def _move_leases(self, scope: Scope) -> None:
+        moves = scope.writer.lease_moves
+        attached_bytes = sum([len(key) for key, _, lease in moves if lease])
+        if attached_bytes:
+            reserve_bytes(self._backend, attached_bytes)
+        self._lessor.move(scope.txn, moves)
+        moves.clear()
+
+    def _compact(self, scope: Scope, message: bytes) -> Response:
+        scope.store.schedule_compaction(scope.txn, rpc_pb2.CompactionRequest.FromString(message).revision)
+        return Response(scope.writer.end())
+
+    # --- leases -------------------------------------------------------------------------------------------------------
+
+    def _lease_grant(self, scope: Scope, message: bytes) -> Response:
+        request = rpc_pb2.LeaseGrantRequest.FromString(message)
+        ttl_s = self._lessor.grant(scope.txn, request.ID, request.TTL)
+        return Response(scope.writer.end(), lease_grant_body(request.ID, ttl_s))
+
+    def _lease_revoke(self, scope: Scope, message: bytes) -> Steps[Response]:
+        return self._delete_lease(scope, rpc_pb2.LeaseRevokeRequest.FromString(message).ID)
+
+    def _lease_expire(self, scope: Scope, message: bytes) -> Steps[Response]:
+        expiry = peer_pb2.LeaseExpiry.FromString(message)
+        _check_term(scope.entry, expiry.term)
+        return self._delete_lease(scope, expiry.ID)
+
+    def _delete_lease(self, scope: Scope, lease_id: int) -> Steps[Response]:
+        """Delete the lease and all its keys, in key order and in one revision."""
+        writer, limit, count = scope.writer, scope.budget.limit, 0
+        if limit is not None:
+            scope.budget.charge(self._lessor.count_keys(scope.txn, lease_id, limit + 1))
+        for keys in self._lessor.revoke_in_steps(scope.txn, lease_id):
+            count += len(keys)
+            self._backend.reserve_more(PAGES_PER_REQUEST * len(keys))
+            writer.delete_keys(keys)
+            writer.lease_moves.clear()  # the lease itself is removed, so its keys need not be detached
+            writer.finish()
+            yield
+        if count > 1:
+            scope.store.transactions += 1
+        return Response(writer.end())
+
+    def _lease_checkpoint(self, scope: Scope, message: bytes) -> Response:
+        """Leases that no longer exist are skipped. The leader's time marks travel in this request too."""
+        request = peer_pb2.LeaseCheckpoints.FromString(message)
+        _check_term(scope.entry, request.term)
+        self._backend.reserve_more(PAGES_PER_REQUEST * len(request.leases))
+        for lease in request.leases:
+            if lease.ID in self._lessor:
+                self._lessor.checkpoint(scope.txn, lease.ID, lease.remaining_s)
+        if request.time_s:
+            self._mark_time(scope, request)
+        return Response(scope.writer.end())
+
+    def _mark_time(self, scope: Scope, request: peer_pb2.LeaseCheckpoints) -> None:
+        try:
+            self._backend.reserve_more(times.MOST_PAGES)
+        except NoSpaceError:
+            if request.replaces_later_times:
+                raise
+            return  # the next mark comes a second later; this is no reason for a member to stop
+        store = scope.store
+        times.mark(
+            scope.txn,
+            store.tables,
+            store.current_revision + 1,
+            request.time_s,
+            store.compacted_revision,
+            replaces_later=request.replaces_later_times,
+        )
+
+    # --- the cluster --------------------------------------------------------------------------------------------------
+
+    def _alarm(self, scope: Scope, message: bytes) -> Response:
+        request = rpc_pb2.AlarmRequest.FromString(message)
+        if request.action == rpc_pb2.AlarmRequest.ACTIVATE:
+            by_hand = not peer_pb2.AlarmOrigin.FromString(message).by_member
+            alarms = self._alarms.activate(scope.txn, request.memberID, request.alarm, by_hand=by_hand)
+        elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
+            alarms = self._alarms.deactivate(scope.txn, request.memberID, request.alarm)
+        else:
+            alarms = self._alarms.active(request.alarm)
+        members = [rpc_pb2.AlarmMember(memberID=member, alarm=cast("Any", kind)) for member, kind in alarms]
+        return Response(scope.writer.end(), rpc_pb2.AlarmResponse(alarms=members).SerializeToString())
+
+    def _publish(self, scope: Scope, message: bytes) -> Response:
+        member = peer_pb2.MemberRecord.FromString(message)
+        self._members.publish(scope.txn, member.ID, member.name, member.clientURLs, member.data_id)
+        return Response(scope.writer.end())
+
+    def _update_member(self, scope: Scope, message: bytes) -> Response:
+        request = rpc_pb2.MemberUpdateRequest.FromString(message)
+        self._members.update(scope.txn, request.ID, request.peerURLs)
+        return Response(scope.writer.end(), members_body(self._members))
+
+    def _set_cluster_version(self, scope: Scope, message: bytes) -> Response:
+        self._versions.set(scope.txn, scope.store, message)
+        return Response(scope.writer.end())
+
+    # --- users and roles ----------------------------------------------------------------------------------------------
+
+    def _change_auth(self, change: AuthChange, scope: Scope, message: bytes) -> Response:
+        change(self._auth, scope.txn, message)
+        return Response(scope.writer.end())
+
+    def _authenticate(self, scope: Scope, message: bytes) -> Response:
+        request = peer_pb2.Authentication.FromString(message)
+        token = self._auth.authenticated(request.name, request.auth_revision, request.nonce, scope.entry.index)
+        return Response(scope.writer.end(), rpc_pb2.AuthenticateResponse(token=token).SerializeToString())
+
+
+def _needs_quota(kind: int, message: bytes) -> bool:
+    if kind == Kind.TXN:
+        return txn_cost(rpc_pb2.TxnRequest.FromString(message)) > 0
+    return kind in (Kind.PUT, Kind.LEASE_GRANT)
+
+
+def _check_term(entry: Entry, proposed_in: int) -> None:
+    """A leader that was suspended may consider leases expired that its successor has renewed. So what it proposes about
+    leases is rejected if it reaches the log in a later term."""
+    if proposed_in != entry.term:
+        raise NotPrimaryLessor

@@ -1,0 +1,147 @@
+"""Applies a membership change: a ConfChange of Raft that has a MemberChange as its context.
+
+Raft must know which members vote; `raftkv.state.membership` keeps their names and URLs. One entry changes both in one
+transaction. If either part is impossible, the whole change is refused, and nothing has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import BadConfChange, ConfChange, ConfChangeSingle, ConfChangeType, decode_conf_change
+from raftkv.raft.confchange import apply_change
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.membership import ImpossibleChange, Member, Members, TooManyLearners
+
+if TYPE_CHECKING:
+    from raftkv.raft import ConfState
+    from raftkv.storage.backend import WriteTxn
+
+MemberChange = peer_pb2.MemberChange
+
+
+class _Operation(NamedTuple):
+    """What an operation does in Raft's configuration, and in the list of members."""
+
+    type: ConfChangeType
+    check: Callable[[Members, Member], None]
+    """Raises the errors that `run` would raise."""
+    run: Callable[[Members, WriteTxn, Member], None]
+
+
+_ADDITIONS: Final = (MemberChange.ADD, MemberChange.ADD_LEARNER)
+
+_OPERATIONS: Final[dict[int, _Operation]] = {
+    MemberChange.ADD: _Operation(
+        ConfChangeType.ADD_VOTER,
+        lambda members, member: members.check_add(member),
+        lambda members, txn, member: members.add(txn, member),
+    ),
+    MemberChange.ADD_LEARNER: _Operation(
+        ConfChangeType.ADD_LEARNER,
+        lambda members, member: members.check_add(member),
+        lambda members, txn, member: members.add(txn, member),
+    ),
+    MemberChange.REMOVE: _Operation(
+        ConfChangeType.REMOVE,
+        lambda members, member: members.check_remove(member.id),
+        lambda members, txn, member: members.remove(txn, member.id),
+    ),
+    MemberChange.PROMOTE: _Operation(
+        ConfChangeType.ADD_VOTER,
+        lambda members, member: members.check_promote(member.id),
+        lambda members, txn, member: members.promote(txn, member.id),
+    ),
+}
+
+
+def encode_member_change(
+    proposer: int,
+    number: int,
+    operation: MemberChange.Operation.ValueType,
+    member_id: int,
+    peer_urls: Iterable[str] = (),
+    max_learners: int = 0,
+) -> ConfChange:
+    """The change to propose. Its result is in the `Applied` with this proposer and number.
+
+    operation: MemberChange.ADD, ADD_LEARNER, REMOVE or PROMOTE; the first two need peer URLs. max_learners: the limit
+    for ADD_LEARNER, or 0 for none.
+    """
+    member = peer_pb2.MemberRecord(
+        ID=member_id, peerURLs=sorted(peer_urls), isLearner=operation == MemberChange.ADD_LEARNER
+    )
+    context = MemberChange(
+        proposer=proposer, number=number, operation=operation, member=member, max_learners=max_learners
+    )
+    single = ConfChangeSingle(_OPERATIONS[operation].type, member_id)
+    return ConfChange((single,), context=context.SerializeToString())
+
+
+def decode_member_change(data: bytes) -> tuple[ConfChange, MemberChange]:
+    """Decode an entry's data. A change that leaves a joint configuration comes from Raft and has no operation.
+
+    Raises MalformedEntry if the data is not a change, or if its two parts do not match.
+    """
+    try:
+        change = decode_conf_change(data)
+        request = MemberChange.FromString(change.context)
+    except (BadConfChange, DecodeError) as damage:
+        raise MalformedEntry(f"a membership change of {len(data)} bytes cannot be read") from damage
+    if change == ConfChange():
+        return change, request
+    operation = _OPERATIONS.get(request.operation)
+    if operation is None:
+        raise MalformedEntry(f"a membership change has the unknown operation {request.operation}: upgrade this raftkv")
+    # Raft ignores a change of member 0, but the list of members would still get a new one.
+    adds_zero = request.operation in _ADDITIONS and not request.member.ID
+    if adds_zero or change.changes != (ConfChangeSingle(operation.type, request.member.ID),):
+        raise MalformedEntry(
+            f"a membership change contradicts itself: {list(change.changes)} for Raft, but operation "
+            f"{request.operation} on member {request.member.ID:x} for the member list"
+        )
+    return change, request
+
+
+def leave_joint(conf_state: ConfState) -> ConfState:
+    """The configuration after a joint one. Raises ImpossibleChange, for instance if it was left already."""
+    return _next_conf_state(conf_state, ConfChange())
+
+
+def change_members(
+    txn: WriteTxn, members: Members, conf_state: ConfState, change: ConfChange, request: MemberChange
+) -> tuple[ConfState, bytes]:
+    """Apply a decoded change. Returns the new configuration of Raft, and the response body without its header.
+
+    Raises MembershipError, and changes nothing then. ImpossibleChange is one of them: Raft cannot make the change.
+    """
+    operation = _OPERATIONS[request.operation]
+    is_learner = request.operation == MemberChange.ADD_LEARNER
+    member = Member(request.member.ID, tuple(request.member.peerURLs), is_learner=is_learner)
+    operation.check(members, member)
+    if is_learner and request.max_learners and sum(each.is_learner for each in members) >= request.max_learners:
+        raise TooManyLearners
+    after = _next_conf_state(conf_state, change)
+    operation.run(members, txn, member)
+    if request.operation not in _ADDITIONS:
+        return after, members_body(members)
+    newcomer = members.get(member.id)
+    assert newcomer is not None
+    response = rpc_pb2.MemberAddResponse(member=newcomer.to_message(), members=[each.to_message() for each in members])
+    return after, response.SerializeToString()
+
+
+def members_body(members: Members) -> bytes:
+    """The list of members as field 2. Only the response to an addition has it in another field."""
+    return rpc_pb2.MemberListResponse(members=[each.to_message() for each in members]).SerializeToString()
+
+
+def _next_conf_state(conf_state: ConfState, change: ConfChange) -> ConfState:
+    try:
+        return apply_change(conf_state, change)
+    except BadConfChange as impossible:
+        raise ImpossibleChange(str(impossible)) from impossible

@@ -1,0 +1,149 @@
+"""A transaction that only reads. It needs no log entry, and reads one snapshot in short steps.
+
+The caller must validate the request, and adds the header of the response.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb.responses import SUCCEEDED, range_op_head
+from raftkv.state.apply.responder import UNLIMITED
+from raftkv.state.apply.txn import Snapshot, choose
+from raftkv.state.mvcc import MvccError, RangeQuery, RangeScan
+from raftkv.state.mvcc.scan import SLICE_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from raftkv.pb import rpc_pb2
+    from raftkv.state.mvcc import Store
+    from raftkv.steps import Steps
+    from raftkv.storage.backend import ReadTxn
+
+MAX_WALKS: Final = 8
+"""Most ranges that one step reads, not counting single keys."""
+
+
+class TooManyRanges(Exception):
+    """The ranges read so far exceed the limit, and more would follow."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        super().__init__(limit_bytes)
+        self.limit_bytes = limit_bytes
+
+
+class ReadOnlyTxn:
+    """Used like a RangeScan: run `steps()`, then call `pieces()`. It reads the state in which it was created."""
+
+    __slots__ = (
+        "_branches",
+        "_done_bytes",
+        "_max_bytes",
+        "_request",
+        "_responses",
+        "_revision",
+        "_scan",
+        "_step_end_bytes",
+        "_store",
+        "_succeeded",
+        "_view",
+        "_walks",
+        "is_done",
+    )
+
+    is_joined: Final = True
+    """`pieces` returns at once, without more work."""
+
+    def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest, max_bytes: int = UNLIMITED) -> None:
+        """`max_bytes`: no further range begins beyond it. The last one may have any size, like a Range."""
+        self._max_bytes = max_bytes
+        self._store = store
+        self._request = request
+        self._view = Snapshot(store, txn)
+        self._succeeded = False
+        self._revision = store.current_revision
+        # Create all scans now: each one is planned for the current state.
+        self._branches = (self._plan(request.failure), self._plan(request.success))
+        self._scan: RangeScan | None = None
+        """The range that is being read."""
+        self._responses: list[list[bytes]] = []
+        """For each complete range, the pieces of its RangeResponse after the header."""
+        self._done_bytes = 0
+        """Their size."""
+        self._walks, self._step_end_bytes = 0, SLICE_BYTES
+        """The step ends at MAX_WALKS, or when the responses have this size."""
+        self.is_done = False
+
+    def _plan(self, branch: Iterable[rpc_pb2.RequestOp]) -> list[RangeScan] | MvccError:
+        """The scans of a branch, or why it cannot run."""
+        store, txn = self._store, self._view.txn
+        queries = [RangeQuery.from_request(op.request_range) for op in branch]
+        try:
+            return [RangeScan(store, txn, query, store.current_revision) for query in queries]
+        except MvccError as refusal:
+            return refusal
+
+    @property
+    def txn(self) -> ReadTxn:
+        """May be replaced between steps by another transaction on the same snapshot."""
+        return self._view.txn
+
+    @txn.setter
+    def txn(self, txn: ReadTxn) -> None:
+        self._view.txn = txn
+
+    @property
+    def held_bytes(self) -> int:
+        """Memory that the results take so far."""
+        return self._done_bytes + (0 if self._scan is None else self._scan.held_bytes)
+
+    @property
+    def expected_bytes(self) -> int:
+        """Memory that the results may take in the end, without the ranges that have not begun."""
+        return self._done_bytes + (0 if self._scan is None else self._scan.expected_bytes)
+
+    def steps(self) -> Steps[None]:
+        """Raises CompactedError or FutureRevisionError if the branch that runs reads such a revision, and
+        TooManyRanges, but not in the first step."""
+        choice = yield from choose(self._view, self._request)
+        self._succeeded = choice.succeeded
+        scans = self._branches[choice.succeeded]
+        if isinstance(scans, MvccError):
+            raise scans
+        self._store.ranges += len(scans)
+        for scan in scans:
+            if self._walks == MAX_WALKS or self._done_bytes > self._step_end_bytes:
+                yield from self._end_step()
+            self._scan, scan.txn = scan, self.txn
+            for _ in scan.steps():
+                yield from self._end_step()
+                scan.txn = self.txn
+            pieces = []
+            for piece in scan.pieces():
+                pieces.append(piece)
+                if not scan.is_joined:
+                    yield from self._end_step()
+            self._scan = None
+            self._responses.append(pieces)
+            self._done_bytes += sum(map(len, pieces))
+            self._walks += not scan.query.point
+        self.is_done = True
+
+    def _end_step(self) -> Steps[None]:
+        yield
+        if self._done_bytes > self._max_bytes:
+            raise TooManyRanges(self._max_bytes)
+        self._walks, self._step_end_bytes = 0, self.held_bytes + SLICE_BYTES
+
+    def pieces(self) -> Iterator[bytes]:
+        """The body of the TxnResponse, without its header."""
+        assert self.is_done
+        if len(self._responses) > 1:
+            self._store.transactions += 1
+        if self._succeeded:
+            yield SUCCEEDED
+        for pieces in self._responses:
+            yield range_op_head(self._revision, sum(map(len, pieces)))
+            yield from pieces

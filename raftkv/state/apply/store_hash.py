@@ -1,0 +1,86 @@
+"""Maintenance.Hash: one checksum of the whole store, for tests.
+
+It is the CRC-32C of all tables in a fixed order, each with its name. It leaves out what can differ between members that
+applied the same entries: the last index, versions, and ids of the member. It also leaves out what follows from the
+rest: the tables history, blocks and lease_keys. Keys and values are hashed as users know them, not as they are divided
+or compressed in the tables.
+
+Members with the same entries have the same checksum, once they have finished their compactions. Each member deletes
+compacted revisions at its own pace, and they count until then. So wait for that, or compare HashKV.
+
+The hash is computed in short steps on one snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import google_crc32c
+
+from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.records import HEADER_BYTES, is_live
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.storage.backend import Meta
+from raftkv.storage.backend.schema import REVISION_BYTES, U64
+
+if TYPE_CHECKING:
+    from raftkv.steps import Steps
+    from raftkv.storage.backend import ReadTxn, Tables
+
+SLICE_RECORDS: Final = 2000
+"""Most records per step. They take a few milliseconds."""
+SLICE_BYTES: Final = 4 << 20
+"""Most bytes per step. The last record may exceed it."""
+
+_WHOLE_TABLES: Final = ("leases", "auth_users", "auth_roles", "members", "members_removed")
+"""Hashed as they are on disk."""
+_META: Final = (
+    Meta.AUTH_ENABLED,
+    Meta.AUTH_REVISION,
+    Meta.CLUSTER_ID,
+    Meta.CLUSTER_VERSION,
+    Meta.COMPACT_SCHEDULED,
+    Meta.CONF_STATE,
+    Meta.DOWNGRADE,
+    Meta.LIVE_KEYS,
+)
+"""Records of the table `meta` that log entries have set."""
+
+
+def hash_store(txn: ReadTxn, tables: Tables) -> Steps[int]:
+    """`txn`: a pinned snapshot."""
+    crc, records_left, bytes_left = 0, SLICE_RECORDS, SLICE_BYTES
+    for record in _records(txn, tables):
+        crc = google_crc32c.extend(crc, record)
+        records_left -= 1
+        bytes_left -= len(record)
+        if records_left <= 0 or bytes_left <= 0:
+            yield
+            records_left, bytes_left = SLICE_RECORDS, SLICE_BYTES
+    return crc
+
+
+def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:
+    yield from _with_lengths("current", _newest(txn, tables))
+    yield from _with_lengths("events", ((key, unpack(stored)) for key, stored in txn.cursor(tables.events)))
+    for name in _WHOLE_TABLES:
+        yield from _with_lengths(name, txn.cursor(getattr(tables, name)))
+    # Without their origin, which members of the first release do not store.
+    yield from _with_lengths("alarms", ((key, b"") for key, _ in txn.cursor(tables.alarms)))
+    meta = ((key, txn.get(key, b"", tables.meta)) for key in _META)
+    yield from _with_lengths("meta", meta)
+
+
+def _newest(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
+    """The table `current` with the values, which only the first release stores there."""
+    for key, record in walk(txn, tables, b"\x00", None):
+        stored = txn.get(record[:REVISION_BYTES], b"", tables.events) if is_live(record) else b""
+        yield key, record[:HEADER_BYTES] + unpack(stored)
+
+
+def _with_lengths(name: str, items: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """Each key and value has its length before it, so that different records never give the same bytes."""
+    yield name.encode()
+    for key, value in items:
+        yield U64.pack(len(key)) + key + U64.pack(len(value)) + value

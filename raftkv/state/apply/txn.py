@@ -1,0 +1,309 @@
+"""Runs transactions in three steps, each for the whole transaction with everything nested in it:
+
+1. `choose` evaluates the compares against the state before the transaction. Its result is the tree of operations that
+   will run.
+2. `check` looks for everything that could reject one of them, in the same state. So a rejected transaction has changed
+   nothing. All members check the revisions of ranges, although only one of them reads the ranges.
+3. `run` runs the operations. None of them can fail any more. Ranges see the writes before them. The `Responder` says
+   whether ranges and previous values are read at all.
+
+Whatever may read or delete many keys is a generator (see `steps`). The caller must validate the request, and adds
+the header of the response.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+
+from raftkv.pb import responses, rpc_pb2
+from raftkv.state.lease import LeaseNotFound
+from raftkv.state.mvcc import KeyNotFoundError, RangeQuery
+from raftkv.steps import Steps
+
+if TYPE_CHECKING:
+    from raftkv.state.apply.responder import Responder
+    from raftkv.state.lease import Lessor
+    from raftkv.state.mvcc import KeyState, Store, Writer
+    from raftkv.storage.backend import ReadTxn
+
+_Compare = rpc_pb2.Compare
+
+SLICE_KEYS: int = 1000
+"""Keys that compares read in one step."""
+SLICE_BYTES: int = 1 << 20
+"""Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
+
+Operation: TypeAlias = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest
+ChargeCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
+"""Called before an interval is compared, and with its size after a single value was read. May raise an error."""
+Settle: TypeAlias = Callable[[], None]
+"""Called after each step of a delete."""
+
+
+class View(Protocol):
+    """Reads the state before the transaction, or within it."""
+
+    def get(self, key: bytes, *, with_value: bool = True) -> KeyState | None:
+        """A key, or None if it does not exist."""
+
+    def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
+        """The existing keys of a range in order."""
+
+
+class Snapshot:
+    """The View of a read transaction of the database."""
+
+    __slots__ = ("_store", "txn")
+
+    def __init__(self, store: Store, txn: ReadTxn) -> None:
+        self._store = store
+        self.txn = txn
+
+    def get(self, key: bytes, *, with_value: bool = True) -> KeyState | None:
+        return self._store.get(self.txn, key, with_value=with_value)
+
+    def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
+        return self._store.states(self.txn, key, range_end, with_value=with_value)
+
+
+class Choice:
+    """The branch that runs."""
+
+    __slots__ = ("branch", "succeeded")
+
+    def __init__(self, succeeded: bool, branch: list[Operation | Choice]) -> None:
+        self.succeeded: Final = succeeded
+        self.branch: Final = branch
+
+
+def choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None = None) -> Steps[Choice]:
+    return _choose(view, txn, charge, _StepSize())
+
+
+def _choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None, step: _StepSize) -> Steps[Choice]:
+    succeeded = True
+    for compare in txn.compare:
+        succeeded = yield from _holds(view, compare, charge, step)
+        if not succeeded:
+            break
+    branch: list[Operation | Choice] = []
+    for op in txn.success if succeeded else txn.failure:
+        field = op.WhichOneof("request")
+        assert field is not None, "validation rejects an empty operation"
+        if field == "request_txn":
+            nested = yield from _choose(view, op.request_txn, charge, step)
+            branch.append(nested)
+        else:
+            branch.append(getattr(op, field))
+    return Choice(succeeded, branch)
+
+
+def operations(choice: Choice) -> list[Operation]:
+    """All operations in the order in which they will run, with those of nested transactions."""
+    flat: list[Operation] = []
+    for each in choice.branch:
+        if isinstance(each, Choice):
+            flat += operations(each)
+        else:
+            flat.append(each)
+    return flat
+
+
+def check(view: View, store: Store, lessor: Lessor, chosen: list[Operation]) -> None:
+    """Raises KeyNotFoundError, LeaseNotFound, CompactedError or FutureRevisionError, whichever comes first.
+
+    A negative revision means the current one, as in a Range request. (In a transaction, etcd may respond that it is
+    compacted.)"""
+    deleted_from: bytes | None = None
+    for each in chosen:
+        if isinstance(each, rpc_pb2.PutRequest):
+            _check_put(view, lessor, each, deleted_from, lease_first=not store.follows_36)
+        elif isinstance(each, rpc_pb2.RangeRequest):
+            store.check_readable(each.revision)
+        elif each.range_end == b"\x00" and (deleted_from is None or each.key < deleted_from):
+            deleted_from = each.key
+
+
+def _check_put(
+    view: View,
+    lessor: Lessor,
+    put: rpc_pb2.PutRequest,
+    deleted_from: bytes | None,
+    *,
+    lease_first: bool,
+) -> None:
+    """deleted_from: an earlier operation deletes all keys from this one on. A put cannot keep the value or lease of a
+    deleted key. Validation refuses such transactions, except when the deletion has no end. etcd 3.5 crashes then.
+
+    lease_first: check the lease before the key, as in a Put request. etcd 3.6 checks the key first."""
+    has_no_lease = put.lease and put.lease not in lessor
+    if has_no_lease and lease_first:
+        raise LeaseNotFound
+    if put.ignore_value or put.ignore_lease:
+        key = put.key
+        if view.get(key, with_value=False) is None or (deleted_from is not None and key >= deleted_from):
+            raise KeyNotFoundError
+    if has_no_lease:
+        raise LeaseNotFound
+
+
+# --- compares ---------------------------------------------------------------------------------------------------------
+
+
+class _StepSize:
+    """Counts what all compares of a transaction have read since the last yield: many short ones take long too."""
+
+    __slots__ = ("_keys", "_read_bytes")
+
+    def __init__(self) -> None:
+        self._keys = self._read_bytes = 0
+
+    def is_full_after(self, state: KeyState | None) -> bool:
+        self._keys += 1
+        self._read_bytes += 0 if state is None else len(state.value)
+        if self._keys < SLICE_KEYS and self._read_bytes < SLICE_BYTES:
+            return False
+        self._keys = self._read_bytes = 0
+        return True
+
+
+def _holds(view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, step: _StepSize) -> Steps[bool]:
+    """Each step seeks its first key again, because the view may read from another transaction by then."""
+    with_value = needs_value(compare)
+    if not compare.range_end:
+        found = view.get(compare.key, with_value=with_value)
+        if charge is not None and with_value and found is not None:
+            charge(compare, len(found.value))
+        if step.is_full_after(found):
+            yield
+        return _compare_key(compare, found)
+    if charge is not None:
+        charge(compare, 0)
+    start, any_key, holds = compare.key, False, True
+    while holds:
+        for state in view.states(start, compare.range_end, with_value=with_value):
+            any_key, holds = True, _compare_key(compare, state)
+            if step.is_full_after(state):
+                start = state.key + b"\x00"
+                break
+            if not holds:
+                return False
+        else:
+            if step.is_full_after(None):  # the interval may have had tombstones only
+                yield
+            return any_key or _compare_key(compare, None)
+        yield
+    return False
+
+
+def needs_value(compare: rpc_pb2.Compare) -> bool:
+    return compare.target == _Compare.VALUE
+
+
+def _compare_key(compare: rpc_pb2.Compare, record: KeyState | None) -> bool:
+    """The result for one key. `record` None: for a missing key, and so for an interval without keys."""
+    if compare.target == _Compare.VALUE:
+        # For a missing key, every comparison of the value is false, even NOT_EQUAL.
+        return record is not None and _compare_values(compare.result, record.value, compare.value)
+    target = _TARGETS.get(compare.target)
+    if target is None:
+        return _compare_values(compare.result, 0, 0)
+    held, given = target
+    # For a missing key, all numbers are 0.
+    return _compare_values(compare.result, held(record) if record is not None else 0, given(compare))
+
+
+_TARGETS: Final[dict[int, tuple[Callable[[Any], int], Callable[[Any], int]]]] = {
+    _Compare.VERSION: (operator.attrgetter("version"), operator.attrgetter("version")),
+    _Compare.CREATE: (operator.attrgetter("create"), operator.attrgetter("create_revision")),
+    _Compare.MOD: (operator.attrgetter("mod"), operator.attrgetter("mod_revision")),
+    _Compare.LEASE: (operator.attrgetter("lease"), operator.attrgetter("lease")),
+}
+
+_RESULTS: Final[dict[int, Callable[[Any, Any], bool]]] = {
+    _Compare.EQUAL: operator.eq,
+    _Compare.GREATER: operator.gt,
+    _Compare.LESS: operator.lt,
+    _Compare.NOT_EQUAL: operator.ne,
+}
+
+
+def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
+    test = _RESULTS.get(result)
+    return True if test is None else test(held, given)  # like etcd, an unknown comparison is true
+
+
+# --- running ----------------------------------------------------------------------------------------------------------
+
+
+def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) -> Steps[bytes]:
+    """Run the chosen operations. Returns the body of the TxnResponse, without its header."""
+    parts = [responses.SUCCEEDED] if choice.succeeded else []
+    for each in choice.branch:
+        if isinstance(each, rpc_pb2.PutRequest):
+            body = put(writer, each, responder)
+            parts += (responses.put_op_head(writer.revision, len(body)), body)
+            if each.ignore_value:  # it has copied a value of any size
+                yield
+        elif isinstance(each, rpc_pb2.RangeRequest):
+            pieces = yield from _range(writer, each, responder)
+            parts += (responses.range_op_head(writer.revision, sum(map(len, pieces))), *pieces)
+        elif isinstance(each, rpc_pb2.DeleteRangeRequest):
+            body = yield from delete(writer, each, responder, settle)
+            parts += (responses.delete_op_head(writer.revision, len(body)), body)
+        else:
+            body = yield from run(writer, each, responder, settle)
+            parts += (responses.txn_op_head(len(body)), body)
+    return b"".join(parts) if responder.is_building else b""
+
+
+def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) -> Steps[list[bytes]]:
+    if not responder.is_building:
+        return []
+    scan = writer.scan(RangeQuery.from_request(request))
+    for _ in scan.steps():
+        if not responder.fits(scan.held_bytes):
+            break
+        yield
+    if request.range_end:  # also after a short one: a transaction may have thousands
+        yield
+    return list(scan.pieces()) if responder.take(scan.held_bytes) else []
+
+
+def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
+    """Write a key. Returns the body of the PutResponse: the previous KeyValue, if requested."""
+    prev = writer.put_with(
+        request.key,
+        None if request.ignore_value else request.value,
+        None if request.ignore_lease else request.lease,
+    )
+    return _previous(writer, prev, responder) if prev is not None and request.prev_kv else b""
+
+
+def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, settle: Settle) -> Steps[bytes]:
+    """Delete a key or an interval. Returns the body of the DeleteRangeResponse: the count and, if requested, the
+    deleted KeyValues."""
+    count, read_bytes = 0, 0
+    prev_kvs: list[bytes] = []
+    for deleted in writer.delete_in_steps(request.key, request.range_end):
+        count += len(deleted)
+        if request.range_end:
+            settle()
+            yield
+        for revision in deleted if request.prev_kv and responder.is_building else ():
+            frame = _previous(writer, revision, responder)
+            prev_kvs.append(responses.as_prev_kv(frame))
+            read_bytes += len(frame)
+            if read_bytes >= SLICE_BYTES:
+                read_bytes = 0
+                yield
+    return responses.delete_body(count, prev_kvs) if responder.is_building else b""
+
+
+def _previous(writer: Writer, revision: bytes, responder: Responder) -> bytes:
+    if not responder.is_building:
+        return b""
+    frame = writer.frame(revision)
+    return frame if responder.take(len(frame)) else b""

@@ -1,0 +1,95 @@
+"""Estimates how much of the store a request reads. The unit of work is one key; values count as further keys."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftkv.state.apply.txn import needs_value
+from raftkv.state.mvcc import RangeQuery
+
+if TYPE_CHECKING:
+    from raftkv.pb import rpc_pb2
+    from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import ReadTxn
+
+BYTES_PER_KEY: Final = 2048
+"""Reading so many bytes of values takes at most as long as processing a key."""
+
+MAX_TXN_WORK: Final = 10_000_000
+MAX_TXN_PASSES: Final = 4
+"""A transaction may scan the whole store so many times, and MAX_TXN_WORK keys more."""
+
+_VALUE_WORK: Final = (1536 << 10) // BYTES_PER_KEY
+"""For a single value, whose size only reading it would tell: the largest with default settings."""
+_EDGE_KEYS: Final = 512
+"""A count reads the keys of the blocks at both ends of its interval."""
+
+
+class OverBudget(Exception):
+    """The request must wait for the next call of `apply`, or be applied in steps. It has not changed anything yet."""
+
+
+class WorkBudget:
+    """Limits how long one call of `apply` blocks the event loop."""
+
+    __slots__ = ("limit", "used")
+
+    def __init__(self, limit: int | None) -> None:
+        self.limit: Final = limit
+        self.used = 0
+
+    def charge(self, work: int) -> None:
+        """Call this before a request changes anything. Raises OverBudget."""
+        self.used += work
+        if self.limit is not None and self.used > self.limit:
+            raise OverBudget
+
+    def check_requests(self, count: int) -> None:
+        """Raises OverBudget if an entry with so many requests is long, however short each of them is."""
+        if self.limit is not None and count > self.limit:
+            raise OverBudget
+
+
+def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> int:
+    """An upper bound of the keys in an interval. Values count by the average size of all stored events."""
+    passed = store.most_and_passed(key, range_end)[1]
+    if not with_values or not passed:
+        return passed
+    events = txn.stat(store.tables.events)
+    stored_bytes: int = events["psize"] * (events["leaf_pages"] + events["overflow_pages"])
+    return passed + passed * stored_bytes // (max(events["entries"], 1) * BYTES_PER_KEY)
+
+
+def scans_too_much(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> bool:
+    """Whether the transaction must stay out of the log. Every member evaluates its compares and walks the intervals
+    that it deletes, also in a replay. The proposer reads its ranges too. All later writes wait for that."""
+    work = _txn_work(store, txn, request)
+    if work <= MAX_TXN_WORK:
+        return False
+    return work > MAX_TXN_WORK + MAX_TXN_PASSES * interval_work(store, txn, b"\x00", b"\x00", with_values=True)
+
+
+def _txn_work(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> int:
+    """With the more expensive branch."""
+    work = 0
+    for compare in request.compare:
+        if compare.range_end:
+            work += interval_work(store, txn, compare.key, compare.range_end, with_values=needs_value(compare))
+        elif needs_value(compare):
+            work += _VALUE_WORK
+    return work + max(sum(_op_work(store, txn, op) for op in branch) for branch in (request.success, request.failure))
+
+
+def _op_work(store: Store, txn: ReadTxn, op: rpc_pb2.RequestOp) -> int:
+    field = op.WhichOneof("request")
+    if field == "request_txn":
+        return _txn_work(store, txn, op.request_txn)
+    if field == "request_delete_range" and (delete := op.request_delete_range).range_end:
+        return interval_work(store, txn, delete.key, delete.range_end, with_values=False)
+    if field == "request_range" and (read := op.request_range).range_end:
+        query = RangeQuery.from_request(read)
+        work = interval_work(store, txn, read.key, read.range_end, with_values=query.wants_value)
+        # Keys that are only counted come from the block counters. Values in the response have a limit of their own.
+        is_counted = not query.revision and (query.count_only or (query.fetch and query.filters is None))
+        return min(work, query.fetch + _EDGE_KEYS) if is_counted else work
+    return 0

@@ -1,0 +1,104 @@
+"""Writes the content of etcd's database as a store of raftkv: everything but the members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from raftkv.state.lease.ttl import granted_ttl_s
+from raftkv.state.mvcc.loader import load_history, set_revisions
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import (
+    Meta,
+    pack_alarm,
+    pack_consistent_index,
+    pack_lease,
+    pack_lease_id,
+    pack_lease_key,
+    pack_u64,
+    short_key,
+)
+from raftkv.storage.backend.snapshot.new_store import NewStore
+
+if TYPE_CHECKING:
+    from raftkv.state.etcdfiles.database import EtcdDatabase
+    from raftkv.state.mvcc.loader import HistoryItem
+
+Progress = Callable[[int, int], None]
+"""progress(bytes done, total bytes)"""
+
+_MIN_TTL_S: Final = 2
+"""etcd raises shorter TTLs when it starts, if it has the default election timeout."""
+_MOST_TIMES: Final = 8
+"""A store is never so many times as large as etcd's database."""
+_STEP_ITEMS: Final = 4096
+"""Revisions between two reports of progress."""
+
+
+def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None) -> None:
+    """Makes the file `path`. Raises DamagedError, NoSpaceError, OSError; then there is no file."""
+    store = NewStore(path, _MOST_TIMES * database.size_bytes)
+    try:
+        leases = _write_leases(store, database)
+
+        def attach(key: bytes, lease: int) -> None:
+            if lease in leases:  # etcd too keeps keys of a lease that is gone
+                entry = pack_lease_key(lease, key)
+                store.txn.put(*entry, db=store.tables.lease_keys)
+                store.note(sum(map(len, entry)))
+
+        load_history(store, _reported(database, progress), attach)
+        if progress is not None:
+            progress(database.size_bytes, database.size_bytes)
+        compacted, finished = database.compaction()
+        set_revisions(store, max(database.revision, compacted, 1), compacted, finished)
+        _write_users(store, database)
+        for alarm in database.alarms():
+            store.txn.put(pack_alarm(alarm.memberID, alarm.alarm), b"", db=store.tables.alarms)
+        index, term = database.position()
+        store.txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, term or min(index, 1)), db=store.tables.meta)
+        store.finish()
+    except SchemaError as error:
+        store.discard()
+        raise database.damaged(str(error)) from error
+    except BaseException:
+        store.discard()
+        raise
+
+
+def _reported(database: EtcdDatabase, progress: Progress | None) -> Iterator[HistoryItem]:
+    if progress is None:
+        yield from database.history()
+        return
+    for number, item in enumerate(database.history()):
+        if not number % _STEP_ITEMS:
+            read_bytes = min(database.read_bytes, database.size_bytes)
+            progress(read_bytes * 3 // 4, database.size_bytes)  # sorting and writing the keys takes the rest
+        yield item
+
+
+def _write_leases(store: NewStore, database: EtcdDatabase) -> frozenset[int]:
+    """Their ids."""
+    ids = []
+    for lease in database.leases():
+        ttl_s = granted_ttl_s(lease.TTL, _MIN_TTL_S)
+        remaining_s = lease.RemainingTTL if 0 < lease.RemainingTTL < ttl_s else 0
+        store.txn.put(pack_lease_id(lease.ID), pack_lease(ttl_s, remaining_s), db=store.tables.leases)
+        ids.append(lease.ID)
+    return frozenset(ids)
+
+
+def _write_users(store: NewStore, database: EtcdDatabase) -> None:
+    txn, tables = store.txn, store.tables
+    for user in database.users():
+        user.roles.sort()
+        txn.put(short_key(user.name), user.SerializeToString(), db=tables.auth_users)
+    for role in database.roles():
+        role.keyPermission.sort(key=lambda each: each.key)
+        txn.put(short_key(role.name), role.SerializeToString(), db=tables.auth_roles)
+    is_on, revision = database.authentication()
+    if is_on:
+        txn.put(Meta.AUTH_ENABLED, b"\x01", db=tables.meta)
+    if revision:
+        txn.put(Meta.AUTH_REVISION, pack_u64(revision), db=tables.meta)

@@ -1,0 +1,178 @@
+"""The data directory of a stopped etcd member: which files a start of etcd would use, and up to which log entry.
+
+    member/snap/db                  the database
+    member/snap/INDEX.snap.db       one that was received from another member, and is newer if etcd was stopped then
+    member/wal/                     the log, unless it has a directory of its own
+
+The directory is only read, and locked meanwhile as etcd does it, so that no etcd starts on it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final, Self
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb.etcdfiles_pb2 import ConfChange, Entry, InternalRaftRequest
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.recognition import DATABASE, LOG, has_log
+from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
+from raftkv.storage.backend.errors import DamagedError, LockedError
+from raftkv.system.paths import exists, files_ending, is_file
+
+_COPY_OLD_KEYS: Final = "raftkv has the v3 API only; copy the keys with a program that reads them through the v2 API"
+_OLD_KEYS: Final = b"/1/"
+"""Where the store of etcd 2 has the keys of users."""
+_OLD_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
+
+
+class EtcdDirectory:
+    """Close it, or use it in a `with`."""
+
+    __slots__ = ("_lock", "applied", "database", "last", "log")
+
+    def __init__(self, data_dir: Path, wal_dir: Path | None = None) -> None:
+        """`wal_dir`: the directory of the log, if it is not in `data_dir`. Reads the log.
+
+        Raises LockedError if etcd uses the directory, DamagedError, OSError.
+        """
+        path = data_dir / DATABASE
+        wal_dir = wal_dir or data_dir / LOG
+        _check(data_dir, path, wal_dir)
+        with ExitStack() as opened:
+            self._lock = lock_database(
+                path,
+                f"{data_dir}: a running etcd uses this directory; stop it first, or take a snapshot of it: "
+                "etcdctl snapshot save",
+            )
+            opened.callback(os.close, self._lock)
+            self.database = EtcdDatabase(path)
+            opened.callback(lambda: self.database.close())  # perhaps another one by then
+            self.applied = self.database.position()[0]
+            """The last log entry that the database contains."""
+            try:
+                self.log = EtcdLog(wal_dir, self.applied)
+                self._use_received(path)
+                self.last = self._last_committed()
+                """The last entry that is known to be committed."""
+                self._refuse_old_keys(path.parent)
+            except DecodeError as error:
+                raise DamagedError(wal_dir, f"an entry of the log cannot be read: {error}", USE_SNAPSHOT) from error
+            opened.pop_all()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.database.close()
+        os.close(self._lock)
+
+    def _use_received(self, path: Path) -> None:
+        """If the log continues behind a snapshot that the database does not have yet, its file is the database."""
+        if self.log.snapshot <= self.applied:
+            return
+        received = path.with_name(f"{self.log.snapshot:016x}.snap.db")
+        if not exists(received):
+            found = f"it ends at log entry {self.applied}, and {received.name}, which should continue it, is missing"
+            raise DamagedError(path, found, USE_SNAPSHOT)
+        outdated, self.database = self.database, EtcdDatabase(received)
+        outdated.close()
+        self.applied = self.database.position()[0]
+
+    def _last_committed(self) -> int:
+        """All entries behind `applied` up to this one must be applied.
+
+        If this member alone has a vote, every entry in its log is committed, up to the first membership change.
+        """
+        log, applied = self.log, self.applied
+        if applied > log.last:
+            found = f"it has applied log entry {applied}, and the log ends at {log.last}: they do not belong together"
+            raise DamagedError(self.database.path, found, USE_SNAPSHOT)
+        if log.first > applied + 1:
+            found = f"it ends at log entry {applied}, and the log begins at {log.first}: entries are missing"
+            raise DamagedError(self.database.path, found, USE_SNAPSHOT)
+        last = max(applied, min(log.commit, log.last))
+        # Rather from the log: the database may still list members of a cluster that it was restored from.
+        known, state = log.configuration or (applied, None)
+        voters = set(self.database.voters() if state is None else state.voters)
+        for entry in log.entries(known + 1, last):
+            _change_voters(voters, entry)
+        if voters != {log.member_id}:
+            return last
+        for entry in log.entries(last + 1, log.last):
+            last = entry.index
+            if entry.type != Entry.NORMAL:
+                break
+        return last
+
+    def _refuse_old_keys(self, snap_dir: Path) -> None:
+        """Raises DamagedError if this etcd was used through the v2 API only: the result would be an empty store."""
+        if next(self.database.history(), None) is not None:
+            return
+        has_old = any(_OLD_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_ending(snap_dir, ".snap")[-1:])
+        for entry in self.log.entries(self.log.first, self.last):
+            if entry.type == Entry.NORMAL:
+                request = InternalRaftRequest.FromString(entry.data)
+                if request.HasField("v2"):
+                    has_old = has_old or request.range.startswith(_OLD_KEYS)
+                elif request.HasField("put") or request.HasField("txn"):
+                    return
+        if has_old:
+            raise DamagedError(snap_dir.parents[1], "this etcd has keys of the v2 API only", _COPY_OLD_KEYS)
+
+    @property
+    def left_out(self) -> int:
+        """Entries at the end of the log of which this member does not know whether they are committed."""
+        return self.log.last - self.last
+
+
+def _change_voters(voters: set[int], entry: Entry) -> None:
+    if entry.type != Entry.CONF_CHANGE:
+        return
+    change = ConfChange.FromString(entry.data)
+    if change.type == ConfChange.ADD_NODE:
+        voters.add(change.node_id)
+    elif change.type != ConfChange.UPDATE_NODE:
+        voters.discard(change.node_id)
+
+
+def _check(data_dir: Path, path: Path, wal_dir: Path) -> None:
+    """Raises DamagedError unless there is a database and a log."""
+    has_wal = has_log(wal_dir)
+    if not is_file(path):
+        if has_wal:
+            raise DamagedError(data_dir, "this is a directory of etcd 2: it has no member/snap/db", _COPY_OLD_KEYS)
+        raise DamagedError(
+            data_dir,
+            "this is no data directory of etcd: it has no member/snap/db",
+            "name the directory that etcd has as --data-dir",
+        )
+    if not has_wal:
+        raise DamagedError(
+            wal_dir,
+            "there is no log of etcd",
+            "if that etcd has a --wal-dir, name it with --etcd-wal-dir; if the log is lost, restore member/snap/db "
+            "alone, with --skip-hash-check",
+        )
+
+
+def lock_database(path: Path, in_use: str) -> int:
+    """The descriptor that holds the lock. etcd has an exclusive one while it runs.
+
+    Raises LockedError with the text `in_use` if a running etcd uses the database, OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BaseException as failure:
+        os.close(fd)
+        if isinstance(failure, BlockingIOError):
+            raise LockedError(in_use) from None
+        raise
+    return fd

@@ -1,0 +1,186 @@
+"""raftkv's tables as the buckets of etcd's database. `buckets.py` has their layout."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.pb.etcdfiles_pb2 import Lease
+from raftkv.raft.codec import decode_conf_state
+from raftkv.state.etcdfiles import buckets
+from raftkv.state.etcdfiles.bbolt.writer import Bucket, Item, SmallBucket
+from raftkv.state.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE
+from raftkv.state.membership.members import Member
+from raftkv.state.mvcc.codec import DELETE_TYPE, FRAME_TAG, event_key, key_only, key_value
+from raftkv.state.mvcc.compression import PACKED, event_bytes, unpack
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.schema import (
+    Meta,
+    pack_u64,
+    unpack_alarm,
+    unpack_consistent_index,
+    unpack_lease,
+    unpack_lease_id,
+    unpack_u64,
+)
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend.handles import Db, ReadTxn, ViewTxn
+    from raftkv.storage.backend.schema import Tables
+    from raftkv.storage.backend.snapshot.live_store import LiveStore
+
+FORMAT: Final = b"3.6.0"
+"""The oldest version with a name for what is written. etcd 3.6 refuses the name of a later one, though 3.7 stores the
+same."""
+_SUB: Final = b"_\0\0\0\0"
+"""Between the 8 bytes of a main revision and the 4 bytes of raftkv's sub revision, which has 8 bytes in etcd."""
+_FRAME_HEAD_BYTES: Final = 2
+"""An event has at least so many more bytes than its KeyValue."""
+_BATCH: Final = 1000
+
+
+def etcd_buckets(store: LiveStore) -> list[Bucket]:
+    """All buckets that etcd expects. Raises SchemaError if a record is damaged; the bucket `key`, when it is read."""
+    txn, tables = store.txn, store.tables
+    return [
+        KeyBucket(txn, store.views, tables.events),
+        LeaseBucket(txn, tables.leases),
+        SmallBucket(buckets.META, _meta(txn, tables.meta)),
+        SmallBucket(buckets.ALARM, _alarms(txn, tables.alarms)),
+        SmallBucket(buckets.AUTH, _auth(txn, tables.meta)),
+        SmallBucket(buckets.AUTH_USERS, _users(txn, tables)),
+        SmallBucket(buckets.AUTH_ROLES, _roles(txn, tables)),
+        # Without the version of the cluster: its members agree on one, and an older etcd refuses that of a later one.
+        SmallBucket(buckets.CLUSTER, ()),
+        SmallBucket(buckets.MEMBERS, _members(txn, tables)),
+        SmallBucket(buckets.MEMBERS_REMOVED, _removed(txn, tables)),
+    ]
+
+
+class KeyBucket:
+    """All revisions of all keys."""
+
+    name = buckets.KEY
+    longest_key = REVISION_BYTES + len(TOMBSTONE)
+
+    def __init__(self, txn: ReadTxn, views: ViewTxn, events: Db) -> None:
+        self._txn = txn
+        self._views = views
+        self._events = events
+
+    def sizes(self) -> Iterator[Sequence[int]]:
+        """At most a few bytes more than the truth. Reads only the start of a long value."""
+        more = REVISION_BYTES - _FRAME_HEAD_BYTES
+        events = self._views.cursor(self._events).iternext(keys=False)
+        while batch := [event_bytes(event) + more for event in islice(events, _BATCH)]:
+            yield batch
+
+    def items(self) -> Iterator[Item]:
+        for revision, event in self._txn.cursor(self._events):
+            key = revision[:8] + _SUB + revision[8:]
+            first = event[0]
+            if first == FRAME_TAG:
+                yield key, event[2:] if event[1] < 0x80 else key_value(event)  # as key_value, in less time
+            elif first == DELETE_TYPE:
+                yield key + TOMBSTONE, key_only(event_key(event))
+            elif first == PACKED:
+                yield key, key_value(unpack(event))
+            else:
+                raise SchemaError(f"events: an event begins with {first:#04x}")
+
+
+class LeaseBucket:
+    """All leases. There may be millions."""
+
+    name = buckets.LEASE
+    longest_key = 8
+
+    def __init__(self, txn: ReadTxn, leases: Db) -> None:
+        self._txn = txn
+        self._leases = leases
+
+    def sizes(self) -> Iterator[Sequence[int]]:
+        items = self.items()
+        while batch := [len(key) + len(value) for key, value in islice(items, _BATCH)]:
+            yield batch
+
+    def items(self) -> Iterator[Item]:
+        for key, value in self._txn.cursor(self._leases):
+            ttl_s, remaining_s = unpack_lease(value)
+            yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
+
+
+def _meta(txn: ReadTxn, meta: Db) -> Iterator[Item]:
+    index, term = unpack_consistent_index(txn.get(Meta.CONSISTENT_INDEX, bytes(16), meta))
+    yield buckets.Meta.CONSISTENT_INDEX, pack_u64(index)
+    yield buckets.Meta.TERM, pack_u64(term)
+    compaction = (
+        (buckets.Meta.SCHEDULED_COMPACTION, Meta.COMPACT_SCHEDULED),
+        (buckets.Meta.FINISHED_COMPACTION, Meta.COMPACT_FINISHED),
+    )
+    for name, key in compaction:
+        revision = txn.get(key, None, meta)
+        if revision is not None:
+            yield name, REVISION.pack(unpack_u64(revision), b"_", 0)
+    conf_state = txn.get(Meta.CONF_STATE, None, meta)
+    if conf_state is not None:
+        yield buckets.Meta.CONF_STATE, _conf_state(conf_state)
+    if txn.get(Meta.STORAGE_VERSION, None, meta) is not None:
+        yield buckets.Meta.STORAGE_VERSION, FORMAT
+
+
+def _conf_state(raw: bytes) -> bytes:
+    conf = decode_conf_state(raw)
+    ids = {
+        "voters": conf.voters,
+        "learners": conf.learners,
+        "voters_outgoing": conf.voters_outgoing,
+        "learners_next": conf.learners_next,
+    }
+    return _as_json({**{name: each for name, each in ids.items() if each}, "auto_leave": conf.auto_leave})
+
+
+def _alarms(txn: ReadTxn, alarms: Db) -> Iterator[Item]:
+    for key, _ in txn.cursor(alarms):
+        member_id, alarm = unpack_alarm(key)
+        yield rpc_pb2.AlarmMember(memberID=member_id, alarm=alarm).SerializeToString(), b""  # type: ignore[arg-type]
+
+
+def _auth(txn: ReadTxn, meta: Db) -> Iterator[Item]:
+    yield buckets.Auth.ENABLED, b"\0" if txn.get(Meta.AUTH_ENABLED, None, meta) is None else b"\1"
+    yield buckets.Auth.REVISION, txn.get(Meta.AUTH_REVISION, pack_u64(1), meta)
+
+
+def _users(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
+    for _, user in txn.cursor(tables.auth_users):
+        yield auth_pb2.User.FromString(user).name, user
+
+
+def _roles(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
+    for _, role in txn.cursor(tables.auth_roles):
+        yield auth_pb2.Role.FromString(role).name, role
+
+
+def _members(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
+    for _, raw in txn.cursor(tables.members):
+        member = Member.from_bytes(raw)
+        fields: dict[str, object] = {"id": member.id, "peerURLs": member.peer_urls}
+        if member.is_learner:
+            fields["isLearner"] = True
+        if member.name:
+            fields["name"] = member.name
+        if member.client_urls:
+            fields["clientURLs"] = member.client_urls
+        yield b"%x" % member.id, _as_json(fields)
+
+
+def _removed(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
+    for key, _ in txn.cursor(tables.members_removed):
+        yield b"%x" % unpack_u64(key), b"removed"
+
+
+def _as_json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()

@@ -1,0 +1,61 @@
+"""Whether a directory is that of an etcd. Each start of a member asks, so this imports next to nothing."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from raftkv.system.paths import is_directory, is_file
+
+DATABASE: Final = Path("member", "snap", "db")
+LOG: Final = Path("member", "wal")
+STORE: Final = Path("member", "snap", "data.mdb")
+"""That of raftkv."""
+CONVERTED_NOTE: Final = (
+    b"raftkv has converted this data directory. This note takes the place of etcd's database, so that etcd fails to\n"
+    b"start here. etcd's files, without any later write, are in the subdirectories `etcd` here and beside the log.\n"
+)
+"""Never change it: stored directories are recognised by it."""
+LOG_FILE: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
+"""Its sequence and the index of its first entry."""
+_LOG_BEGINS: Final = b"\x08\x04"
+"""The first record of each file of the log: type 4. It begins behind its length, which has 8 bytes."""
+
+
+def is_etcd_directory(data_dir: Path) -> bool:
+    """Whether it has etcd's database or log, and was not converted. False if it cannot be read."""
+    try:
+        if is_converted(data_dir):
+            return False
+        # An etcd that is started on raftkv's directory creates an empty database before it fails on the log.
+        return is_etcd_log(data_dir / LOG) or (is_file(data_dir / DATABASE) and not is_file(data_dir / STORE))
+    except OSError:
+        return False
+
+
+def is_converted(data_dir: Path) -> bool:
+    """Whether the note has replaced etcd's database. False if it cannot be read."""
+    try:
+        with (data_dir / DATABASE).open("rb") as file:
+            return file.read(len(CONVERTED_NOTE)) == CONVERTED_NOTE
+    except OSError:
+        return False
+
+
+def is_etcd_log(wal_dir: Path) -> bool:
+    """Whether an etcd has written the log in this directory. False if it cannot be read."""
+    try:
+        if not has_log(wal_dir):
+            return False
+        first = min(path for path in wal_dir.iterdir() if path.suffix == ".wal")
+        with first.open("rb") as file:
+            return file.read(10)[8:] == _LOG_BEGINS
+    except OSError:
+        return False
+
+
+def has_log(directory: Path) -> bool:
+    """Whether there are files with the names of etcd's log."""
+    return is_directory(directory) and any(LOG_FILE.fullmatch(name) for name in os.listdir(directory))

@@ -1,0 +1,308 @@
+"""The lessor: all leases, the keys attached to them, and on the leader, when they expire.
+
+Keep two kinds of methods apart. Granting, revoking, attaching and checkpointing apply log entries: they do the same on
+every member, are stored with the transaction, and do not depend on time. Renewing and expiring happen on the leader
+only, in memory; `now_s` is the time in seconds of a monotonic clock. They never change what is stored: an expired lease
+is revoked by a log entry like any other.
+
+If a transaction that was passed in is aborted, call `load` again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from raftkv.state.lease.errors import (
+    LeaseExists,
+    LeaseExpired,
+    LeaseNotFound,
+    LeaseTTLTooLarge,
+    NotPrimaryLessor,
+)
+from raftkv.state.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.ttl import MAX_TTL_S
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+from raftkv.storage.backend.schema import (
+    KEY_CHUNK,
+    LEASE_ID,
+    SHORT_KEY_PREFIX_BYTES,
+    Tables,
+    pack_lease,
+    pack_lease_id,
+    pack_lease_key,
+    unpack_lease,
+    unpack_lease_id,
+    unpack_lease_key,
+)
+
+if TYPE_CHECKING:
+    from raftkv.observability.histogram import Histogram
+
+SLICE_KEYS: Final = 500
+"""Keys that are detached in one step when a lease is revoked."""
+_ORDERED_BYTES: Final = LEASE_ID.size + SHORT_KEY_PREFIX_BYTES
+"""The first bytes of a key in `lease_keys`. Up to here, the table has the order of the user keys."""
+LISTED_KEYS: Final = 5000
+"""Keys that are listed in one step: some milliseconds."""
+EXPIRED_LIMIT: Final = 500
+"""Most leases that `expired` returns at once."""
+CHECKPOINT_INTERVAL_S: Final = 300.0
+CHECKPOINT_LIMIT: Final = 1000
+"""Most checkpoints in one log entry."""
+
+
+class Lessor:
+    """Counters are plain integers; the metrics read them."""
+
+    def __init__(
+        self,
+        tables: Tables,
+        granted_ttls: Histogram | None = None,
+        *,
+        checkpoint_interval_s: float = CHECKPOINT_INTERVAL_S,
+    ) -> None:
+        self._tables = tables
+        self._checkpoint_interval_s = checkpoint_interval_s
+        self._leases: dict[int, Lease] = {}
+        self._clock: ExpiryClock | None = None
+        """Set on the leader only."""
+        self.granted = 0
+        self.granted_ttls: Final = granted_ttls
+        """In seconds."""
+        self.revoked = 0
+        self.renewed = 0
+
+    def load(self, txn: ReadTxn) -> None:
+        """Read all leases from disk, at start and after a snapshot was installed. Stops counting their time.
+
+        Attached keys stay on disk, so the time depends on the number of leases, not of keys. Raises SchemaError.
+        """
+        self._clock = None
+        self._leases = {}
+        with txn.cursor(self._tables.leases) as cursor:
+            for key, value in cursor.iternext():
+                lease_id = unpack_lease_id(key)
+                self._leases[lease_id] = Lease(lease_id, *unpack_lease(value))
+
+    def rebind(self, tables: Tables) -> None:
+        """The database was reopened (Defragment, snapshot), so its old table handles are invalid."""
+        self._tables = tables
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def __contains__(self, lease_id: int) -> bool:
+        return lease_id in self._leases
+
+    # --- applied on every member ----------------------------------------------------------------------------
+
+    def grant(self, txn: WriteTxn, lease_id: int, ttl_s: int) -> int:
+        """Create a lease and return its TTL. The proposer has chosen the id and the TTL (`granted_ttl_s`).
+
+        Raises LeaseNotFound for id 0, as etcd does, then LeaseTTLTooLarge, then LeaseExists.
+        """
+        if lease_id == 0:
+            raise LeaseNotFound("a lease cannot have id 0")
+        if ttl_s > MAX_TTL_S:
+            raise LeaseTTLTooLarge(f"a TTL of {ttl_s} s is too long; the maximum is {MAX_TTL_S} s")
+        if lease_id in self._leases:
+            raise LeaseExists(f"lease {lease_id:x} exists already")
+        lease = Lease(lease_id, max(ttl_s, 1))
+        txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, 0), db=self._tables.leases)
+        self._leases[lease_id] = lease
+        self.granted += 1
+        if self.granted_ttls is not None:
+            self.granted_ttls.observe(lease.ttl_s)
+        if self._clock is not None:
+            self._clock.add(lease)
+        return lease.ttl_s
+
+    def revoke_in_steps(self, txn: WriteTxn, lease_id: int) -> Iterator[list[bytes]]:
+        """Remove a lease, and yield its keys in order, about SLICE_KEYS at a time. The caller deletes them in the same
+        transaction. The lease exists until the last step. Raises LeaseNotFound."""
+        lease = self._lease(lease_id)
+        while entries := self._first_entries(txn, lease_id):
+            for key, _ in entries:
+                txn.delete(key, db=self._tables.lease_keys)
+            yield sorted(user_key for _, user_key in entries)
+        txn.delete(pack_lease_id(lease_id), db=self._tables.leases)
+        del self._leases[lease_id]
+        self.revoked += 1
+        if self._clock is not None:
+            self._clock.drop(lease)
+
+    def _first_entries(self, txn: ReadTxn, lease_id: int) -> list[tuple[bytes, bytes]]:
+        """The next keys of a slice. Long keys are cut in the table, so those with the same beginning may be out of
+        order. They all go into the same slice."""
+        entries: list[tuple[bytes, bytes]] = []
+        for entry in self._entries(txn, lease_id):
+            if len(entries) >= SLICE_KEYS and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
+                break
+            entries.append(entry)
+        return entries
+
+    def attach(self, txn: WriteTxn, user_key: bytes, lease_id: int) -> None:
+        """Attach a key to a lease. The lease must exist; `raftkv.state.apply` checks that before the put."""
+        assert lease_id in self._leases, "a key is attached to a lease that does not exist"
+        key, value = pack_lease_key(lease_id, user_key)
+        txn.put(key, value, db=self._tables.lease_keys)
+
+    def detach(self, txn: WriteTxn, user_key: bytes, lease_id: int) -> None:
+        """Detach a key from a lease. Does nothing if the lease was revoked in this transaction."""
+        if lease_id in self._leases:
+            txn.delete(pack_lease_key(lease_id, user_key)[0], db=self._tables.lease_keys)
+
+    def move(self, txn: WriteTxn, moves: Iterable[tuple[bytes, int, int]]) -> None:
+        """Attach and detach keys after writes. moves: (user key, old lease, new lease) in order; 0 means none. A key
+        has at most one lease, that of its last put."""
+        for user_key, old_id, new_id in moves:
+            if old_id == new_id:
+                continue
+            if old_id:
+                self.detach(txn, user_key, old_id)
+            if new_id:
+                self.attach(txn, user_key, new_id)
+
+    def checkpoint(self, txn: WriteTxn, lease_id: int, remaining_s: int) -> None:
+        """Store the remaining time of a lease, from which the next leader starts. 0 means the whole TTL, and so do
+        negative values and values above the TTL. Raises LeaseNotFound."""
+        lease = self._lease(lease_id)
+        lease.remaining_s = remaining_s if 0 < remaining_s < lease.ttl_s else 0
+        txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, lease.remaining_s), db=self._tables.leases)
+
+    # --- answered by any member -----------------------------------------------------------------------------
+
+    def keys(self, txn: ReadTxn, lease_id: int) -> list[bytes]:
+        """Attached keys, sorted. Raises LeaseNotFound."""
+        self._lease(lease_id)
+        return sorted(user_key for _, user_key in self._entries(txn, lease_id))
+
+    def keys_in_slices(self, txn: ReadTxn, lease_id: int) -> Iterator[list[bytes]]:
+        """The same with at most LISTED_KEYS keys per step. Long keys may be out of order. Nothing if `txn` has no such
+        lease."""
+        entries = self._entries(txn, lease_id)
+        while keys := [user_key for _, user_key in islice(entries, LISTED_KEYS)]:
+            yield keys
+
+    def count_keys(self, txn: ReadTxn, lease_id: int, most: int | None = None) -> int:
+        """Number of attached keys, at most `most`. 0 if the lease does not exist."""
+        if lease_id not in self._leases:
+            return 0
+        return sum(1 for _ in islice(self._entries(txn, lease_id), most))
+
+    def first_key(self, txn: ReadTxn, lease_id: int, start: bytes = b"") -> bytes | None:
+        """The first attached key that is not before `start`. None if there is none."""
+        first, beginning = None, b""
+        for entry, key in self._entries(txn, lease_id, start[:SHORT_KEY_PREFIX_BYTES]):
+            if first is not None and entry[:_ORDERED_BYTES] != beginning:
+                break  # long keys with the same beginning may be out of order, but all others are greater
+            if key >= start and (first is None or key < first):
+                first, beginning = key, entry[:_ORDERED_BYTES]
+        return first
+
+    def ttl_s(self, lease_id: int) -> int:
+        """Granted TTL. Raises LeaseNotFound."""
+        return self._lease(lease_id).ttl_s
+
+    def ids(self, now_s: float) -> list[int]:
+        """All leases. On the leader, those that expire first come first. Otherwise they are in the order of
+        granting."""
+        if self._clock is None:
+            return list(self._leases)
+        return [lease.id for lease in sorted(self._leases.values(), key=self._started_clock(now_s).deadline_s)]
+
+    # --- the leader's clock ---------------------------------------------------------------------------------
+
+    @property
+    def is_primary(self) -> bool:
+        return self._clock is not None
+
+    def promote(self, now_s: float, extend_s: float) -> None:
+        """This member leads and has applied the first entry of its term: start counting. extend_s: an election
+        timeout."""
+        self.demote()  # ends the times that an earlier call has started
+        self._clock = ExpiryClock(self._leases.values(), now_s, extend_s, self._checkpoint_interval_s)
+
+    def demote(self) -> None:
+        """This member no longer leads: stop counting."""
+        self._clock = None
+        for lease in self._leases.values():
+            lease.expires_at_s = math.inf
+
+    def renew(self, lease_id: int, now_s: float, heard_s: float = math.inf) -> int:
+        """Restart the lease's time and return its TTL. If `has_checkpoint`, the caller must first propose a checkpoint
+        of 0. `heard_s`: a lease that ran out after this time may still be renewed.
+
+        Raises NotPrimaryLessor, LeaseNotFound (the answer is then TTL 0) or LeaseExpired.
+        """
+        clock = self._started_clock(now_s)
+        lease = self._lease(lease_id)
+        if lease.expires_at_s > heard_s:
+            lease.expires_at_s = math.inf
+        if not clock.renew(lease, now_s):
+            raise LeaseExpired(f"lease {lease_id:x} has expired and is about to be revoked")
+        self.renewed += 1
+        return lease.ttl_s
+
+    def has_checkpoint(self, lease_id: int) -> bool:
+        """A new leader would start this lease with less than its TTL. Raises LeaseNotFound."""
+        return self._lease(lease_id).remaining_s > 0
+
+    def remaining_s(self, lease_id: int, now_s: float) -> int:
+        """Whole seconds left, rounded towards zero. Negative if the lease has expired and is not revoked yet.
+
+        Right after a grant or renewal it is less than the TTL, even if the clock has not moved since. Raises
+        NotPrimaryLessor or LeaseNotFound (the answer is then TTL -1).
+        """
+        clock = self._started_clock(now_s)
+        left_s = clock.deadline_s(self._lease(lease_id)) - now_s
+        return math.ceil(left_s) - 1 if left_s > 0 else int(left_s)
+
+    def expired(self, now_s: float, limit: int = EXPIRED_LIMIT) -> list[int]:
+        """Expired leases, whose revoke the caller must propose. Those that still exist after 7 s are returned again.
+        Empty on members that do not lead."""
+        if self._clock is None:
+            return []
+        return self._started_clock(now_s).expired(now_s, limit)
+
+    def next_deadline_s(self, now_s: float) -> float | None:
+        """When `expired` can next return something. None: not before a lease is granted or this member leads."""
+        if self._clock is None:
+            return None
+        return self._started_clock(now_s).next_check_s()
+
+    def due_checkpoints(self, now_s: float, limit: int = CHECKPOINT_LIMIT) -> list[tuple[int, int]]:
+        """(lease id, remaining_s) of checkpoints to propose, for leases longer than the interval. Empty on members that
+        do not lead."""
+        if self._clock is None:
+            return []
+        return self._started_clock(now_s).due_checkpoints(now_s, limit)
+
+    def _started_clock(self, now_s: float) -> ExpiryClock:
+        clock = self._clock
+        if clock is None:
+            raise NotPrimaryLessor("this member is not the leader")
+        clock.start_fresh(now_s)
+        return clock
+
+    def _lease(self, lease_id: int) -> Lease:
+        lease = self._leases.get(lease_id)
+        if lease is None:
+            raise LeaseNotFound(f"there is no lease {lease_id:x}")
+        return lease
+
+    def _entries(self, txn: ReadTxn, lease_id: int, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """(table key, user key) of every attached key whose short form is not before `start`."""
+        prefix = pack_lease_id(lease_id)
+        with txn.cursor(self._tables.lease_keys) as cursor:
+            if not cursor.set_range(prefix + start):
+                return
+            for key, value in cursor.iternext():
+                if not key.startswith(prefix):
+                    return
+                # A long key is cut in the table, and the value then has the whole key.
+                is_whole = not value and len(key) <= LEASE_ID.size + KEY_CHUNK
+                yield key, key[LEASE_ID.size :] if is_whole else unpack_lease_key(key, value)[1]

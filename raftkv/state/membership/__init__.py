@@ -1,0 +1,48 @@
+"""raftkv.state.membership: the members of the cluster, and the ids that were removed for ever.
+
+Log entries change the members, with the same result on every member. Raft has its own list of voters and learners;
+`raftkv.state.apply` changes both together. `checks` has what the leader checks before it proposes a change.
+"""
+
+from raftkv.state.membership.checks import STEADY_S, Links, check_add, check_promote, check_remove
+from raftkv.state.membership.errors import (
+    DataDirectoryChanged,
+    ImpossibleChange,
+    LearnerNotReady,
+    MemberExists,
+    MemberNotFound,
+    MemberNotLearner,
+    MemberRemoved,
+    MembershipError,
+    NotEnoughStarted,
+    PeerURLExists,
+    TooManyLearners,
+    UnhealthyCluster,
+)
+from raftkv.state.membership.ids import added_member_id, cluster_id, member_id
+from raftkv.state.membership.members import Member, Members
+
+__all__ = [
+    "STEADY_S",
+    "DataDirectoryChanged",
+    "ImpossibleChange",
+    "LearnerNotReady",
+    "Links",
+    "Member",
+    "MemberExists",
+    "MemberNotFound",
+    "MemberNotLearner",
+    "MemberRemoved",
+    "Members",
+    "MembershipError",
+    "NotEnoughStarted",
+    "PeerURLExists",
+    "TooManyLearners",
+    "UnhealthyCluster",
+    "added_member_id",
+    "check_add",
+    "check_promote",
+    "check_remove",
+    "cluster_id",
+    "member_id",
+]

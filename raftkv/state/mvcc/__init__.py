@@ -1,0 +1,44 @@
+"""The multi-version key-value store, and watches on it.
+
+Read in this order:
+
+    store.py          what callers can do; on top of state.py, the numbers in memory
+    writer.py         a put and a delete: the hot path (long_writer.py for entries with very many changes)
+    query.py, scan.py a range, in small steps (ordering.py sorts it, pages.py streams it, frame_cache.py caches it)
+    compaction.py     removes old revisions; conversion.py rewrites records of an old format, hashkv.py hashes all,
+                      usage.py counts what fills the store
+    records.py        one key at one revision: how the tables belong together
+    blocks.py         counters, so that counting need not read all keys
+    userkeys.py, frames.py, packing.py   how keys, values and events are stored
+    watch/            watches
+"""
+
+from raftkv.state.mvcc.codec import KeyState
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError, KeyNotFoundError, MvccError
+from raftkv.state.mvcc.hashkv import HashResult
+from raftkv.state.mvcc.long_writer import LongWriter, Span
+from raftkv.state.mvcc.pages import RangePages
+from raftkv.state.mvcc.query import Filters, RangeQuery
+from raftkv.state.mvcc.scan import RangeResult, RangeScan
+from raftkv.state.mvcc.store import Store
+from raftkv.state.mvcc.writer import Change, LeaseMove, Writer
+
+__all__ = [
+    "Change",
+    "CompactedError",
+    "Filters",
+    "FutureRevisionError",
+    "HashResult",
+    "KeyNotFoundError",
+    "KeyState",
+    "LeaseMove",
+    "LongWriter",
+    "MvccError",
+    "RangePages",
+    "RangeQuery",
+    "RangeResult",
+    "RangeScan",
+    "Span",
+    "Store",
+    "Writer",
+]

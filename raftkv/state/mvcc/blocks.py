@@ -1,0 +1,222 @@
+"""Counters of live keys, so that counting a range need not read all its keys.
+
+The keys are divided into blocks of neighbours. A block holds the keys from its first key up to the next block's. It has
+two numbers: its entries in `current`, and how many of them are live (the others are tombstones that compaction will
+remove). Blocks are split and merged by their entries. So counting a part of a block is cheap, however many of its keys
+were deleted.
+
+The counters are in memory (about 100 bytes for each block) and change with every new or deleted key. They are written
+to the table `blocks` before each commit, in the same transaction as the keys. Overwrites do not change them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from struct import Struct
+from typing import Final
+
+from raftkv.state.mvcc.records import is_live
+from raftkv.state.mvcc.userkeys import FIRST_KEY, walk
+from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+from raftkv.storage.backend.schema import KEY_CHUNK, Tables
+
+TARGET_ENTRIES: Final = 256
+"""Entries in a block after a split. A block is split when it has twice as many, so counting a part reads at most
+that."""
+FLUSH_CHANGES: Final = 2048
+"""After so many creations and deletions the table is updated early. That takes a few milliseconds."""
+
+COUNTERS: Final = Struct(">II")
+"""live, entries: value in `blocks`."""
+
+
+class Blocks:
+    """The counters as of the newest write, committed or not."""
+
+    __slots__ = ("_changes", "_dirty", "_split_above", "_tables", "_target", "entries", "live", "starts")
+
+    def __init__(self, tables: Tables, target_entries: int = TARGET_ENTRIES) -> None:
+        self._tables = tables
+        self._target = target_entries
+        self.starts: list[bytes] = [FIRST_KEY]
+        """First key of each block, ascending, never longer than KEY_CHUNK. The first one is FIRST_KEY."""
+        self.live: list[int] = [0]
+        self.entries: list[int] = [0]
+        """Invariant for each block: 0 <= live <= entries."""
+        self._split_above: list[int] = [2 * target_entries]
+        """Entries above which a split is tried. Higher where a split failed: keys that share their first KEY_CHUNK
+        bytes stay in one block."""
+        self._changes = 0
+        """Creations and deletions since the last flush."""
+        self._dirty: set[bytes] = set()
+        """Starts of the blocks that differ from the table."""
+
+    def load(self, txn: ReadTxn) -> None:
+        self.starts, self.live, self.entries = [FIRST_KEY], [0], [0]
+        for start, raw in txn.cursor(self._tables.blocks):
+            if len(raw) != COUNTERS.size:
+                raise SchemaError(f"blocks: expected {COUNTERS.size} bytes, got {len(raw)}")
+            live, entries = COUNTERS.unpack(raw)
+            if live > entries:
+                raise SchemaError(f"blocks: {live} live keys of {entries}")
+            if start == FIRST_KEY:
+                self.live[0], self.entries[0] = live, entries
+            else:
+                self.starts.append(start)
+                self.live.append(live)
+                self.entries.append(entries)
+        self._split_above = [2 * self._target] * len(self.starts)
+        self._dirty.clear()
+        self._changes = 0
+
+    def copy(self) -> Blocks:
+        """An independent copy of the counters."""
+        copy = Blocks(self._tables, self._target)
+        copy.starts, copy.live, copy.entries = self.starts.copy(), self.live.copy(), self.entries.copy()
+        copy._split_above = self._split_above.copy()
+        copy._dirty, copy._changes = self._dirty.copy(), self._changes
+        return copy
+
+    def rebind(self, tables: Tables) -> None:
+        """Takes the table handles of the reopened environment. The data is the same."""
+        self._tables = tables
+
+    def change(self, key: bytes, live: int, entries: int) -> None:
+        """Adds to the counters of the block with `key`. Hot: every new key comes here."""
+        starts = self.starts
+        at = bisect_right(starts, key) - 1
+        self.live[at] += live
+        self.entries[at] += entries
+        self._dirty.add(starts[at])
+        self._changes += 1
+
+    def remove(self, keys: Sequence[bytes]) -> None:
+        """Counts these keys as deleted. `keys` must be ascending."""
+        starts, done = self.starts, 0
+        at = bisect_right(starts, keys[0]) - 1
+        while done < len(keys):
+            before = done
+            done = bisect_left(keys, starts[at + 1], before) if at + 1 < len(starts) else len(keys)
+            if done > before:
+                self.live[at] -= done - before
+                self._dirty.add(starts[at])
+            at += 1
+        self._changes += len(keys)
+
+    @property
+    def flush_due(self) -> bool:
+        """Enough has changed that a block may need a split. A later split would take longer."""
+        return self._changes >= FLUSH_CHANGES
+
+    def total(self) -> int:
+        return sum(self.live)
+
+    def most(self, start: bytes, end: bytes | None) -> int:
+        """Live keys in all blocks that overlap [start, end)."""
+        return self.most_and_passed(start, end)[0]
+
+    def most_and_passed(self, start: bytes, end: bytes | None) -> tuple[int, int]:
+        """(live keys, all entries) in all blocks that overlap [start, end). A walk reads the tombstones too."""
+        first = bisect_right(self.starts, start or FIRST_KEY) - 1
+        last = len(self.starts) if end is None else bisect_left(self.starts, end)
+        return sum(self.live[first:last]), sum(self.entries[first:last])
+
+    def key_bytes(self, start: bytes, end: bytes | None) -> int:
+        """About the total length of the live keys in all blocks that overlap [start, end).
+
+        Neighbours usually have keys of similar length, so the boundaries of a block stand for all its keys. The
+        outermost blocks have only one boundary that is a key; for these it is the longest possible length.
+        """
+        first = bisect_right(self.starts, start or FIRST_KEY) - 1
+        last = len(self.starts) if end is None else bisect_left(self.starts, end)
+        total = 0
+        for at in range(first, last):
+            has_neighbours = 0 < at < len(self.starts) - 1
+            length = max(len(self.starts[at]), len(self.starts[at + 1])) if has_neighbours else KEY_CHUNK
+            total += self.live[at] * length
+        return total
+
+    def plan(self, start: bytes, end: bytes | None) -> tuple[int, list[tuple[bytes, bytes | None]]]:
+        """(live keys in the blocks completely inside [start, end), intervals at its edges that must be counted one by
+        one)."""
+        starts = self.starts
+        first = bisect_right(starts, start or FIRST_KEY) - 1
+        last = len(starts) if end is None else bisect_left(starts, end)
+        # Blocks first .. last - 1 have keys in the interval, the outer two perhaps only in part.
+        edges: list[tuple[bytes, bytes | None]] = []
+        if last - first == 1 and (start > starts[first] or not self._ends_at(last, end)):
+            return 0, [(start, end)]
+        whole_from, whole_to = first, last
+        if start > starts[first]:
+            edges.append((start, starts[first + 1] if first + 1 < len(starts) else None))
+            whole_from += 1
+        if not self._ends_at(last, end):
+            whole_to -= 1
+            edges.append((starts[whole_to], end))
+        return sum(self.live[whole_from:whole_to]), edges
+
+    def _ends_at(self, last: int, end: bytes | None) -> bool:
+        return end is None or (last < len(self.starts) and self.starts[last] == end)
+
+    def flush(self, txn: WriteTxn) -> None:
+        """Updates the table, and splits or merges blocks that grew or shrank. Before every commit."""
+        for start in sorted(self._dirty):
+            at = bisect_left(self.starts, start)
+            if at == len(self.starts) or self.starts[at] != start:
+                continue  # merged into its neighbour a moment ago
+            if self.entries[at] > self._split_above[at]:
+                self._split(txn, at)
+            elif at and self._fits_left(at):
+                self._merge_left(txn, at)
+            else:
+                self._store(txn, at)
+        self._dirty.clear()
+        self._changes = 0
+
+    def _fits_left(self, at: int) -> bool:
+        entries = self.entries[at]
+        return entries == 0 or (entries <= self._target // 4 and entries + self.entries[at - 1] <= self._target)
+
+    def _merge_left(self, txn: WriteTxn, at: int) -> None:
+        txn.delete(self.starts[at], b"", self._tables.blocks)
+        self.live[at - 1] += self.live[at]
+        self.entries[at - 1] += self.entries[at]
+        for column in (self.starts, self.live, self.entries, self._split_above):
+            del column[at]
+        self._store(txn, at - 1)
+
+    def _split(self, txn: WriteTxn, at: int) -> None:
+        """Divides a block into blocks of TARGET_ENTRIES.
+
+        A boundary is the first KEY_CHUNK bytes of a key. It is only placed between keys that differ in these bytes, so
+        all keys to its left are really below it.
+        """
+        end = self.starts[at + 1] if at + 1 < len(self.starts) else None
+        starts, live, entries = [self.starts[at]], [0], [0]
+        boundary = b""
+        for key, record in walk(txn, self._tables, self.starts[at], end):
+            before, boundary = boundary, key[:KEY_CHUNK]
+            if entries[-1] >= self._target and boundary != before:
+                starts.append(boundary)
+                live.append(0)
+                entries.append(0)
+            entries[-1] += 1
+            live[-1] += is_live(record)
+        if len(starts) > 1 and entries[-1] < self._target // 4:
+            starts.pop()
+            live[-2:] = [sum(live[-2:])]
+            entries[-2:] = [sum(entries[-2:])]
+        assert sum(live) == self.live[at]
+        assert sum(entries) == self.entries[at]
+        self.starts[at : at + 1] = starts
+        self.live[at : at + 1] = live
+        self.entries[at : at + 1] = entries
+        self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
+        for piece in range(at, at + len(starts)):
+            self._store(txn, piece)
+
+    def _store(self, txn: WriteTxn, at: int) -> None:
+        counters = COUNTERS.pack(self.live[at], self.entries[at])
+        txn.put(self.starts[at], counters, True, True, False, self._tables.blocks)

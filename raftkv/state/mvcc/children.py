@@ -1,0 +1,84 @@
+"""The keys and prefixes right below a prefix, as a directory lists them.
+
+It jumps from one prefix to the next, and the block counters count the keys below it. So it takes as long as its result,
+not as the store.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.state.mvcc.compression import event_bytes
+from raftkv.state.mvcc.query import RangeQuery
+from raftkv.state.mvcc.records import is_live, stored_at
+from raftkv.state.mvcc.scan import RangeScan
+from raftkv.state.mvcc.usage import prefix_of
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.storage.backend.schema import REVISION_BYTES, unpack_revision
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.state.mvcc.store import Store
+    from raftkv.steps import Steps
+    from raftkv.storage.backend.handles import ReadTxn
+
+SLICE_CHILDREN: Final = 50
+"""Per step: a few milliseconds."""
+SLICE_KEYS: Final = 2000
+"""Deleted keys that a step may pass."""
+
+
+class Child(NamedTuple):
+    name: bytes
+    is_prefix: bool
+    keys: int
+    """1 for a key."""
+    size_bytes: int
+    """Of the newest event of a key. 0 for a prefix."""
+    revision: int
+    """Main revision of that event."""
+
+
+def list_children(
+    store: Store, read: Callable[[], ReadTxn], prefix: bytes, start: bytes, limit: int
+) -> Steps[tuple[list[Child], bytes | None]]:
+    """At most `limit` children from `start` on, and where the list continues; None if it is complete.
+
+    Each step reads the newest state from `read`, so no snapshot is held.
+    """
+    found: list[Child] = []
+    end, passed = prefix_end(prefix), 0
+    position: bytes | None = max(prefix, start)
+    while position is not None and len(found) < limit:
+        txn, child = read(), None
+        start, position = position, None
+        for key, record in walk(txn, store.tables, start, end):
+            passed += 1
+            if is_live(record):
+                child = _child(store, txn, prefix, key, record)
+                found.append(child)
+                position = prefix_end(child.name) if child.is_prefix else key + b"\0"
+                break
+            if passed >= SLICE_KEYS:
+                position = key + b"\0"
+                break
+        if passed >= SLICE_KEYS or (child is not None and len(found) % SLICE_CHILDREN == 0):
+            passed = 0
+            yield
+    return found, position
+
+
+def _child(store: Store, txn: ReadTxn, prefix: bytes, key: bytes, record: bytes) -> Child:
+    """The child of `prefix` that the live `key` is, or is in."""
+    name = prefix_of(key, len(prefix), 1)
+    if name == prefix:
+        revision = record[:REVISION_BYTES]
+        size = event_bytes(stored_at(txn, store.tables, revision))
+        return Child(key, False, 1, size, unpack_revision(revision)[0])
+    # Not with `Store.range`, whose calls are counted as those of clients.
+    scan = RangeScan(store, txn, RangeQuery(name, prefix_end(name) or b"\0", count_only=True), store.current_revision)
+    for _ in scan.steps():
+        pass
+    return Child(name, True, scan.result().total, 0, 0)

@@ -1,0 +1,225 @@
+"""KeyValues and events as bytes. Encoded by hand, because every write passes here; decoded by protobuf.
+
+A *frame* is `12 len KeyValue`. That is field 2 of RangeResponse (kvs), of PutResponse (prev_kv) and of Event (kv)
+alike. So the same bytes are stored, returned and sent to watchers, without encoding them again. The event of a put is
+its frame (the type PUT is 0, so it is left out). The event of a delete is `08 01` and a frame with only key and
+mod_revision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import kv_pb2
+from raftkv.pb.splice import varint
+from raftkv.state.mvcc.compression import head
+from raftkv.storage.backend.errors import SchemaError
+
+_SMALL: Final = 1 << 11
+_VARINTS: Final = tuple(varint(n) for n in range(_SMALL))
+"""Varints of most lengths and versions. A look-up takes a fifth of the time of a call."""
+_CONTINUED: Final = tuple(bytes((n | 0x80,)) for n in range(128))
+"""Seven bits of a varint that continues."""
+_KEY_HEADS: Final = tuple(b"\x0a" + n for n in _VARINTS)
+_VALUE_HEADS: Final = tuple(b"\x2a" + n for n in _VARINTS)
+_FRAME_HEADS: Final = tuple(b"\x12" + n for n in _VARINTS)
+_NUMBERS_MAX: Final = 3 * 11 + 6
+"""Most bytes that tags, lengths and three numbers add to key and value in a small KeyValue."""
+
+_FIRST_VERSION: Final = b"\x20\x01"
+
+DELETE_TYPE: Final = 0x08
+"""First byte of the event of a delete (field 1, type). The event of a put begins with 0x12, as every frame."""
+
+FRAME_TAG: Final = 0x12
+"""First byte of a frame, and so of the event of a put."""
+
+_KEY_TAG: Final = 0x0A
+_CREATE_TAG: Final = 0x10
+_MOD_TAG: Final = 0x18
+
+_parse_event: Final = kv_pb2.Event.FromString
+
+
+class KeyState(NamedTuple):
+    """One revision of one key, as a client sees it."""
+
+    key: bytes
+    create: int
+    mod: int
+    version: int
+    value: bytes
+    lease: int
+
+
+def number(n: int) -> bytes:
+    """`n` >= 0 as a varint. Takes a third of the time of splice.varint for lengths, versions and usual revisions."""
+    if n < _SMALL:
+        return _VARINTS[n]
+    if n < _SMALL << 14:
+        return _CONTINUED[n & 127] + (
+            _VARINTS[n >> 7] if n < _SMALL << 7 else _CONTINUED[n >> 7 & 127] + _VARINTS[n >> 14]
+        )
+    return varint(n)
+
+
+def frame(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
+    """The frame of a put: the same bytes as from protobuf, so without fields that are zero."""
+    return put_frame(key, b"\x10" + number(create) + b"\x18" + number(mod) + b"\x20" + number(version), value, lease)
+
+
+def mod_field(mod: int) -> bytes:
+    """What all puts of one revision share of their numbers: the field mod, and the tag of the version."""
+    return b"\x18" + number(mod) + b"\x20"
+
+
+def put_numbers(create: int, mod: bytes, version: int) -> bytes:
+    """The `numbers` of `put_frame`. `mod`: from `mod_field`."""
+    return b"\x10" + number(create) + mod + number(version)
+
+
+def key_only(key: bytes) -> bytes:
+    """A serialized KeyValue with only the key: how etcd stores a tombstone."""
+    return b"\x0a" + number(len(key)) + key
+
+
+def frame_of(key_value: bytes) -> bytes:
+    """The frame of a serialized KeyValue."""
+    return b"\x12" + number(len(key_value)) + key_value
+
+
+def put_frame(key: bytes, numbers: bytes, value: bytes, lease: int) -> bytes:
+    """The frame of a put. `numbers`: its fields create, mod and version (2, 3, 4), encoded. Hot."""
+    key_size, size = len(key), len(value)
+    if size and not lease and key_size + size < _SMALL - _NUMBERS_MAX:
+        head = _KEY_HEADS[key_size] + key + numbers + _VALUE_HEADS[size]
+        return _FRAME_HEADS[len(head) + size] + head + value
+    head = b"\x0a" + number(key_size) + key + numbers
+    if size:
+        head += b"\x2a" + number(size)
+    tail = b"\x30" + varint(lease) if lease else b""
+    return b"".join((b"\x12", number(len(head) + size + len(tail)), head, value, tail))
+
+
+def delete_event(key: bytes, mod: int) -> bytes:
+    """The event of a delete."""
+    body = b"\x0a" + number(len(key)) + key + b"\x18" + number(mod)
+    return b"\x08\x01\x12" + number(len(body)) + body
+
+
+def delete_events(keys: Sequence[bytes], mod: int) -> list[bytes]:
+    """`delete_event` for each key, in a third of the time: keys of equal length share the encoded head."""
+    tail = b"\x18" + number(mod)
+    heads: dict[int, bytes] = {}
+    events = []
+    for key in keys:
+        size = len(key)
+        head = heads.get(size)
+        if head is None:
+            key_head = b"\x0a" + number(size)
+            head = heads[size] = b"\x08\x01\x12" + number(len(key_head) + size + len(tail)) + key_head
+        events.append(head + key + tail)
+    return events
+
+
+def parse_event(event: bytes) -> KeyState:
+    """Decodes an event, or a frame, which is the event of a put. A delete has version 0.
+
+    Raises SchemaError if the bytes are not an event, because they come from disk.
+    """
+    try:
+        kv = _parse_event(event).kv
+    except DecodeError as error:
+        raise SchemaError(f"events: {len(event)} bytes are not an Event") from error
+    return KeyState(kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease)
+
+
+def frame_key(event: bytes) -> bytes:
+    """The user key in the frame of a put."""
+    begin, end = locate_key(event)
+    return event[begin:end]
+
+
+def event_key(stored: bytes) -> bytes:
+    """The user key of a stored event, compressed or not. Raises SchemaError if the bytes are not an event."""
+    event = head(stored)
+    key = parse_event(event).key if event is stored else frame_key(event)
+    if not key:
+        raise SchemaError("events: an event without a key")
+    return key
+
+
+def live_change(stored: bytes) -> tuple[bytes, int]:
+    """(key, change in the number of live keys) of a stored event: +1 creation, -1 delete, 0 overwrite."""
+    event = head(stored)
+    if event is not stored:  # the head ends with the version; a longer number cannot end with these two bytes
+        return event_key(stored), int(event.endswith(_FIRST_VERSION))
+    state = parse_event(event)
+    if event[0] == DELETE_TYPE:
+        return state.key, -1
+    return state.key, 1 if state.version == 1 else 0
+
+
+def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
+    """Length of a put's frame up to its value: key and numbers."""
+    size = len(value)
+    value_bytes = 1 + len(number(size)) + size if size else 0
+    return len(event) - value_bytes - (1 + len(varint(lease)) if lease else 0)
+
+
+def key_value(event: bytes) -> bytes:
+    """The serialized KeyValue in the event of a put: the frame without its tag and length."""
+    at = 1
+    while event[at] & 0x80:
+        at += 1
+    return event[at + 1 :]
+
+
+def locate_key(event: bytes) -> tuple[int, int]:
+    """(begin, end) of the user key in the bytes of an event. Raises SchemaError if they are not an event."""
+    try:
+        at = 2 if event[0] == DELETE_TYPE else 0
+        if event[at] != FRAME_TAG:
+            raise SchemaError(f"events: field tag {event[at]:#04x} where the KeyValue begins")
+        at = _skip_varint(event, at + 1)
+        if event[at] != _KEY_TAG:
+            raise SchemaError(f"events: field tag {event[at]:#04x} where the key begins")
+        size = event[at + 1]
+        begin = at + 2
+        if size > 0x7F:
+            begin = _skip_varint(event, at + 1)
+            size = _varint_value(event, at + 1, begin)
+    except IndexError:
+        raise SchemaError(f"events: an event of {len(event)} bytes ends inside its key") from None
+    if begin + size > len(event):
+        raise SchemaError(f"events: an event of {len(event)} bytes cannot hold a key of {size} bytes")
+    return begin, begin + size
+
+
+def is_creation(event: bytes, key_end: int) -> bool:
+    """Whether an event has create_revision == mod_revision. `key_end` comes from `locate_key`."""
+    try:
+        if event[0] == DELETE_TYPE or event[key_end] != _CREATE_TAG:
+            return False
+        create_end = _skip_varint(event, key_end + 1)
+        mod_end = _skip_varint(event, create_end + 1)
+        return event[create_end] == _MOD_TAG and event[create_end + 1 : mod_end] == event[key_end + 1 : create_end]
+    except IndexError:
+        raise SchemaError(f"events: an event of {len(event)} bytes ends inside its revisions") from None
+
+
+def _skip_varint(raw: bytes, at: int) -> int:
+    """Position after the varint at `at`."""
+    while raw[at] > 0x7F:
+        at += 1
+    return at + 1
+
+
+def _varint_value(raw: bytes, begin: int, end: int) -> int:
+    value = 0
+    for byte in reversed(raw[begin:end]):
+        value = value << 7 | byte & 0x7F
+    return value

@@ -1,0 +1,139 @@
+"""Compaction: removes old revisions, in small steps that continue after a restart.
+
+Reads of them are refused from the moment it is scheduled. The steps then walk `events` from the old to the new compact
+revision, so the cost depends on the writes since the last compaction, not on the size of the store. An event at
+revision r supersedes the key's older revisions, which are removed from `history` and `events`. A tombstone below the
+compact revision is removed too, also from `current` if it is the key's newest record. A tombstone exactly at the
+compact revision stays until the next compaction, for watchers that start there (CMP-07).
+
+Invariant: every event before `_position` has been processed for the present compact revision. Processing an event twice
+changes nothing, so after a crash the work continues from the last committed position. Reads that began before have
+their own snapshot.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
+from raftkv.state.mvcc.records import LAST_SUB
+from raftkv.state.mvcc.state import NEVER, StoreState
+from raftkv.state.mvcc.userkeys import delete_record, get_record
+from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
+from raftkv.storage.backend.schema import (
+    REVISION_BYTES,
+    Meta,
+    pack_revision,
+    pack_u64,
+    short_key,
+    unpack_revision,
+    unpack_u64,
+)
+
+SLICE_EVENTS: Final = 1000
+"""Events per step, like etcd's --compaction-batch-limit."""
+SLICE_BYTES: Final = 4 << 20
+"""Bytes of events per step. The last one may exceed it."""
+
+
+class Compaction:
+    """The compaction of one store. If a new one is scheduled before the last is finished, they continue as one."""
+
+    __slots__ = ("_position", "_state", "finished", "removed", "unhashed")
+
+    def __init__(self, state: StoreState) -> None:
+        self._state = state
+        self.finished = NEVER
+        """Everything superseded up to this revision is removed. Never above the compact revision."""
+        self._position = pack_revision(0, 0)
+        """Where the next step begins, a key of `events`."""
+        self.removed = 0
+        """Events removed since start, for metrics."""
+        self.unhashed: tuple[int, int] | None = None
+        """(compact revision before, compact revision) of the last compaction since the start, while its hash may still
+        be computed: that must happen before the next `remove_batch`. None afterwards."""
+
+    @property
+    def pending(self) -> bool:
+        return self.finished != self._state.compacted_revision
+
+    def load(self, txn: ReadTxn) -> None:
+        meta = self._state.tables.meta
+        scheduled = txn.get(Meta.COMPACT_SCHEDULED, None, meta)
+        finished = txn.get(Meta.COMPACT_FINISHED, None, meta)
+        position = txn.get(Meta.COMPACT_POSITION, None, meta)
+        self._state.compacted_revision = NEVER if scheduled is None else unpack_u64(scheduled)
+        self.finished = NEVER if finished is None else unpack_u64(finished)
+        self._position = pack_revision(*unpack_revision(position)) if position else pack_revision(0, 0)
+        self.unhashed = None
+
+    def follow(self, other: Compaction) -> None:
+        """Takes over the progress of a Compaction of the same tables."""
+        self.finished, self._position, self.unhashed = other.finished, other._position, other.unhashed
+
+    def schedule(self, txn: WriteTxn, revision: int) -> None:
+        """Sets the compact revision. The caller has checked that it is valid."""
+        state = self._state
+        # Go back to the tombstones exactly at the old compact revision, which had to stay until now.
+        self._move(txn, min(self._position, pack_revision(max(state.compacted_revision, 0), 0)))
+        txn.put(Meta.COMPACT_SCHEDULED, pack_u64(revision), True, True, False, state.tables.meta)
+        self.unhashed = (state.compacted_revision, revision)
+        state.compacted_revision = revision
+
+    def remove_batch(self, txn: WriteTxn, max_events: int = SLICE_EVENTS) -> None:
+        """Processes the next events in the open write transaction. Call it while `pending`.
+
+        No Writer may be open in `txn`.
+        """
+        if not self.pending:
+            return
+        state = self._state
+        tables, compacted = state.tables, state.compacted_revision
+        end = pack_revision(compacted, LAST_SUB)
+        tombstones_below = pack_revision(compacted, 0)
+        cursor, history = txn.cursor(tables.events), txn.cursor(tables.history)
+        bytes_left = SLICE_BYTES
+        done = True
+        found = cursor.set_range(self._position)
+        while found:
+            revision, event = cursor.item()
+            if revision > end:
+                break
+            if max_events <= 0 or bytes_left <= 0:
+                done = False
+                self._move(txn, revision)
+                break
+            max_events -= 1
+            bytes_left -= len(event)
+            self._supersede(txn, history, revision, event, gone=revision < tombstones_below)
+            found = cursor.set_range(revision + b"\x00")
+        if done:
+            self._move(txn, end)
+            txn.put(Meta.COMPACT_FINISHED, pack_u64(compacted), True, True, False, tables.meta)
+            self.finished = compacted
+        state.blocks.flush(txn)
+
+    def _move(self, txn: WriteTxn, position: bytes) -> None:
+        self._position = position
+        txn.put(Meta.COMPACT_POSITION, position, True, True, False, self._state.tables.meta)
+
+    def _supersede(self, txn: WriteTxn, history: Cursor, revision: bytes, event: bytes, *, gone: bool) -> None:
+        """Removes the older revisions of the event's key. Removes the event too if it is a tombstone and `gone`."""
+        tables = self._state.tables
+        key = event_key(event)
+        short = short_key(key)
+        # A short loop: the key's event before this one has already removed all but one of them.
+        while history.set_key(short) and history.value() < revision:
+            txn.delete(history.value(), b"", tables.events)
+            history.delete()
+            self.removed += 1
+        if not (gone and event[0] == DELETE_TYPE):
+            return
+        record = get_record(txn, tables, key)
+        if record is not None and record[:REVISION_BYTES] == revision:
+            delete_record(txn, tables, key)
+            self._state.blocks.change(key, 0, -1)
+        else:
+            txn.delete(short, revision, tables.history)
+        txn.delete(revision, b"", tables.events)
+        self.removed += 1

@@ -1,0 +1,38 @@
+"""Why the store refuses a request.
+
+    MvccError
+    ├── CompactedError          the revision is below the compact revision
+    ├── FutureRevisionError     the revision does not exist yet
+    └── KeyNotFoundError        ignore_value or ignore_lease for a key that does not exist
+
+All three are mistakes of the client, so every member raises the same one for the same log entry. A damaged file is
+different: it raises `raftkv.storage.backend.errors.SchemaError`.
+"""
+
+from __future__ import annotations
+
+
+class MvccError(Exception):
+    """Base of these refusals."""
+
+
+class CompactedError(MvccError):
+    """`revision` can no longer be read; `compacted` is the oldest that can."""
+
+    def __init__(self, revision: int, compacted: int) -> None:
+        super().__init__(f"revision {revision} is compacted, {compacted} is the oldest that can be read")
+        self.revision = revision
+        self.compacted = compacted
+
+
+class FutureRevisionError(MvccError):
+    """`revision` is above `current`, the newest there is."""
+
+    def __init__(self, revision: int, current: int) -> None:
+        super().__init__(f"revision {revision} is in the future, {current} is the newest")
+        self.revision = revision
+        self.current = current
+
+
+class KeyNotFoundError(MvccError):
+    """A put that keeps the value or the lease of a key needs that key."""

@@ -1,0 +1,135 @@
+"""HashKV: a hash of all revisions in the store, equal on all members and equal to etcd's.
+
+It is a CRC-32 Castagnoli of "key" and then, in order, of the revision key and the serialized KeyValue of
+
+- every revision above the compact revision, up to the hashed one, tombstones included;
+- of older revisions, those that are still the state of their key at the hashed revision
+
+(MT-22, MT-23; etcd hashes what its function `Keep` selects). So revisions that compaction has yet to remove do not
+count, and the hash does not depend on its progress (MT-21).
+
+One special case: if no key exists at the hashed revision, etcd does not filter, and hashes everything up to the compact
+revision that a finished compaction leaves, except tombstones exactly there. Both sums are computed, and the right one
+is chosen at the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import google_crc32c
+
+from raftkv.state.mvcc.codec import DELETE_TYPE, event_key, key_only, key_value
+from raftkv.state.mvcc.compression import event_bytes, unpack
+from raftkv.state.mvcc.records import LAST_SUB, newer_than, older_revision
+from raftkv.state.mvcc.state import StoreState
+from raftkv.state.mvcc.userkeys import get_record
+from raftkv.steps import Steps
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
+
+SLICE_EVENTS: Final = 2000
+"""Events per step: about 3 ms."""
+SLICE_BYTES: Final = 4 << 20
+"""Bytes of events per step, before compression. The last one may exceed it."""
+
+_BUCKET: Final = b"key"
+"""etcd begins with the name of its bucket."""
+
+
+class HashResult(NamedTuple):
+    """The fields of HashKVResponse."""
+
+    hash: int
+    compact_revision: int
+    """-1: never compacted."""
+    hash_revision: int
+    revision: int
+    """The current revision when the hash began: header.revision."""
+
+
+def etcd_revision(revision: bytes) -> bytes:
+    """etcd's revision key without the tombstone mark: 8 bytes main, `_`, 8 bytes sub."""
+    return revision[:8] + b"_\x00\x00\x00\x00" + revision[8:]
+
+
+def hash_kv(state: StoreState, read: Callable[[], ReadTxn], revision: int, compacted: int) -> Steps[HashResult]:
+    """`read` gives the transaction for each step. No compaction may remove anything from it meanwhile."""
+    current = state.current_revision
+    revision = revision or current
+    sums = _Sums(state, revision, compacted)
+    # For a negative revision etcd responds with the hash of no revisions.
+    position = pack_revision(0, 0) if revision >= 0 else None
+    while position is not None and (position := sums.add_from(read(), position)) is not None:
+        yield
+    return HashResult(sums.crc, compacted, revision, current)
+
+
+class _Sums:
+    __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_revision", "_state")
+
+    def __init__(self, state: StoreState, revision: int, compacted: int) -> None:
+        self._state = state
+        self._revision = revision
+        self._compact = compacted
+        self._crc: int = google_crc32c.extend(0, _BUCKET)
+        self._crc_if_dead: int = self._crc
+        """The hash if no key exists at the hashed revision. Updated only until one is found."""
+        self._any_alive = revision == state.current_revision and state.live_keys > 0
+
+    @property
+    def crc(self) -> int:
+        return self._crc if self._any_alive else self._crc_if_dead
+
+    def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
+        """Adds the events of one step. Returns where the next step begins, or None at the end."""
+        end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
+        events_left, bytes_left = SLICE_EVENTS, SLICE_BYTES
+        cursor = txn.cursor(self._state.tables.events)
+        if not cursor.set_range(position):
+            return None
+        for revision, event in cursor.iternext():
+            if revision > end:
+                break
+            if events_left <= 0 or bytes_left <= 0:
+                return revision
+            events_left -= 1
+            bytes_left -= event_bytes(event)
+            if revision > compact_end:
+                self._add_readable(txn, revision, event)
+            elif event[0] != DELETE_TYPE:
+                self._add_compacted(txn, revision, event)
+        return None
+
+    def _add_readable(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
+        if event[0] == DELETE_TYPE:
+            hashed = etcd_revision(revision) + b"t" + key_only(event_key(event))
+        else:
+            hashed = etcd_revision(revision) + key_value(unpack(event))
+        self._crc = google_crc32c.extend(self._crc, hashed)
+        if not self._any_alive:
+            self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
+            self._any_alive = event[0] != DELETE_TYPE and self._is_newest(
+                txn, event_key(event), revision, self._revision
+            )
+
+    def _add_compacted(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
+        """Adds a put at or below the compact revision."""
+        key = event_key(event)
+        hashed = etcd_revision(revision) + key_value(unpack(event))
+        if self._is_newest(txn, key, revision, self._revision):
+            self._crc = google_crc32c.extend(self._crc, hashed)
+            self._any_alive = True
+        elif not self._any_alive and self._is_newest(txn, key, revision, self._compact):
+            self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
+
+    def _is_newest(self, txn: ReadTxn, key: bytes, revision: bytes, bound: int) -> bool:
+        """Whether `revision` is the newest revision of `key` up to the main revision `bound`."""
+        tables = self._state.tables
+        record = get_record(txn, tables, key)
+        if record is None:
+            return False
+        if record < newer_than(bound):
+            return record[:REVISION_BYTES] == revision
+        return older_revision(txn.cursor(tables.history), key, bound) == revision

@@ -1,0 +1,160 @@
+"""A cache for lists: frames of neighbouring keys, joined.
+
+A prefix that is listed once is usually listed again: by every API server when it starts, by every controller after a
+broken watch. The second list has nothing to look up and nothing to decompress.
+
+A *run* covers an interval and has the frames of all live keys there. The first write into the interval removes it. So a
+run in the cache is right for the newest state, and for every older revision that is not compacted, back to the newest
+change in it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from raftkv.state.mvcc.codec import frame_key
+
+RUN_BYTES: Final = 32 << 10
+"""Usual size of a run, and so of what one write removes: a few of Kubernetes' pods."""
+RUN_FRAMES: Final = 4
+"""A run of large objects still has so many. A list pays for each run, and writes hit it no more often than one of
+pods."""
+SMALLEST_RUN_BYTES: Final = 4 << 10
+"""Smaller ones are read from the tables as fast."""
+ADMITTED: Final = 8
+"""When the cache is full, only one in so many new runs replaces the oldest. Otherwise a list that is larger than the
+cache would always remove the runs that the next list needs first."""
+
+
+class Run(NamedTuple):
+    """All live keys of [start, end)."""
+
+    start: bytes
+    end: bytes | None
+    """None: up to the last key."""
+    body: bytes
+    """Their frames, joined."""
+    ends: tuple[int, ...]
+    """Offset of each frame's end in `body`."""
+    newest: bytes
+    """Main revision (8B) of the newest change in the interval."""
+
+    def frame(self, number: int) -> bytes:
+        return self.body[self.ends[number - 1] if number else 0 : self.ends[number]]
+
+    def slice(self, begin: int, end: int) -> bytes:
+        """The frames from number `begin` to before `end`, joined."""
+        if not begin and end == len(self.ends):
+            return self.body  # usual for a list. Compiled code would copy it
+        return self.body[self.ends[begin - 1] if begin else 0 : self.ends[end - 1]]
+
+    def skip(self, key: bytes) -> int:
+        """Number of the first frame whose key is at least `key`."""
+        if key <= self.start:
+            return 0
+        return bisect_left(range(len(self.ends)), key, key=lambda number: frame_key(self.frame(number)))
+
+
+class FrameCache:
+    """The runs, disjoint and in key order."""
+
+    __slots__ = ("_budget_bytes", "_by_age", "_refused", "_runs", "_starts", "_used", "changes", "held_bytes")
+
+    def __init__(self, budget_bytes: int) -> None:
+        self._budget_bytes = budget_bytes
+        self._starts: list[bytes] = []
+        self._runs: list[Run] = []
+        """In the same order as `_starts`."""
+        self._by_age: dict[bytes, None] = {}
+        """Starts of the runs, the oldest run first."""
+        self._refused = 0
+        self._used = False
+        """A list has looked for a run since the last `clear_unused`."""
+        self.held_bytes = 0
+        self.changes = 0
+        """Number of writes so far. Frames that were read before the newest write may be outdated, and must not be
+        added."""
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    def find(self, key: bytes) -> tuple[Run | None, bytes | None]:
+        """(the run that contains `key`, None). If there is none: (None, start of the next run or None)."""
+        self._used = True
+        at = bisect_right(self._starts, key)
+        if at:
+            run = self._runs[at - 1]
+            if run.end is None or key < run.end:
+                return run, None
+        return None, self._starts[at] if at < len(self._starts) else None
+
+    def forget(self, key: bytes) -> None:
+        """Call it before a write to `key`."""
+        self.changes += 1
+        at = bisect_right(self._starts, key) - 1
+        if at >= 0:
+            run = self._runs[at]
+            if run.end is None or key < run.end:
+                self._remove(at)
+
+    def forget_all(self, first: bytes, last: bytes) -> None:
+        """Call it before writes to keys from `first` to `last`."""
+        self.forget(first)
+        begin, end = bisect_left(self._starts, first), bisect_right(self._starts, last)
+        for start in self._starts[begin:end]:
+            del self._by_age[start]
+        self.held_bytes -= sum([len(run.body) for run in self._runs[begin:end]])
+        del self._starts[begin:end], self._runs[begin:end]  # at once: one by one, each would move all behind it
+
+    def clear(self) -> None:
+        """After the store was replaced or loaded again."""
+        self.changes += 1
+        self._starts.clear()
+        self._runs.clear()
+        self._by_age.clear()
+        self.held_bytes = 0
+
+    def clear_unused(self) -> None:
+        """Gives the memory back if there was no list since the last call. Lists come in bursts: many clients read the
+        same keys when a member or an API server has restarted."""
+        if self.held_bytes and not self._used:
+            self.clear()
+        self._used = False
+
+    def add(self, start: bytes, end: bytes | None, frames: list[bytes], newest: bytes) -> None:
+        """Adds the frames of all live keys in [start, end), if large as several runs. `newest`: as in Run."""
+        if not self._budget_bytes or sum(map(len, frames)) < SMALLEST_RUN_BYTES:
+            return
+        run, border = self.find(start)
+        if run is not None or (border is not None and (end is None or border < end)):
+            return  # a list at an old revision read an interval that is cached already
+        begin, size = 0, 0
+        for number, frame in enumerate(frames):
+            if size >= RUN_BYTES and number - begin >= RUN_FRAMES:
+                border = frame_key(frame)
+                self._add(start, border, frames[begin:number], newest)
+                start, begin, size = border, number, 0
+            size += len(frame)
+        self._add(start, end, frames[begin:], newest)
+
+    def _add(self, start: bytes, end: bytes | None, frames: list[bytes], newest: bytes) -> None:
+        ends = tuple(accumulate(map(len, frames)))
+        size = ends[-1]
+        if self.held_bytes + size > self._budget_bytes:
+            self._refused += 1
+            if self._refused % ADMITTED or size > self._budget_bytes:
+                return
+            while self.held_bytes + size > self._budget_bytes:
+                self._remove(bisect_left(self._starts, next(iter(self._by_age))))
+        at = bisect_left(self._starts, start)
+        self._starts.insert(at, start)
+        self._runs.insert(at, Run(start, end, b"".join(frames), ends, newest))
+        self._by_age[start] = None
+        self.held_bytes += size
+
+    def _remove(self, at: int) -> None:
+        start = self._starts.pop(at)
+        self.held_bytes -= len(self._runs.pop(at).body)
+        del self._by_age[start]

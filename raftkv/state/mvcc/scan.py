@@ -1,0 +1,412 @@
+"""A Range in small steps, on one snapshot.
+
+A scan has two phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
+remaining keys are only *counted*: with the block counters where a block is completely inside the interval, one by one
+at its edges, and for a past revision also with the events since then, each of which changed the number of live keys by
+a known amount.
+
+Between two steps a scan holds no cursor, only the key to continue from. So `txn` may be replaced by another transaction
+on the same snapshot. The first step uses the shared read transaction, and only a longer scan pins a snapshot. A step is
+limited by keys and bytes, not by time, so that the same data always gives the same steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from raftkv.pb.responses import range_tail
+from raftkv.state.mvcc.codec import frame as encode_frame
+from raftkv.state.mvcc.codec import frame_key, live_change, parse_event
+from raftkv.state.mvcc.compression import PACKED
+from raftkv.state.mvcc.query import Fields, RangeQuery
+from raftkv.state.mvcc.range_cache import Run
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame, older_stored
+from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
+from raftkv.state.mvcc.state import StoreState
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.steps import Steps
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES, pack_revision
+
+SLICE_KEYS: int = 2000
+"""Keys or events per step: 1 to 4 ms."""
+SLICE_BYTES: Final = 1 << 20
+"""Bytes of frames or events per step. The last one may exceed it."""
+CACHED_QUICKER: Final = 8
+"""A step takes so many times more bytes from the cache, because these are neither looked up nor copied."""
+FEW_EVENTS: Final = 512
+"""Up to so many revisions after the read one, reading their events is cheap enough in any case."""
+
+
+class RangeResult(NamedTuple):
+    """The answer of a Range. `body` follows the encoded header in a RangeResponse."""
+
+    body: bytes
+    """Fields 2 (kvs), 3 (more) and 4 (count) of RangeResponse, encoded."""
+    total: int
+    """The field count."""
+    returned: int
+    """Number of kvs in the body."""
+    more: bool
+    revision: int
+    """The current revision at the time of the read: header.revision."""
+
+
+class RangeScan:
+    """One execution of a query. The constructor raises CompactedError or FutureRevisionError."""
+
+    __slots__ = (
+        "_by_counters",
+        "_changes",
+        "_count",
+        "_edges",
+        "_frames",
+        "_joined",
+        "_joined_count",
+        "_newest",
+        "_order",
+        "_planned",
+        "_resume",
+        "_resume_event",
+        "_revision",
+        "_state",
+        "held_bytes",
+        "is_done",
+        "query",
+        "txn",
+    )
+
+    def __init__(self, state: StoreState, txn: ReadTxn, query: RangeQuery, newest: int) -> None:
+        """`newest`: the main revision of the newest write that `txn` sees, committed or not."""
+        state.check_readable(query.revision)
+        self._state = state
+        self.txn = txn
+        """May be replaced between steps by another transaction on the same snapshot."""
+        self.query = query
+        self._newest = newest
+        self._revision = query.revision or newest
+        self._changes = state.frame_cache.changes
+        """The cache's count of writes at the start. If it has changed, the result of this scan must not be cached."""
+        self._count = 0
+        self._resume = query.key
+        """The key from which the current phase continues."""
+        self._resume_event = pack_revision(self._revision + 1, 0)
+        self._frames: list[bytes] = []
+        """Frames of the current slice, if the result is in key order."""
+        self._joined: list[bytes] = []
+        """The frames of earlier slices, each slice as one piece."""
+        self._joined_count = 0
+        """Number of frames in `_joined`."""
+        self.held_bytes = 0
+        """Memory that the result takes so far."""
+        self._order: Ordering | None = None
+        """The result so far, if it is not in key order."""
+        self._edges: list[tuple[bytes, bytes | None]] = []
+        """Intervals whose live keys must still be counted, the next one at the end."""
+        self._by_counters = False
+        """Whether to count with the block counters, which are of the newest state. If not, keys are counted one by
+        one."""
+        self._planned = 0
+        """Live keys in the interval without its edges, according to the block counters."""
+        self.is_done = False
+        """The result is complete: `result` or `pieces` may be called."""
+        if query.end is not None and query.end <= query.key:
+            self.is_done = True
+            return
+        if query.fetch or query.count_only:
+            self._plan_count()
+        if query.count_only:
+            self._count = self._planned
+        elif not query.by_key:
+            self._order = SortedRuns(query.descend, query.limit) if query.sort_key else Backwards(query.limit)
+
+    def steps(self) -> Steps[None]:
+        """Runs the scan. A short one does not yield at all."""
+        if self.is_done:
+            return
+        if not self.query.count_only:
+            while not (self._collect_plain() if self.query.plain else self._collect_chosen()):
+                yield
+        while self._edges and not self._count_edges():
+            yield
+        while self._by_counters and self._revision < self._newest and not self._count_events():
+            yield
+        self.is_done = True
+
+    @property
+    def is_joined(self) -> bool:
+        """The pieces of the result exist already, except the last ones."""
+        return self.query.by_key
+
+    @property
+    def expected_bytes(self) -> int:
+        """An estimate of the whole result's memory, from the keys found so far and the number of keys ahead."""
+        order = self._order
+        found = self._joined_count + len(self._frames) if order is None else order.kept
+        if self.is_done or not found:
+            return self.held_bytes
+        ahead = self._state.blocks.most(self._resume, self.query.end)
+        most = self.query.fetch or (order.most if order is not None else 0)
+        if most:
+            ahead = min(ahead, most - found)
+        return self.held_bytes + self.held_bytes * max(ahead, 0) // found
+
+    def result(self) -> RangeResult:
+        found, more = self._cut()
+        frames = self._frames if self._order is None else self._order.frames()
+        body = b"".join([*self._joined, *frames, range_tail(more, self._count)])
+        return RangeResult(body, self._count, found, more, self._newest)
+
+    def pieces(self) -> Iterator[bytes]:
+        """The body of `result` in pieces, for a result that is too large to be copied at once. Can be called once."""
+        _, more = self._cut()
+        if self._order is None:
+            joined = self._joined
+            joined.reverse()  # each piece is freed when it is handed over, which is cheap at the end of a list
+            while joined:
+                yield joined.pop()
+            yield b"".join(self._frames)
+        else:
+            count = max(min(SLICE_KEYS, SLICE_BYTES * self._order.kept // max(self.held_bytes, 1)), 1)
+            frames = self._order.frames()
+            while piece := b"".join(islice(frames, count)):
+                yield piece
+        yield range_tail(more, self._count)
+
+    def _cut(self) -> tuple[int, bool]:
+        """Cuts the result to the limit. Returns (number of kvs, whether there are more)."""
+        limit = self.query.limit
+        found = self._joined_count + len(self._frames) if self._order is None else self._order.found
+        if not 0 < limit < found:
+            return found, False
+        if self._order is None:
+            del self._frames[limit - self._joined_count :]
+        return limit, True
+
+    # --- fetching ---
+
+    def _collect_plain(self) -> bool:
+        """Takes whole frames in key order, from the cache if it has them, else from the tables."""
+        query, cache = self.query, self._state.frame_cache
+        newer = newer_than(self._revision)
+        # A compaction that has overtaken this scan may have removed tombstones, which `newest` of a run then lacks.
+        runs_before = newer if self._revision >= self._state.compacted_revision else b""
+        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        while keys_left > 0 and bytes_left > 0:
+            held_bytes = self.held_bytes
+            run, border = cache.find(self._resume)
+            if run is not None and run.newest < runs_before:
+                end = run.end
+                key = self._take(run)
+                bytes_left -= (self.held_bytes - held_bytes) // CACHED_QUICKER
+            else:
+                if border is None or (query.end is not None and query.end < border):
+                    border = query.end
+                key, end, keys_left = self._read_up_to(border, newer, keys_left, bytes_left)
+                bytes_left -= self.held_bytes - held_bytes
+            if key is not None:
+                return self._stop_early(key, query.fetch)
+            if end is None or (query.end is not None and end >= query.end):
+                return self._walked_all(self._joined_count + len(self._frames))
+            self._resume = end
+        return False
+
+    def _take(self, run: Run) -> bytes | None:
+        """Takes the query's part of a cached run. Returns the last key if the query has enough then."""
+        self._join()
+        query, begin, end = self.query, run.skip(self._resume), len(run.ends)
+        if query.end is not None and (run.end is None or query.end < run.end):
+            end = run.skip(query.end)
+        is_enough = 0 < query.fetch <= self._joined_count + end - begin
+        if is_enough:
+            end = begin + query.fetch - self._joined_count
+        # The one frame beyond the limit only shows that there are more. It stays separate, to be cut off later.
+        joined_end = min(end, begin + query.limit - self._joined_count) if query.limit else end
+        if joined_end > begin:
+            piece = run.slice(begin, joined_end)
+            self._joined.append(piece)
+            self._joined_count += joined_end - begin
+            self.held_bytes += len(piece)
+        self._frames.extend(map(run.frame, range(max(joined_end, begin), end)))
+        return frame_key(run.frame(end - 1)) if is_enough else None
+
+    def _read_up_to(
+        self, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
+    ) -> tuple[bytes | None, bytes | None, int]:
+        """Reads from the tables until the interval or the slice ends, or the query has enough.
+
+        Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
+        """
+        tables, cache, start = self._state.tables, self._state.frame_cache, self._resume
+        get, events, frames = self.txn.get, tables.events, self._frames
+        self._join()
+        stop = self.query.fetch - self._joined_count
+        most_bytes = bytes_left
+        newest, last, is_enough = b"", None, False
+        for key, record in walk(self.txn, tables, start, end):
+            if record > newest:
+                newest = record
+            if record >= newer:
+                frame = self._older(key)
+            elif len(record) == HEADER_BYTES:
+                frame = None
+            else:  # as `event_at`, but without a function call for each key
+                frame = get(record[:REVISION_BYTES], None, events)
+                if frame is None or frame[0] == PACKED:
+                    frame = event_at(self.txn, tables, record[:REVISION_BYTES])
+            if frame:
+                frames.append(frame)
+                bytes_left -= len(frame)
+                is_enough = len(frames) == stop
+            keys_left -= 1
+            if is_enough or keys_left == 0 or bytes_left <= 0:
+                last = key
+                break
+        end = end if last is None else last + b"\x00"
+        self.held_bytes += most_bytes - bytes_left
+        if newest < newer and cache.changes == self._changes:
+            cache.add(start, end, frames, newest[:8])
+        return (last if is_enough else None), end, keys_left
+
+    def _join(self) -> None:
+        """Joins the frames of this slice, which are in their final order. One piece takes less memory."""
+        if self._frames:
+            self._joined.append(b"".join(self._frames))
+            self._joined_count += len(self._frames)
+            self._frames.clear()
+
+    def _collect_chosen(self) -> bool:
+        """Takes the keys that pass the filters, in any order. Leaves out values that only the sort needs (RNG-09)."""
+        query, order = self.query, self._order
+        filters, sort_key = query.filters, query.sort_key
+        newer = newer_than(self._revision)
+        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        seen, found = 0, self._joined_count if order is None else order.found
+        for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
+            is_older = record >= newer
+            frame = self._older(key) if is_older else None
+            keys_left -= 1
+            if frame or not (is_older or len(record) == HEADER_BYTES):
+                seen += 1
+                if frame is None and query.wants_value:
+                    frame = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
+                if frame is not None:  # it takes its time even if the answer has no values, or not this key
+                    bytes_left -= len(frame)
+                fields, lease = self._fields(key, record, frame)
+                if filters is None or filters.admit(fields):
+                    if query.keys_only:
+                        # If no values are needed, etcd 3.7 answers from its index, which has no leases.
+                        shown = lease if query.wants_value or self._state.follows_36 else 0
+                        frame = encode_frame(key, fields.create, fields.mod, fields.version, b"", shown)
+                        bytes_left -= len(frame)
+                    elif frame is None:
+                        frame = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
+                        bytes_left -= len(frame)
+                    if order is None:
+                        self._frames.append(frame)
+                    else:
+                        order.add(0 if sort_key is None else sort_key(fields), frame)
+                    found += 1
+                    if found == query.fetch:
+                        self._end_slice()
+                        return self._stop_early(key, self._count + seen)
+            if keys_left <= 0 or bytes_left <= 0:
+                self._count += seen
+                self._resume = key + b"\x00"
+                self._end_slice()
+                if order is None:
+                    self._join()
+                return False
+        self._end_slice()
+        return self._walked_all(self._count + seen)
+
+    def _end_slice(self) -> None:
+        if self._order is None:
+            self.held_bytes += sum(map(len, self._frames))
+        else:
+            self._order.end_run()
+            self.held_bytes = self._order.held_bytes
+
+    def _fields(self, key: bytes, record: bytes, frame: bytes | None) -> tuple[Fields, int]:
+        """`frame`: if it was read already. Without it the numbers come from the record, and the value is empty."""
+        if frame is not None:
+            state = parse_event(frame)
+            return Fields(key, state.create, state.mod, state.version, state.value), state.lease
+        mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
+        return Fields(key, create, mod, version, b""), lease
+
+    def _older(self, key: bytes) -> bytes | None:
+        return older_frame(self.txn, self._state.tables, key, self._revision)
+
+    def _walked_all(self, count: int) -> bool:
+        """The walk reached the end of the interval, so nothing is left to count."""
+        self._count = count
+        self._edges, self._by_counters = [], False
+        return True
+
+    def _stop_early(self, key: bytes, seen: int) -> bool:
+        """The query has enough with `key`, live key number `seen`. The remaining keys are only counted."""
+        if self._by_counters:
+            self._count = self._planned
+        else:
+            self._count = seen
+            self._edges = [(key + b"\x00", self.query.end)]
+        return True
+
+    # --- counting ---
+
+    def _plan_count(self) -> None:
+        """Decides how to count the keys that are not fetched. Now, because the block counters are of this moment."""
+        query = self.query
+        whole, edges = self._state.blocks.plan(query.key, query.end)
+        since = self._newest - self._revision
+        self._by_counters = since <= max(FEW_EVENTS, whole)
+        if self._by_counters:
+            self._planned = whole
+            self._edges = edges
+        else:
+            self._edges = [(query.key, query.end)]
+
+    def _count_edges(self) -> bool:
+        tables = self._state.tables
+        newer = newer_than(self._newest if self._by_counters else self._revision)
+        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        while self._edges:
+            start, end = self._edges.pop()
+            count = 0
+            for key, record in walk(self.txn, tables, start, end):
+                if record < newer:
+                    count += len(record) > HEADER_BYTES
+                else:
+                    stored = older_stored(self.txn, tables, key, self._revision)
+                    if stored is not None:
+                        count += 1
+                        bytes_left -= len(stored)
+                keys_left -= 1
+                bytes_left -= len(record)
+                if keys_left <= 0 or bytes_left <= 0:
+                    self._count += count
+                    self._edges.append((key + b"\x00", end))
+                    return False
+            self._count += count
+        return True
+
+    def _count_events(self) -> bool:
+        """Corrects the count for a past revision: undoes how each event since then changed the number of live keys."""
+        start, end = self.query.key, self.query.end
+        events_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        cursor = self.txn.cursor(self._state.tables.events)
+        if not cursor.set_range(self._resume_event):
+            return True
+        for revision, event in cursor.iternext():
+            key, change = live_change(event)
+            if key >= start and (end is None or key < end):
+                self._count -= change
+            events_left -= 1
+            bytes_left -= len(event)
+            if events_left <= 0 or bytes_left <= 0:
+                self._resume_event = revision + b"\x00"
+                return False
+        return True

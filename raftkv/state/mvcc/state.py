@@ -1,0 +1,76 @@
+"""What the store keeps in memory: the handles of its tables, its revisions, and the counters of its keys.
+
+Scans, writers, hashes and compaction all work on one StoreState; everything else is in the tables. `Store` (store.py)
+is a StoreState with the operations that the rest of raftkv calls.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.state.mvcc.blocks import TARGET_ENTRIES, Blocks
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.storage.backend.schema import Tables
+
+FIRST_REVISION: Final = 1
+"""The revision of an empty store."""
+NEVER: Final = -1
+"""The compact revision of a store that was never compacted."""
+
+
+class StoreState:
+    """The store as of the newest write, committed or not."""
+
+    __slots__ = (
+        "blocks",
+        "compacted_revision",
+        "compress",
+        "current_revision",
+        "deletes",
+        "deletions",
+        "follows_36",
+        "frame_cache",
+        "puts",
+        "ranges",
+        "tables",
+        "transactions",
+    )
+
+    def __init__(
+        self, tables: Tables, *, block_entries: int = TARGET_ENTRIES, compress: bool = True, cache_bytes: int = 0
+    ) -> None:
+        """`cache_bytes`: memory for the cache of lists."""
+        self.tables = tables
+        self.current_revision = FIRST_REVISION
+        """Main revision of the newest change. Never decreases, and survives restart and compaction."""
+        self.compacted_revision = NEVER
+        """The oldest revision that can be read. Never decreases. Compaction deletes older ones later."""
+        self.blocks = Blocks(tables, block_entries)
+        self.frame_cache = FrameCache(cache_bytes)
+        self.compress = compress
+        """Whether large values that are written from now on are compressed. Both forms can be read."""
+        self.follows_36 = False
+        """Answer like etcd 3.6 where 3.7 answers differently. Members compare the results of entries, so all of them
+        change at the same entry: the one that raises the cluster's version."""
+        # Counters since the start, for metrics.
+        self.puts = 0
+        self.deletes = 0
+        """Deleted keys."""
+        self.deletions = 0
+        """Delete operations, whether or not they found a key."""
+        self.ranges = 0
+        self.transactions = 0
+        """Transactions with more than one operation. Counted by the code that runs them."""
+
+    @property
+    def live_keys(self) -> int:
+        """Keys that are not tombstones."""
+        return self.blocks.total()
+
+    def check_readable(self, revision: int) -> None:
+        """Raises CompactedError or FutureRevisionError; 0 and below mean the current revision."""
+        if revision > self.current_revision:
+            raise FutureRevisionError(revision, self.current_revision)
+        if 0 < revision < self.compacted_revision:
+            raise CompactedError(revision, self.compacted_revision)

@@ -1,0 +1,180 @@
+"""The multi-version store: reads in the present and the past, the writer of an apply batch, compaction.
+
+Keys and values are in four tables. The numbers in memory are a StoreState (state.py). Callers open, commit and abort
+the transactions, and pass them in. Leases, users, Raft and the network are not known here.
+
+    current   user key → newest revision         written by Writer, read by RangeScan
+    history   user key → superseded revisions    written by Writer, cleared by Compaction
+    events    revision → event with its value    written by Writer, cleared by Compaction, read by everything
+    blocks    live keys in each run of keys      written by Blocks
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from raftkv.pb.responses import COUNT_OF_ONE
+from raftkv.state.mvcc.blocks import TARGET_ENTRIES
+from raftkv.state.mvcc.codec import KeyState
+from raftkv.state.mvcc.compaction import Compaction
+from raftkv.state.mvcc.conversion import Conversion
+from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.hashkv import HashResult, hash_kv
+from raftkv.state.mvcc.pages import RangePages
+from raftkv.state.mvcc.query import RangeQuery, interval
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, frame_at, newest_state, newest_states
+from raftkv.state.mvcc.scan import RangeResult, RangeScan
+from raftkv.state.mvcc.state import FIRST_REVISION, StoreState
+from raftkv.state.mvcc.writer import DELETE_BYTES
+from raftkv.steps import Steps
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+from raftkv.storage.backend.schema import KEY_CHUNK, REVISION_BYTES, Meta, Tables, unpack_revision, unpack_u64
+
+_COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36")
+"""What a fork takes over and gives back as it is."""
+_COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
+"""Attributes of StoreState that a fork counts from 0."""
+
+
+class Store(StoreState):
+    """One store. `load` must be called before anything else, and again after an aborted write transaction."""
+
+    __slots__ = ("compaction", "conversion")
+
+    def __init__(
+        self, tables: Tables, *, block_entries: int = TARGET_ENTRIES, compress: bool = True, cache_bytes: int = 0
+    ) -> None:
+        """As StoreState."""
+        super().__init__(tables, block_entries=block_entries, compress=compress, cache_bytes=cache_bytes)
+        self.compaction = Compaction(self)
+        self.conversion = Conversion(self)
+
+    def load(self, txn: ReadTxn) -> None:
+        """Reads the state from disk. Raises SchemaError if it contradicts itself."""
+        tables = self.tables
+        self.frame_cache.clear()
+        self.compaction.load(txn)
+        self.conversion.load(txn)
+        newest = txn.cursor(tables.events)
+        # Compaction may have removed the newest event, if it was a tombstone. The revision must not fall below it
+        # (KV-10).
+        self.current_revision = max(
+            FIRST_REVISION,
+            unpack_revision(newest.key())[0] if newest.last() else 0,
+            self.compacted_revision,
+            unpack_u64(txn.get(Meta.CURRENT_REVISION, bytes(8), tables.meta)),
+        )
+        self.blocks.load(txn)
+
+    def rebind(self, tables: Tables) -> None:
+        """Takes the table handles of the reopened environment. The data is the same (Defragment)."""
+        self.tables = tables
+        self.blocks.rebind(tables)
+
+    def fork(self) -> Store:
+        """A copy of the state, for a writer whose changes must not be seen yet. Write nothing here before `join`."""
+        fork = Store(self.tables)
+        for name in _COPIED:
+            setattr(fork, name, getattr(self, name))
+        fork.blocks = self.blocks.copy()
+        fork.compaction.follow(self.compaction)
+        fork.conversion = self.conversion
+        return fork
+
+    def join(self, fork: Store, spans: Iterable[tuple[bytes, bytes]]) -> None:
+        """Takes over the state of the fork. `spans`: (first key, last key) of the intervals with all changed keys."""
+        for first, last in spans:
+            self.frame_cache.forget_all(first, last)
+        self.compaction.follow(fork.compaction)
+        self.blocks = fork.blocks
+        for name in _COPIED:
+            setattr(self, name, getattr(fork, name))
+        for name in _COUNTERS:
+            setattr(self, name, getattr(self, name) + getattr(fork, name))
+
+    def most_keys(self, key: bytes, range_end: bytes) -> int:
+        """An upper bound for the number of live keys in an interval. Uses only the block counters."""
+        return self.blocks.most(*interval(key, range_end))
+
+    def delete_bytes(self, key: bytes, range_end: bytes) -> int:
+        """About how many bytes deleting an interval adds to the tables. Uses only the block counters."""
+        start, end = interval(key, range_end)
+        return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.most(start, end)
+
+    def most_and_passed(self, key: bytes, range_end: bytes) -> tuple[int, int]:
+        """That bound, and the one for all entries: live keys and tombstones, which a walk reads too."""
+        return self.blocks.most_and_passed(*interval(key, range_end))
+
+    def flush(self, txn: WriteTxn) -> None:
+        """Writes the block counters, which are in memory between commits. Call it in each transaction before its
+        commit."""
+        self.blocks.flush(txn)
+
+    # --- reads: `txn` is a snapshot of the newest commit, or the open write transaction ---
+
+    def range(self, txn: ReadTxn, query: RangeQuery) -> RangeResult:
+        """Runs `query` at once. Use `scan` if it may be long."""
+        self.ranges += 1
+        if query.point and len(query.key) <= KEY_CHUNK:
+            record = txn.get(query.key, None, self.tables.current)
+            if record is None or len(record) == HEADER_BYTES:
+                return RangeResult(b"", 0, 0, False, self.current_revision)
+            frame = event_at(txn, self.tables, record[:REVISION_BYTES])
+            return RangeResult(frame + COUNT_OF_ONE, 1, 1, False, self.current_revision)
+        scan = RangeScan(self, txn, query, self.current_revision)
+        for _ in scan.steps():
+            pass
+        return scan.result()
+
+    def scan(self, txn: ReadTxn, query: RangeQuery) -> RangeScan:
+        """Runs `query` in steps: run `steps()`, then call `result()`."""
+        self.ranges += 1
+        return RangeScan(self, txn, query, self.current_revision)
+
+    def pages(self, query: RangeQuery) -> RangePages:
+        """Runs `query` in key order. Each piece can be sent as soon as it is read."""
+        self.ranges += 1
+        return RangePages(self, query)
+
+    def get(self, txn: ReadTxn, key: bytes, *, with_value: bool = True) -> KeyState | None:
+        """The newest state of a key; None if the key does not exist."""
+        return newest_state(txn, self.tables, key, with_value=with_value)
+
+    def states(self, txn: ReadTxn, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterator[KeyState]:
+        """The newest state of each live key in an interval, in key order."""
+        return newest_states(txn, self.tables, *interval(key, range_end), with_value=with_value)
+
+    def frame(self, txn: ReadTxn, revision: bytes) -> bytes:
+        """The frame of a superseded KeyValue. `revision`: the one in its `Change`."""
+        return event_at(txn, self.tables, revision)
+
+    def frame_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
+        """The frame (12 len KeyValue) of `key` at `revision`; None if it did not exist then, or is compacted (W-53)."""
+        if revision < self.compacted_revision:
+            return None
+        return frame_at(txn, self.tables, key, revision)
+
+    def hash_kv(self, read: Callable[[], ReadTxn], revision: int, *, compacted: int | None = None) -> Steps[HashResult]:
+        """HashKV at `revision` (0 = current). `read` gives the transaction for each step. Raises CompactedError,
+        FutureRevisionError.
+
+        `compacted`: an earlier compact revision to hash for. Only right before compaction has removed anything
+        since."""
+        if compacted is None:
+            self.check_readable(revision)
+            compacted = self.compacted_revision
+        return hash_kv(self, read, revision, compacted)
+
+    # --- compaction ---
+
+    def schedule_compaction(self, txn: WriteTxn, revision: int) -> None:
+        """Refuses reads of everything older than `revision` from now on. `compaction` removes it later.
+
+        Raises CompactedError, FutureRevisionError.
+        """
+        if revision <= self.compacted_revision:
+            raise CompactedError(revision, self.compacted_revision)
+        if revision > self.current_revision:
+            raise FutureRevisionError(revision, self.current_revision)
+        self.compaction.schedule(txn, revision)

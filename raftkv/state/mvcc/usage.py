@@ -1,0 +1,109 @@
+"""What fills the store: keys, revisions and bytes by prefix, counted in slices on a snapshot.
+
+A prefix ends with a slash, as a directory does. A key without a further slash counts to the prefix that it is in.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.state.mvcc.codec import locate_key
+from raftkv.state.mvcc.compression import event_bytes, head
+from raftkv.state.mvcc.errors import MvccError
+from raftkv.state.mvcc.records import is_live
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.steps import Steps
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import Tables
+
+SLICE_KEYS: Final = 1000
+"""Keys or events per step: a few milliseconds."""
+SLICE_BYTES: Final = 1 << 20
+"""Bytes of stored events per step. The last one may exceed it."""
+MOST_PREFIXES: Final = 100_000
+MOST_PARENTS: Final = 100_000
+
+
+class TooManyPrefixesError(MvccError):
+    """The answer would be too long to be of use."""
+
+
+class Usage:
+    """Of one prefix."""
+
+    __slots__ = ("keys", "revisions", "size_bytes")
+
+    def __init__(self) -> None:
+        self.keys = 0
+        """That exist now."""
+        self.revisions = 0
+        """That are stored, deletions included."""
+        self.size_bytes = 0
+        """Of the events of all these revisions, before compression."""
+
+
+def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
+    """`key` up to the slash behind its next `depth` parts, counted from `begin`. A slash at the beginning ends no
+    part: keys of Kubernetes begin with one."""
+    at = begin
+    for _ in range(depth):
+        slash = key.find(b"/", at + 1)
+        if slash < 0:
+            break
+        at = slash + 1
+    return key[:at]
+
+
+def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Steps[dict[bytes, Usage]]:
+    """Counts the usage below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
+    prefixes = _Prefixes(len(prefix), depth)
+    for number, (key, record) in enumerate(walk(txn, tables, prefix, prefix_end(prefix)), 1):
+        if is_live(record):
+            prefixes.usage_of(key).keys += 1
+        if number % SLICE_KEYS == 0:
+            yield
+    events_left = bytes_left = 0
+    for _, stored in txn.cursor(tables.events):
+        if events_left <= 0 or bytes_left <= 0:
+            yield
+            events_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        events_left -= 1
+        bytes_left -= len(stored)
+        event = head(stored)
+        begin, end = locate_key(event)
+        key = event[begin:end]
+        if key.startswith(prefix):
+            usage = prefixes.usage_of(key)
+            usage.revisions += 1
+            usage.size_bytes += event_bytes(stored)
+    return prefixes.found
+
+
+class _Prefixes:
+    __slots__ = ("_begin", "_by_parent", "_depth", "found")
+
+    def __init__(self, begin: int, depth: int) -> None:
+        self._begin = begin
+        self._depth = depth
+        self.found: dict[bytes, Usage] = {}
+        """Prefix -> what is below it. At most MOST_PREFIXES."""
+        self._by_parent: dict[bytes, Usage] = {}
+        """A cache: a key up to its last slash -> the same. The prefix depends on nothing else, and takes longer to
+        find. Cleared at MOST_PARENTS."""
+
+    def usage_of(self, key: bytes) -> Usage:
+        parent = key[: key.rfind(b"/") + 1]
+        return self._by_parent.get(parent) or self._find(key, parent)
+
+    def _find(self, key: bytes, parent: bytes) -> Usage:
+        name = prefix_of(key, self._begin, self._depth)
+        found = self.found.get(name)
+        if found is None:
+            if len(self.found) >= MOST_PREFIXES:
+                raise TooManyPrefixesError(f"there are more than {MOST_PREFIXES} prefixes")
+            found = self.found[name] = Usage()
+        if len(self._by_parent) >= MOST_PARENTS:
+            self._by_parent.clear()
+        self._by_parent[parent] = found
+        return found

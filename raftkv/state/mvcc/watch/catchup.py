@@ -1,0 +1,241 @@
+"""Reads past events for watchers that are behind.
+
+A *walk* goes through the `events` table for all its watchers together. So a thousand watchers that ask for the same
+past cost one pass. Walks take turns in small slices, so that one from revision 1 does not delay another that is nearly
+done. A walk that comes close to the one ahead of it continues until both stand at the same revision; then they become
+one. No watcher ever goes back.
+
+Live watchers and full sinks are not known here: the hub decides about them. `txn` is passed in and never kept.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+from raftkv.state.mvcc.codec import is_creation, locate_key
+from raftkv.state.mvcc.compression import head, unpack
+from raftkv.state.mvcc.watch.events import SharedEvent
+from raftkv.state.mvcc.watch.watchers import Group, LongRevision, Roster, Watcher, merged
+from raftkv.storage.backend.handles import Db, ReadTxn
+from raftkv.storage.backend.schema import pack_revision
+
+SLICE_REVISIONS: Final = 1000
+"""Most revisions in one slice, and so in one response. Also how far ahead of a walk a watcher may be to join it."""
+SLICE_BYTES: Final = 1 << 20
+"""After so many bytes a slice ends. A revision is delivered in one piece (W-55), so a walk holds this much plus one
+revision in memory."""
+EVENT_BYTES: Final = 2048
+"""So many bytes take as much of the budget as an event."""
+LONG_REVISION: Final = 500
+"""Up to so many small events of one revision are read in one slice, whatever the budget."""
+MAX_WALKS: Final = 16
+"""Most walks at a time. Watchers that would need another one wait until a walk ends. Then they start together, from the
+oldest revision that any of them needs. So each wait ends, and any number of watchers needs only a few walks."""
+
+
+class History(Protocol):
+    """What watches need of the Store."""
+
+    @property
+    def current_revision(self) -> int: ...
+
+    @property
+    def compacted_revision(self) -> int:
+        """-1 if never compacted."""
+        ...
+
+    def frame(self, txn: ReadTxn, revision: bytes) -> bytes:
+        """`12 len KeyValue` of the put with this key in `events`."""
+        ...
+
+    def frame_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
+        """`12 len KeyValue` of the key at `revision`; None if it did not exist. `revision` must not be compacted."""
+        ...
+
+
+Hits: TypeAlias = dict[Group, list[SharedEvent]]
+
+
+class Walk:
+    __slots__ = ("long", "position", "roster")
+
+    def __init__(self, position: int) -> None:
+        self.position = position
+        """The walk continues from this revision. All earlier ones were offered to its watchers."""
+        self.long: LongRevision | None = None
+        """The revision at `position`, while it is too long for one slice."""
+        self.roster = Roster()
+
+
+class Slice(NamedTuple):
+    """The result of one slice of a walk."""
+
+    hits: Hits
+    next_position: int
+    cost: int
+    """How much of the budget it took."""
+    long: LongRevision | None = None
+    """A long revision that is complete now; `hits` is empty then."""
+
+
+class Catchup:
+    """All walks, and the watchers that wait for one."""
+
+    __slots__ = ("_events", "_history", "_waiting", "_walks")
+
+    def __init__(self, history: History, events: Db) -> None:
+        self._history = history
+        self._events = events
+        self._walks: deque[Walk] = deque()
+        """In the order of their turns, at most MAX_WALKS."""
+        self._waiting: dict[Watcher, None] = {}
+        """Watchers that wait because there are MAX_WALKS already."""
+
+    def __bool__(self) -> bool:
+        return bool(self._walks)
+
+    def rebind(self, events: Db) -> None:
+        """Takes the table handle of the reopened environment."""
+        self._events = events
+
+    def oldest_position(self) -> int | None:
+        return min((walk.position for walk in self._walks), default=None)
+
+    def position_of(self, watcher: Watcher) -> int:
+        """Of the walk that serves the watcher; 0 if it waits."""
+        return next((walk.position for walk in self._walks if walk.roster is watcher.roster), 0)
+
+    def admit(self, watcher: Watcher) -> None:
+        """Serves the watcher from its `next_revision` on: by a walk that is close below it, by a new one, or later."""
+        wanted = watcher.next_revision
+        for walk in self._walks:
+            if walk.position + (walk.long is not None) <= wanted <= walk.position + SLICE_REVISIONS:
+                walk.roster.add(watcher)
+                return
+        if len(self._walks) < MAX_WALKS:
+            self._start(wanted).roster.add(watcher)
+        else:
+            self._waiting[watcher] = None
+
+    def discard(self, watcher: Watcher) -> None:
+        """Removes a watcher that waits for a walk."""
+        self._waiting.pop(watcher, None)
+
+    def next_walk(self) -> Walk | None:
+        """The walk whose turn it is. It stays first until `put_back` or `retire`."""
+        while self._walks and not self._walks[0].roster:
+            self.retire()
+        return self._walks[0] if self._walks else None
+
+    def put_back(self) -> None:
+        """After the turn of the first walk. If it reached the position of another walk, the two become one. If it is
+        close behind one, it continues at once: with equal turns they would never meet."""
+        walk = self._walks.popleft()
+        close_behind = False
+        for other in self._walks:
+            ahead = other.position - walk.position
+            if ahead == 0 and walk.long is None and other.long is None:
+                other.roster = merged(walk.roster, other.roster)
+                return
+            close_behind = close_behind or 0 < ahead <= SLICE_REVISIONS
+        if close_behind:
+            self._walks.appendleft(walk)
+        else:
+            self._walks.append(walk)
+
+    def retire(self) -> None:
+        """Removes the first walk, which is done."""
+        self._walks.popleft()
+        self._start_waiting()
+
+    def overtaken(self, walk: Walk) -> list[Watcher]:
+        """Removes and returns the watchers that need compacted revisions. The walk continues behind these."""
+        compacted = self._history.compacted_revision
+        if walk.position >= compacted:
+            return []
+        lost = [watcher for watcher in walk.roster if watcher.next_revision < compacted]
+        for watcher in lost:
+            walk.roster.remove(watcher)
+        walk.position, walk.long = compacted, None
+        return lost
+
+    def read_slice(self, txn: ReadTxn, walk: Walk, newest: int, budget: int) -> Slice:
+        """Reads events from the walk's position up to `newest`, one slice at most, for the groups that want them."""
+        long = walk.long
+        if long is None:
+            start = pack_revision(walk.position, 0)
+            beyond = min([newest + 1, *(other.position for other in self._walks if other.position > walk.position)])
+        else:
+            start, beyond = long.resume, walk.position + 1
+        hits: Hits = {}
+        match = walk.roster.match
+        revisions = scanned = size_bytes = reading = 0
+        with txn.cursor(self._events) as cursor:
+            events: Iterable[tuple[bytes, bytes]] = cursor.iternext() if cursor.set_range(start) else ()
+            for revision_key, stored in events:
+                revision = int.from_bytes(revision_key[:8], "big")
+                is_full = size_bytes >= SLICE_BYTES or scanned >= budget
+                if revision != reading:
+                    if revision >= beyond:
+                        break
+                    if revisions and (revisions == SLICE_REVISIONS or is_full):
+                        return Slice(hits, revision, scanned + size_bytes // EVENT_BYTES)
+                    reading = revision
+                    revisions += 1
+                elif size_bytes >= SLICE_BYTES or scanned >= max(budget, LONG_REVISION):
+                    cost = scanned + size_bytes // EVENT_BYTES
+                    return self._stop_within(walk, revision, revision_key, hits, cost)
+                scanned += 1
+                size_bytes += len(stored)
+                event = head(stored)
+                begin, end = locate_key(event)
+                key = event[begin:end]
+                groups = match(key)
+                if groups:
+                    shared = SharedEvent(revision, unpack(stored), None)
+                    size_bytes += len(shared.event) - len(stored)
+                    if any(group.wants_prev for group in groups):
+                        shared.prev_frame = self._prev_frame(txn, key, revision, is_creation(event, end))
+                        size_bytes += len(shared.prev_frame or b"")
+                    for group in groups:
+                        hits.setdefault(group, []).append(shared)
+        cost = scanned + size_bytes // EVENT_BYTES
+        if long is None:
+            return Slice(hits, beyond, cost)
+        long.add(hits)
+        walk.long = None
+        return Slice({}, beyond, cost, long)
+
+    @staticmethod
+    def _stop_within(walk: Walk, revision: int, revision_key: bytes, hits: Hits, cost: int) -> Slice:
+        """Ends a slice within a long revision. A revision is one delivery (W-55), but it may be read in several slices.
+        If the slice has earlier revisions, they are delivered first, and the long one is read again from its start."""
+        if revision == walk.position:
+            long = walk.long = walk.long or LongRevision(revision)
+            long.resume = revision_key
+            long.add(hits)
+            return Slice({}, revision, cost)
+        earlier = {group: [event for event in events if event.revision < revision] for group, events in hits.items()}
+        return Slice({group: events for group, events in earlier.items() if events}, revision, cost)
+
+    def _prev_frame(self, txn: ReadTxn, key: bytes, revision: int, created: bool) -> bytes | None:
+        """The key's state one revision earlier; None for a new key, or if that revision is compacted (W-53)."""
+        if created or revision - 1 < self._history.compacted_revision:
+            return None
+        return self._history.frame_at(txn, key, revision - 1)
+
+    def _start(self, position: int) -> Walk:
+        walk = Walk(position)
+        self._walks.append(walk)
+        return walk
+
+    def _start_waiting(self) -> None:
+        """Starts one walk for all waiting watchers, from the oldest revision that any of them needs."""
+        if not self._waiting:
+            return
+        walk = self._start(min(watcher.next_revision for watcher in self._waiting))
+        for watcher in self._waiting:
+            walk.roster.add(watcher)
+        self._waiting = {}

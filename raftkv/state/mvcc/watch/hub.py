@@ -1,0 +1,323 @@
+"""The watch hub: every watcher of this member, and what each of them still has to get.
+
+A watcher is in one of three states. *Synced*: `publish` delivers each revision as soon as it is applied. *Catching up*:
+it reads past events, together with others (catchup.py). *Parked*: its sink is full, and it waits for `sink_ready`.
+Publishing never waits for a watcher. One that cannot take a revision now reads it later from the `events` table.
+So a slow watcher costs no memory but its own record, and no event is lost or sent twice (W-54).
+
+The hub moves watchers between these states. It does no I/O, reads no clock, and knows nothing of requests and replies;
+these belong to the sink (api/watch). Everything runs on the loop, each call to its end.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from raftkv.state.mvcc.errors import MvccError
+from raftkv.state.mvcc.long_writer import Span
+from raftkv.state.mvcc.watch.catchup import Catchup, History, Walk
+from raftkv.state.mvcc.watch.events import NODELETE, NOPUT, WITH_PREV, RevisionEvents, SharedEvent
+from raftkv.state.mvcc.watch.range_index import watch_interval
+from raftkv.state.mvcc.watch.watchers import Fanout, Group, Roster, Sink, Stream, Watcher, fan_out, merged
+from raftkv.state.mvcc.writer import Change
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import Tables
+
+_FILTER_BITS: Final = {0: NOPUT, 1: NODELETE}
+"""WatchCreateRequest.FilterType -> variant bit. Other numbers are ignored."""
+
+LIVE_PREV_BYTES: Final = 8 << 20
+"""Most previous values that one `publish` reads: some 30 ms. A short request may delete gigabytes. Its watchers read
+them in slices, by `catch_up`."""
+
+
+class WatchStartError(MvccError):
+    """The start revision is negative."""
+
+
+class WatchStatistics(NamedTuple):
+    streams: int
+    watchers: int
+    slow: int
+    """Watchers that are not synced, for any reason."""
+    events_sent: int
+    """Events delivered since the start, counted once for each watcher."""
+    backlog_revisions: int
+    """How many revisions the slowest walk is behind. Parked watchers do not count: they wait for their own client."""
+
+
+class WatchHub:
+    """All watchers. `history` is the Store; `catch_up` reads `tables.events`."""
+
+    def __init__(self, history: History, tables: Tables) -> None:
+        self._history = history
+        self._catchup = Catchup(history, tables.events)
+        self._live = Roster()
+        self._streams: dict[Sink, Stream] = {}
+        self._watchers = 0
+        self._events_sent = 0
+        self._revision = history.current_revision
+        self._prev_bytes_left = 0
+        """How many bytes of previous values this `publish` may still read."""
+
+    @property
+    def revision(self) -> int:
+        """The newest published revision; at the start, that of the store. Synced watchers were offered all events up to
+        it."""
+        return self._revision
+
+    def statistics(self) -> WatchStatistics:
+        oldest = self._catchup.oldest_position()
+        return WatchStatistics(
+            streams=len(self._streams),
+            watchers=self._watchers,
+            slow=self._watchers - len(self._live),
+            events_sent=self._events_sent,
+            backlog_revisions=0 if oldest is None else self._revision + 1 - oldest,
+        )
+
+    def streams(self) -> list[Stream]:
+        """All that are open now. Some may end before the caller looks at them; then they have no watchers."""
+        return list(self._streams.values())
+
+    def revisions_behind(self, watcher: Watcher) -> int:
+        """How many revisions the watcher has yet to be told about."""
+        if watcher.synced:
+            return 0
+        walked = self._catchup.position_of(watcher)
+        return max(0, self._revision + 1 - max(walked, watcher.next_revision))
+
+    # --- watchers come and go -------------------------------------------------------------------------------
+
+    def watch(
+        self,
+        sink: Sink,
+        watch_id: int,
+        key: bytes,
+        range_end: bytes,
+        start_revision: int = 0,
+        filters: Iterable[int] = (),
+        prev_kv: bool = False,
+    ) -> Watcher:
+        """Registers a watcher. Nothing is delivered before this returns.
+
+        `start_revision` 0 means the revision after the newest. `catch_up` serves watchers that start in the past, and
+        cancels them if their start is compacted. `filters`: FilterType numbers. Raises WatchStartError, then
+        WatchRangeEmptyError.
+        """
+        if start_revision < 0:
+            raise WatchStartError(f"start revision {start_revision} is negative")
+        interval = watch_interval(key, range_end)
+        variant = WITH_PREV if prev_kv else 0
+        for number in filters:
+            variant |= _FILTER_BITS.get(number, 0)
+        stream = self._streams.get(sink)
+        if stream is None:
+            stream = self._streams[sink] = Stream(sink)
+        watcher = Watcher(stream, watch_id, interval, variant, start_revision, self._revision)
+        stream.watchers[watcher] = None
+        self._watchers += 1
+        if watcher.next_revision > self._revision:
+            watcher.synced = True
+            self._live.add(watcher)
+        else:
+            self._catchup.admit(watcher)
+        return watcher
+
+    def cancel(self, watcher: Watcher) -> None:
+        """Removes a watcher; it gets no more events. Does nothing if a compaction has cancelled it before."""
+        stream = watcher.stream
+        if watcher in stream.watchers:
+            self._deregister(watcher)
+            if not stream.watchers and not stream.blocked:
+                del self._streams[stream.sink]
+
+    def sink_closed(self, sink: Sink) -> None:
+        """The stream ended: removes all its watchers at once."""
+        stream = self._streams.pop(sink, None)
+        if stream is not None:
+            for watcher in list(stream.watchers):
+                self._deregister(watcher)
+
+    def sink_ready(self, sink: Sink) -> None:
+        """The sink has room again. `catch_up` delivers what it refused."""
+        stream = self._streams.get(sink)
+        if stream is None or not stream.blocked:
+            return
+        stream.blocked = False
+        parked, stream.parked = stream.parked, {}
+        for watcher in parked:
+            self._catchup.admit(watcher)
+        if not stream.watchers:
+            del self._streams[sink]
+
+    # --- events ---------------------------------------------------------------------------------------------
+
+    def publish(self, batch: Sequence[RevisionEvents], txn: ReadTxn) -> bool:
+        """Offers the changes of an apply batch to all synced watchers: one delivery for each watcher and revision.
+
+        Call it after the batch is applied, so that a watcher that cannot take it now finds it in the `events` table.
+        `txn` sees the batch. Previous values are read from it if a watcher wants them; it is not kept. True: `catch_up`
+        has something to do.
+        """
+        if batch:
+            assert batch[0][0] > self._revision, "a revision is published once"
+            self._revision = batch[-1][0]
+            self._prev_bytes_left = LIVE_PREV_BYTES
+            for revision, events in batch if self._live else ():
+                self._publish_revision(revision, events, txn)
+        return bool(self._catchup)
+
+    def pass_over(self, revision: int, spans: Sequence[Span]) -> None:
+        """The store is now at `revision`, after more changes than fit in memory. All changed keys are in one of
+        `spans`. Watchers that may want some of them read them from the `events` table."""
+        if revision == self._revision:
+            return
+        published, self._revision = self._revision, revision
+        firsts, lasts = _disjoint(spans)
+        for watcher in list(self._live):
+            low, high = watcher.interval
+            at = bisect_left(lasts, low)
+            if at < len(lasts) and (high is None or firsts[at] < high):
+                self._fall_behind(watcher, published + 1)
+
+    def _publish_revision(self, revision: int, events: Sequence[Change], txn: ReadTxn) -> None:
+        match = self._live.match
+        hits: dict[Group, list[SharedEvent]] = {}
+        for key, event, prev in events:
+            groups = match(key)
+            if groups:
+                shared = SharedEvent(revision, event, None)
+                if prev is not None and any(group.wants_prev for group in groups):
+                    shared.prev_frame = self._history.frame(txn, prev)
+                    self._prev_bytes_left -= len(shared.prev_frame)
+                    if self._prev_bytes_left < 0:
+                        self._postpone(revision, events)
+                        return
+                for group in groups:
+                    if group in hits:
+                        hits[group].append(shared)
+                    else:
+                        hits[group] = [shared]
+        if hits:
+            self._settle(fan_out(revision, hits))
+
+    def _postpone(self, revision: int, events: Sequence[Change]) -> None:
+        """Delivers nothing of this revision: the watchers of these events catch up."""
+        for group in dict.fromkeys(group for key, _, _ in events for group in self._live.match(key)):
+            for watcher in [watcher for bucket in group.buckets.values() for watcher in bucket]:
+                self._fall_behind(watcher, revision)
+
+    def catch_up(self, txn: ReadTxn, budget: int) -> bool:
+        """Serves watchers that catch up. Reads about `budget` events, or fewer large ones, and more only to finish a
+        revision.
+
+        `txn` sees at least everything published; it is not kept. True: there is more to do now. False: nothing to do
+        until a watcher comes or falls behind, or a sink becomes ready.
+        """
+        catchup = self._catchup
+        while budget > 0:
+            walk = catchup.next_walk()
+            if walk is None:
+                return False
+            for watcher in catchup.overtaken(walk):
+                self._cancel_overtaken(watcher)
+            if walk.roster:
+                budget -= self._step(txn, walk, budget)
+        return bool(catchup)
+
+    def _step(self, txn: ReadTxn, walk: Walk, budget: int) -> int:
+        """Does one slice of a walk. Returns how much of the budget it took."""
+        part = self._catchup.read_slice(txn, walk, self._revision, budget)
+        self._settle(fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision))
+        walk.position = part.next_position
+        if walk.position > self._revision:
+            for watcher in walk.roster:
+                watcher.synced = True
+            self._live = merged(walk.roster, self._live)
+            self._catchup.retire()
+        else:
+            self._catchup.put_back()
+        return part.cost
+
+    def _settle(self, outcome: Fanout) -> None:
+        """Parks the watchers whose sinks refused. They continue from that revision when there is room."""
+        self._events_sent += outcome.events_sent
+        for watcher, revision in outcome.refused:
+            assert watcher.roster is not None
+            watcher.roster.remove(watcher)
+            watcher.next_revision = revision
+            watcher.synced = False
+            watcher.stream.parked[watcher] = None
+
+    # --- progress -------------------------------------------------------------------------------------------
+
+    def synced(self, sink: Sink) -> int | None:
+        """The revision up to which all watchers of the stream have got their events, for a progress response.
+        None if one of them is behind, or there are none. Send the response after what was delivered."""
+        stream = self._streams.get(sink)
+        if stream is None or not stream.watchers:
+            return None
+        is_behind = any(self.watcher_synced(watcher) is None for watcher in stream.watchers)
+        return None if is_behind else self._revision
+
+    def watcher_synced(self, watcher: Watcher) -> int | None:
+        """The revision up to which one watcher has got its events; None if it is behind."""
+        return self._revision if watcher.synced and watcher.start_revision <= self._revision else None
+
+    # --- the store changes under the hub --------------------------------------------------------------------
+
+    def rebind(self, tables: Tables) -> None:
+        """Takes the table handles of the reopened environment (Defragment)."""
+        self._catchup.rebind(tables.events)
+
+    def resync_all(self, tables: Tables) -> None:
+        """After another member's store was installed. The revisions that were skipped were not published, so every
+        watcher reads them from the store. It is cancelled if they are compacted."""
+        self.rebind(tables)
+        published, self._revision = self._revision, self._history.current_revision
+        assert self._revision >= published, "an installed store is never older"
+        for watcher in list(self._live):
+            self._fall_behind(watcher, published + 1)
+
+    # --- moves ----------------------------------------------------------------------------------------------
+
+    def _fall_behind(self, watcher: Watcher, revision: int) -> None:
+        """Makes a synced watcher catch up from this revision, unless it only wants later ones."""
+        wanted = max(watcher.next_revision, revision)
+        if wanted <= self._revision:
+            self._live.remove(watcher)
+            watcher.next_revision = wanted
+            watcher.synced = False
+            self._catchup.admit(watcher)
+
+    def _deregister(self, watcher: Watcher) -> None:
+        stream = watcher.stream
+        del stream.watchers[watcher]
+        self._watchers -= 1
+        watcher.synced = False
+        if watcher.roster is not None:
+            watcher.roster.remove(watcher)
+        else:
+            stream.parked.pop(watcher, None)
+            self._catchup.discard(watcher)
+
+    def _cancel_overtaken(self, watcher: Watcher) -> None:
+        sink = watcher.stream.sink
+        self.cancel(watcher)
+        sink.cancelled(watcher, self._history.compacted_revision)
+
+
+def _disjoint(spans: Iterable[Span]) -> tuple[list[bytes], list[bytes]]:
+    """The first and the last keys of these intervals, ascending, where overlapping ones are joined."""
+    firsts: list[bytes] = []
+    lasts: list[bytes] = []
+    for first, last in sorted(spans):
+        if lasts and first <= lasts[-1]:
+            lasts[-1] = max(lasts[-1], last)
+        else:
+            firsts.append(first)
+            lasts.append(last)
+    return firsts, lasts

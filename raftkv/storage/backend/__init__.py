@@ -1,0 +1,70 @@
+"""The store on disk: LMDB, its tables, and durability by checkpoints. The only package that imports lmdb.
+
+Read in this order:
+
+    schema.py         every table, and the layout of its keys and values
+    backend.py        the open store: transactions, checkpoints, copies
+    pins.py           snapshots that outlive the next commit
+    durability/       what survives a crash, and how
+    space/            room on the disk, reserved before it is needed
+    copies/           stores in other files: snapshots, defragmentation, stores from other members
+    environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types
+"""
+
+from __future__ import annotations
+
+from raftkv.storage.backend.backend import Backend
+from raftkv.storage.backend.durability.checkpoints import Checkpoint
+from raftkv.storage.backend.durability.datadir import install
+from raftkv.storage.backend.durability.last_commit import forget_commits, last_applied
+from raftkv.storage.backend.durability.recovery import Recovered
+from raftkv.storage.backend.errors import (
+    BackendError,
+    DamagedError,
+    LimitError,
+    LockedError,
+    NoSpaceError,
+    PinsOpenError,
+    SchemaError,
+    TooManyPinsError,
+)
+from raftkv.storage.backend.handles import Cursor, Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.pins import MAX_PINS, ReadPin
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
+from raftkv.storage.backend.snapshot.hot_copy import HotCopy
+from raftkv.storage.backend.snapshot.info import StoreFacts, store_facts
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedStore, settle_received
+
+__all__ = [
+    "MAX_PINS",
+    "SCHEMA_VERSION",
+    "Backend",
+    "BackendError",
+    "Checkpoint",
+    "Cursor",
+    "DamagedError",
+    "Db",
+    "Defragmentation",
+    "Expected",
+    "HotCopy",
+    "LimitError",
+    "LockedError",
+    "Meta",
+    "NoSpaceError",
+    "PinsOpenError",
+    "ReadPin",
+    "ReadTxn",
+    "ReceivedStore",
+    "Recovered",
+    "SchemaError",
+    "StoreFacts",
+    "Tables",
+    "TooManyPinsError",
+    "WriteTxn",
+    "forget_commits",
+    "install",
+    "last_applied",
+    "settle_received",
+    "store_facts",
+]

@@ -1,0 +1,608 @@
+"""The open store: one LMDB environment, its transactions, and its checkpoints.
+
+One thread (the loop's) calls everything here. Slow work is in objects of `durability` and `copies`; their methods that
+are marked "in a thread" run elsewhere. Of the tables' content, Backend knows only the consistent index, which says how
+much of the log a snapshot contains.
+
+LMDB runs with a writable map and does not sync commits. A commit takes microseconds, and becomes durable with the next
+checkpoint. A store that was not closed goes back to its last checkpoint at the next open, and the log replays the rest.
+One write transaction stays open over many batches.
+
+The map is large. The file is only as long as its content and what is reserved behind it, and a page behind the end of
+the file kills the process. So `reserve` must cover a transaction before it begins.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from concurrent.futures import Future
+from pathlib import Path
+from time import perf_counter
+from typing import Final
+
+import lmdb
+
+from raftkv.observability.histogram import Histogram
+from raftkv.storage.backend import environment
+from raftkv.storage.backend.durability import datadir
+from raftkv.storage.backend.durability.checkpoint_file import CheckpointRecord, read_boot_id, write_checkpoint
+from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
+from raftkv.storage.backend.durability.recovery import Recovered, recover
+from raftkv.storage.backend.errors import BackendError, NoSpaceError, PinsOpenError, TooManyPinsError
+from raftkv.storage.backend.files import close_in_thread
+from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME, MetaPages, count_free_pages, read_metas
+from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
+from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
+from raftkv.storage.backend.snapshot.hot_copy import HotCopy
+from raftkv.storage.backend.snapshot.received import ReceivedStore
+from raftkv.storage.backend.space import reader_table
+from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
+from raftkv.storage.backend.space.extents import blocks_end
+from raftkv.storage.backend.space.map_size import choose_map_size
+from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, Room
+
+_log = logging.getLogger(__name__)
+
+_OWN_READERS: Final = 24
+"""Reader slots besides the pins: the shared one, two checkpoints, a defragmentation, LMDB's spare."""
+
+_NEW_TABLES_PAGES: Final = 8
+"""More than are written when a store of an older raftkv gets the tables that it lacks."""
+
+
+class Backend:
+    """An open store.
+
+    `tables`: the table handles. `finish_defragment` and `install` replace them, so do not keep them elsewhere.
+    `size_bytes`: up to the end of the last used page, as of the last commit.
+    """
+
+    __slots__ = (
+        "_copy_on_write",
+        "_defragmentation",
+        "_directory",
+        "_durability",
+        "_env",
+        "_fd",
+        "_free",
+        "_held",
+        "_lock",
+        "_map_size_bytes",
+        "_meta",
+        "_page_size",
+        "_path",
+        "_pins",
+        "_poisoned",
+        "_quota_bytes",
+        "_read",
+        "_room",
+        "_step_bytes",
+        "_torn_txn_id",
+        "_txn_id",
+        "_write",
+        "before_commit",
+        "commit_durations",
+        "failed",
+        "is_torn",
+        "recovered",
+        "refuse_pins",
+        "size_bytes",
+        "tables",
+    )
+
+    _env: lmdb.Environment
+    _fd: int
+    """A descriptor of the data file beside LMDB's own, for meta pages, free list, fallocate and fdatasync. -1:
+    closed."""
+    _meta: Db
+    _page_size: int
+    _read: ReadTxn | None
+    """The shared read transaction on the newest commit; None until the first read after the commit."""
+    _txn_id: int
+    """Transaction id of the newest commit."""
+    _durability: Durability
+    _free: tuple[int, int]
+    """(transaction id, free pages) when they were last counted."""
+    _copy_on_write: CopyOnWrite
+    _room: Room
+    tables: Tables
+    size_bytes: int
+    recovered: Recovered
+
+    def __init__(
+        self,
+        directory: Path,
+        lock: datadir.DirectoryLock,
+        quota_bytes: int | None,
+        map_size_bytes: int | None,
+        step_bytes: int,
+        commit_durations: Histogram,
+    ) -> None:
+        """Use `Backend.open`."""
+        self._directory = directory
+        self._path = directory / DATA_NAME
+        self._lock = lock
+        self._quota_bytes = quota_bytes
+        self._map_size_bytes = map_size_bytes
+        self._step_bytes = step_bytes
+        self._pins = Pins()
+        self.refuse_pins = False
+        """Set while the open pins must end: `pin` and `begin_copy` raise TooManyPinsError then."""
+        self._defragmentation: Defragmentation | None = None
+        self.before_commit: Callable[[WriteTxn], None] | None = None
+        """Called with each write transaction before its commit, to write what only a commit needs."""
+        self.commit_durations: Final = commit_durations
+        """For metrics, in seconds."""
+        self.failed: Final[Future[Exception]] = Future()
+        """Done when a write has failed and no more can follow. Its callbacks run inside `poison`."""
+        self._poisoned: BaseException | None = None
+        self._write: WriteTxn | None = None
+        """The open write transaction, with everything since the last commit."""
+        self._held: WriteTxn | None = None
+        """The same, while its changes must not be seen: see `hold`."""
+        self.is_torn = False
+        """See `hold`. If the held transaction is aborted, this stays True."""
+        self._torn_txn_id = 0
+        """The last snapshot that was committed in that state. 0: none."""
+
+    # --- open and close -------------------------------------------------------------------------------------
+
+    @classmethod
+    def open(
+        cls,
+        directory: Path,
+        *,
+        quota_bytes: int | None = 0,
+        map_size_bytes: int | None = None,
+        reserve_step_bytes: int = RESERVE_STEP_BYTES,
+        boot_id: str | None = None,
+        commit_durations: Histogram | None = None,
+    ) -> Backend:
+        """Opens the store in `directory`, or makes an empty one there.
+
+        A store that was not closed goes back to its last checkpoint; `recovered` says so. `quota_bytes`: what the store
+        must be able to hold; None: as much as the disk. `map_size_bytes` and `boot_id` are found out unless given.
+        Raises LockedError, LimitError, DamagedError, OSError.
+        """
+        datadir.make_directory(directory)
+        lock = datadir.DirectoryLock(directory)
+        try:
+            self = cls(
+                directory, lock, quota_bytes, map_size_bytes, reserve_step_bytes, commit_durations or Histogram(())
+            )
+            record, self.recovered = recover(directory, boot_id or read_boot_id())
+            self._attach(record)
+        except lmdb.Error as error:
+            lock.release()
+            raise environment.from_lmdb(error, directory / DATA_NAME) from error
+        except BaseException:
+            lock.release()
+            raise
+        # The checkpoint of a store that was just swapped in has no index yet.
+        record = self._durability.record
+        self.recovered = self.recovered._replace(consistent_index=record.consistent_index, term=record.term)
+        self.recovered.report(directory)
+        self._copy_on_write.report(directory)
+        return self
+
+    def _attach(self, record: CheckpointRecord) -> None:
+        """Opens the environment. data.mdb is at the snapshot of `record`."""
+        self._torn_txn_id = 0  # another file may have lower numbers
+        self._fd = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
+        try:
+            map_size_bytes = self._map_size_bytes or choose_map_size(
+                self._directory, self._quota_bytes, record.metas.size_bytes
+            )
+            kept_bytes = blocks_end(self._fd)
+            readers = MAX_PINS + _OWN_READERS
+            table_path = self._directory / READER_TABLE_NAME
+            self._pins.limit = reader_table.allocate(table_path, readers) - _OWN_READERS
+            self._env = environment.open_environment(self._directory, map_size_bytes, readers)
+        except BaseException:
+            os.close(self._fd)
+            self._fd = -1
+            raise
+        try:
+            self._page_size = record.metas.newest.page_size
+            self._read = None
+            self._free = (-1, 0)
+            reservation = Reservation(
+                self._fd, self._step_bytes, self._env.info()["map_size"], kept_bytes, record.metas.size_bytes
+            )
+            self._copy_on_write = CopyOnWrite(self._fd, self._directory)
+            self._room = Room(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)
+            self._note_commit()
+            self._room.reserve_if_there_is()
+            self._meta = environment.open_meta(self._env, self._path)
+            # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the one to go
+            # back to. Its pages are synced already, since `record` was written or before the store was put in place.
+            pin = self._env.begin()
+            if record.clean:
+                index, term = environment.consistent_index(pin, self._meta, self._path)
+                record = record._replace(consistent_index=index, term=term, clean=False)
+                write_checkpoint(self._directory, record)
+            self._durability = Durability(self._directory, self._fd, record, pin)
+            if environment.lacks_tables(self._env, self._meta):
+                self._room.reserve(_NEW_TABLES_PAGES * self._page_size)
+            self.tables = environment.open_tables(self._env)
+            self._note_commit()
+        except BaseException:
+            self._detach()
+            raise
+
+    def _detach(self) -> None:
+        """Closes the environment, which ends all its transactions. Idempotent."""
+        self._abort_write()
+        self._read = None
+        self._env.close()
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+    def close(self) -> None:
+        """Makes a last checkpoint with the clean mark, and closes everything, pins and hot copies too.
+
+        Blocks. Raises OSError if the checkpoint failed. The store is closed then too, and the next start replays the
+        log.
+        """
+        assert self._durability.in_flight is None, "a checkpoint is in flight"
+        if self._defragmentation is not None:
+            self.abandon_defragment(self._defragmentation)
+        if self.is_held:
+            self.abort()
+        try:
+            if not (self._durability.distrusted or self._poisoned or self.is_torn):
+                self.commit()
+                self._finish_checkpoint(self._new_checkpoint(clean=True))
+        finally:
+            self._pins.clear()
+            self._detach()
+            self._lock.release()
+
+    # --- transactions ---------------------------------------------------------------------------------------
+
+    def begin_write(self) -> WriteTxn:
+        """The write transaction: the open one, or a new one. It stays open over any number of batches until `commit`.
+
+        LMDB copies a page only at its first write in a transaction. So the longer the transaction stays open, the fewer
+        pages are copied. `read` sees its changes; a crash loses them.
+        """
+        txn = self._write
+        if txn is None:
+            self._refuse_if_poisoned()
+            assert self._held is None, "a held transaction must be released first"
+            txn = self._write = self._env.begin(write=True)
+        return txn
+
+    def hold(self, *, torn: bool = False) -> WriteTxn:
+        """For a change that takes more than one turn of the loop: commits, and begins a transaction whose changes stay
+        hidden until `release`.
+
+        Until then `read`, pins, copies and checkpoints see the state of now, `commit` has nothing to do, and all other
+        writers must wait while `is_held`.
+
+        `torn`: the state of now contains only a part of an entry behind its consistent index. It may be read, but must
+        not survive this process or reach another member. So there are no checkpoints and no copies until `release`.
+        """
+        self.commit()
+        self._held, self._write = self.begin_write(), None
+        self.is_torn = torn
+        if torn:
+            self._torn_txn_id = self._txn_id
+        return self._held
+
+    def release(self) -> None:
+        """Everything written since `hold` becomes visible. The transaction stays open, as after any batch."""
+        assert self._held is not None, "nothing is held"
+        self._write, self._held = self._held, None
+        self.is_torn = False
+
+    @property
+    def is_held(self) -> bool:
+        return self._held is not None
+
+    def commit(self) -> None:
+        """Commits the open transaction, if there is one. Ends the transaction of `read`."""
+        self._refuse_if_poisoned()
+        txn = self._write
+        if txn is None:
+            return
+        started_s = perf_counter()
+        try:
+            if self.before_commit is not None:
+                self.before_commit(txn)
+            self._write = None
+            txn.commit()
+        except Exception as failure:
+            # The caller (a long read, perhaps) may report this to its client and go on. All further writes must fail.
+            self.poison(failure)
+            raise BackendError(f"{self._path}: a commit failed: {failure}; restart this member") from failure
+        if self._read is not None:
+            self._read.abort()
+            self._read = None
+        self._note_commit()
+        self.commit_durations.observe(perf_counter() - started_s)
+
+    def poison(self, failure: Exception) -> None:
+        """After a failed write or commit: drops the open transaction, and refuses all further writes.
+
+        The state in memory is now ahead of the disk. A later commit would store its consistent index without its data,
+        and the log would not replay that data. Resolves `failed`. The next start replays from the last checkpoint.
+        """
+        self._poisoned = self._poisoned or failure
+        self.abort()
+        if not self.failed.done():
+            self.failed.set_result(failure)
+
+    def _refuse_if_poisoned(self) -> None:
+        if self._poisoned is not None:
+            raise BackendError(f"{self._path}: no more writes after a failure; restart this member") from self._poisoned
+
+    def abort(self) -> None:
+        """Undoes everything since the last commit, perhaps several batches. State in memory must be loaded again."""
+        self._abort_write()
+        self._room.note_end(self.size_bytes)
+
+    def _abort_write(self) -> None:
+        txn, self._write, self._held = self._write or self._held, None, None
+        if txn is not None:
+            txn.abort()
+
+    @property
+    def commit_due(self) -> bool:
+        """The open transaction is large enough. LMDB limits how many pages one may change."""
+        return self._room.commit_due
+
+    def _note_commit(self) -> None:
+        info = self._env.info()
+        self._txn_id = info["last_txnid"]
+        self.size_bytes = (info["last_pgno"] + 1) * self._page_size
+        self._room.note_end(self.size_bytes)
+
+    def read(self) -> ReadTxn:
+        """Reads the newest state, uncommitted changes included. Valid until the next commit; do not close it."""
+        if self._write is not None:
+            return self._write
+        read = self._read
+        if read is None:
+            read = self._read = self._env.begin()
+        return read
+
+    def pin(self) -> ReadPin:
+        """Commits, and pins the newest state as a snapshot, for work in slices.
+
+        Raises TooManyPinsError at MAX_PINS, and while `refuse_pins`.
+        """
+        return self._pin(of_copy=False)
+
+    def _pin(self, *, of_copy: bool) -> ReadPin:
+        if self.refuse_pins:
+            raise TooManyPinsError("the store is about to be replaced; try again in a moment")
+        self._pins.check_room()
+        self.commit()
+        return self._pins.add(self._env.begin(), of_copy=of_copy)
+
+    @property
+    def pin_count(self) -> int:
+        """Open pins and hot copies."""
+        return len(self._pins)
+
+    @property
+    def blocking_pin_count(self) -> int:
+        """Pins that `install` and `finish_defragment` must wait for. Hot copies do not count: they go on without."""
+        return self._pins.blocking_count
+
+    # --- space ----------------------------------------------------------------------------------------------
+
+    def reserve(self, extra_bytes: int) -> None:
+        """Reserves room for so many more bytes of new pages. Raises NoSpaceError."""
+        self._room.reserve(extra_bytes)
+
+    def keep_ahead(self, ahead_bytes: int) -> None:
+        """Makes sure that the store can grow by so much later. Raises NoSpaceError."""
+        self._room.keep_ahead(ahead_bytes)
+
+    def reserve_batch(self, value_bytes: int, pages: int) -> None:
+        """Before every batch: reserves room for its values, and for copies of the pages that it changes.
+
+        A transaction copies each page at most once, so there are never more copies than pages in the file. Raises
+        NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
+        """
+        self.check_batch(value_bytes, pages)
+        self._room.note(value_bytes, pages)
+
+    def check_batch(self, value_bytes: int, pages: int) -> None:
+        """Raises NoSpaceError if `reserve_batch` would."""
+        try:
+            self._room.check(value_bytes, pages)
+        except NoSpaceError:
+            if self._write is None:
+                raise
+            self.commit()  # the open transaction may have taken less than announced
+            self._room.check(value_bytes, pages)
+
+    def reserve_more(self, pages: int, value_bytes: int = 0) -> None:
+        """In the middle of a batch: reserves room for copies of more pages, and for more values. Raises
+        NoSpaceError."""
+        self._room.check(value_bytes, pages)
+        self._room.note(value_bytes, pages)
+
+    @property
+    def disk_free_bytes(self) -> int:
+        """Free space according to the file system. Other limits, such as a disk quota, may be lower."""
+        counts = os.fstatvfs(self._fd)
+        return counts.f_bavail * counts.f_frsize
+
+    @property
+    def is_writing(self) -> bool:
+        """A write transaction is open: `size_bytes` and `in_use_bytes` are as of the commit before it."""
+        return self._write is not None
+
+    @property
+    def open_bytes(self) -> int:
+        """Bytes of values in the open transaction, which `size_bytes` does not include yet."""
+        return self._room.open_bytes
+
+    @property
+    def in_use_bytes(self) -> int:
+        """`size_bytes` without the free pages. Counted on demand, at most once per commit."""
+        if self._free[0] != self._txn_id:
+            self._free = (self._txn_id, count_free_pages(self._fd, self._metas().newest, self._path))
+        return self.size_bytes - self._free[1] * self._page_size
+
+    def _metas(self) -> MetaPages:
+        metas = read_metas(self._fd, self._path)
+        assert metas.newest.txn_id == self._txn_id, "a commit was made without Backend.commit"
+        return metas
+
+    # --- checkpoints ----------------------------------------------------------------------------------------
+
+    @property
+    def durable_index(self) -> int:
+        """Consistent index of the last durable checkpoint. The log must keep all entries above it."""
+        return self._durability.record.consistent_index
+
+    def begin_checkpoint(self) -> Checkpoint | None:
+        """Pins the newest snapshot for `Checkpoint.sync`; None if it is durable already, or `is_torn`. One at a time.
+
+        Raises BackendError if the kernel failed to write pages earlier. The member must restart then.
+        """
+        if self._durability.distrusted:
+            raise BackendError(f"{self._directory}: the system failed to write pages to disk; restart this member")
+        self.commit()
+        if self.is_torn or self._txn_id == self._durability.record.metas.newest.txn_id:
+            return None
+        return self._new_checkpoint(clean=False)
+
+    def _new_checkpoint(self, *, clean: bool) -> Checkpoint:
+        txn = self._env.begin()
+        consistent = environment.consistent_index(txn, self._meta, self._path)
+        return self._durability.begin(txn, self._metas(), consistent, clean=clean)
+
+    def make_durable(self) -> None:
+        """Commits, and blocks until that is durable. For writes at the start of a member."""
+        checkpoint = self.begin_checkpoint()
+        if checkpoint is not None:
+            self._finish_checkpoint(checkpoint)
+
+    def _finish_checkpoint(self, checkpoint: Checkpoint) -> None:
+        try:
+            checkpoint.sync()
+        finally:
+            self._durability.end(checkpoint)
+
+    def end_checkpoint(self, checkpoint: Checkpoint) -> None:
+        """After `sync` has returned or raised."""
+        self._durability.end(checkpoint)
+
+    # --- copies ---------------------------------------------------------------------------------------------
+
+    def begin_copy(self) -> HotCopy:
+        """The newest snapshot as the bytes of a file, while commits go on. Close it. Raises TooManyPinsError, also
+        while `is_torn`."""
+        if self.is_torn:
+            raise TooManyPinsError("a large change is being written; try again in a moment")
+        pin = self._pin(of_copy=True)
+        metas = self._metas()
+        try:
+            consistent = environment.consistent_index(pin.txn, self._meta, self._path)
+            return HotCopy(pin, os.dup(self._fd), metas, consistent)
+        except BaseException:
+            pin.close()
+            raise
+
+    def is_whole(self, txn_id: int) -> bool:
+        """Whether a snapshot that another process has just opened may leave this member: see `hold`. False also if
+        nothing is known about it, because a large change has begun since."""
+        return txn_id > self._torn_txn_id
+
+    def begin_defragment(self) -> Defragmentation:
+        """Nothing may be committed until `finish_defragment` or `abandon_defragment`. Reads go on."""
+        assert self._defragmentation is None, "a defragmentation is under way"
+        if self.is_held or self.is_torn:
+            raise BackendError(f"{self._path}: a large change was left half done; restart this member")
+        self.commit()
+        self._defragmentation = Defragmentation(self._directory, self._env.begin())
+        return self._defragmentation
+
+    def finish_defragment(self, job: Defragmentation) -> None:
+        """Puts the copy in the place of the store, and opens it. `tables` are new; the transaction of `read` ends.
+        Blocks.
+
+        Raises PinsOpenError while snapshots are pinned: wait and call again, or abandon. Raises BackendError after an
+        earlier failure. An OSError leaves the backend closed; the next open finishes the swap.
+        """
+        assert job is self._defragmentation, "not the defragmentation under way"
+        assert job.done, "the copy is not complete"
+        assert job.txn.id() == self._txn_id, "a commit after the copy would be lost"
+        self._check_replaceable()
+        before_bytes = self.size_bytes
+        consistent = environment.consistent_index(job.txn, self._meta, self._path)
+        self._defragmentation = None
+        self._replace(job.path, consistent)
+        fields = {"before_bytes": before_bytes, "after_bytes": self.size_bytes}
+        _log.info("store defragmented", extra={"kv": fields})
+
+    def abandon_defragment(self, job: Defragmentation) -> None:
+        """Deletes the copy, after `run` has returned or raised."""
+        assert job is self._defragmentation, "not the defragmentation under way"
+        self._defragmentation = None
+        job.discard()
+
+    # --- another store in this one's place --------------------------------------------------------------------
+
+    def install(self, received: ReceivedStore) -> None:
+        """Puts a received store in the place of this one. Blocks briefly.
+
+        Only after the log has a durable record of it: see `settle_received`. The open transaction is dropped, `tables`
+        are new, the transaction of `read` ends, and all state in memory must be loaded again. Raises PinsOpenError
+        while snapshots are pinned: wait (`blocking_pin_count`, `refuse_pins`) and call again. Raises BackendError after
+        an earlier failure, and OSError if the swap fails, which leaves the backend closed. End the process in both
+        cases; the next start finishes the swap.
+        """
+        assert received.done, "the received store is not complete"
+        assert received.path.parent == self._directory, "received for another directory"
+        assert self._defragmentation is None, "a defragmentation is under way"
+        self._check_replaceable()
+        before_index = self.durable_index
+        self._replace(received.path, (received.consistent_index, received.term))
+        fields = {"index": self.durable_index, "before_index": before_index, "size_bytes": self.size_bytes}
+        _log.info("received store installed", extra={"kv": fields})
+
+    def _check_replaceable(self) -> None:
+        assert self._durability.in_flight is None, "a checkpoint is in flight"
+        if self._durability.distrusted or self._poisoned:
+            # A received store would repair the disk, because it has none of the lost pages. But the state in memory may
+            # still contain what was dropped, and the member was told to stop. Refusing loses nothing: the log has
+            # decided, so the next start installs the store. A compacted copy may contain lost pages of this file.
+            raise BackendError(f"{self._path}: cannot be replaced after a failure; restart this member")
+        if self._pins.blocking_count:
+            raise PinsOpenError(f"{self._pins.blocking_count} snapshots are pinned")
+
+    def _replace(self, whole: Path, consistent: tuple[int, int]) -> None:
+        """Makes a synced data file the open store. Any failure leaves this backend closed for good.
+
+        After a crash or a failure the next open finds the old store until `whole` is staged, and then the new one.
+        """
+        old_fd = os.dup(self._fd)
+        try:
+            datadir.stage_next(self._directory, whole)
+            # Hot copies go on with their own descriptors. Nothing writes to the old file after the environment is
+            # closed, so its pages need no pin.
+            self._pins.end_copies()
+            self._detach()
+            datadir.finish_swap(self._directory, consistent)
+            record = datadir.load_checkpoint(self._directory)
+            assert record is not None
+            self._attach(record._replace(boot_id=self._durability.record.boot_id))
+        except BaseException as failure:
+            self._detach()
+            # The directory may have either store now, so `close` must not write a checkpoint.
+            self._poisoned = self._poisoned or failure
+            raise
+        finally:
+            close_in_thread(old_fd)  # usually the last descriptor, so this frees all blocks of the old file

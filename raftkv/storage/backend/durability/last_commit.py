@@ -1,0 +1,101 @@
+"""How far the log once reached, according to commits that a crash undid.
+
+After a crash the store goes back to its last checkpoint, and the log replays the rest. If the log lost its end, it
+replays too little, and the log alone cannot tell. But the later commits still lie in the data file, and they name the
+last entry that was applied.
+
+Reads the file as plain bytes, never through a map, because any page may be torn. In the place of a lost page there is
+what its free page held before. If the store is a copy, that may be a later commit of the member that gave it, so only
+commits with the ids of the checkpoint count. A restored store may keep its ids, so `forget_commits` ends a restore.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from pathlib import Path
+from typing import Final
+
+from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME, read_checkpoint
+from raftkv.storage.backend.durability.datadir import NEXT_NAME
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, find_value, free_pages, parse_meta, read_metas
+from raftkv.storage.backend.schema import Meta, unpack_consistent_index
+from raftkv.system.paths import exists
+
+_NO_IDS: Final[tuple[bytes, ...]] = (b"", b"")
+"""A store without ids."""
+
+
+def last_applied(directory: Path) -> int:
+    """Index of the last entry that the store in `directory` applied after its last checkpoint; 0 if there was none, or
+    if it cannot be read.
+
+    Older commits do not count: the store may have been restored, and then the entries before belong to another log. Nor
+    does a store that the next open replaces.
+    """
+    if exists(directory / NEXT_NAME):
+        return 0
+    try:
+        fd = os.open(directory / DATA_NAME, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return 0
+    try:
+        metas = read_metas(fd, directory / DATA_NAME)
+        size = metas.newest.page_size
+        record = read_checkpoint(directory / CHECKPOINT_NAME)
+        saved, owner = 0, _NO_IDS
+        if record is not None:
+            saved = record.metas.newest.txn_id
+            owner = next(_owner(fd, size, page) for page in _halves(record.metas) if _txn_id(page) == saved)
+        later = [page for page in _halves(metas) if _txn_id(page) > saved and _owner(fd, size, page) == owner]
+        return max((_index_of(fd, size, page) for page in later), default=0)
+    except (OSError, BackendError):
+        return 0
+    finally:
+        os.close(fd)
+
+
+def forget_commits(directory: Path) -> None:
+    """For a store that is closed and begins a new log: clears the free pages that still name an entry of the old one.
+    Durable when this returns. Raises DamagedError, OSError."""
+    path = directory / DATA_NAME
+    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        meta = read_metas(fd, path).newest
+        for number in free_pages(fd, meta, path):
+            at = number * meta.page_size
+            if Meta.CONSISTENT_INDEX in os.pread(fd, meta.page_size, at):
+                os.pwrite(fd, bytes(meta.page_size), at)
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def _halves(metas: MetaPages) -> tuple[bytes, bytes]:
+    size = metas.newest.page_size
+    return metas.raw[:size], metas.raw[size:]
+
+
+def _txn_id(meta_page: bytes) -> int:
+    meta = parse_meta(meta_page)
+    return 0 if meta is None else meta.txn_id
+
+
+def _owner(fd: int, page_bytes: int, meta_page: bytes) -> tuple[bytes, ...]:
+    return tuple(_find(fd, page_bytes, meta_page, key) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID))
+
+
+def _index_of(fd: int, page_bytes: int, meta_page: bytes) -> int:
+    try:
+        return unpack_consistent_index(_find(fd, page_bytes, meta_page, Meta.CONSISTENT_INDEX))[0]
+    except BackendError:
+        return 0
+
+
+def _find(fd: int, page_bytes: int, meta_page: bytes, key: bytes) -> bytes:
+    """b"" if the commit of this meta page has no such value, or it cannot be read."""
+    try:
+        return find_value(fd, page_bytes, meta_page, b"meta", key)
+    except (struct.error, OSError, OverflowError, LookupError):
+        return b""

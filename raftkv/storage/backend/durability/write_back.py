@@ -1,0 +1,44 @@
+"""Writes dirty pages of a file to disk in small steps, before the sync that makes them durable.
+
+One fdatasync of everything that changed in five seconds would fill the disk's queue, and the log's own sync would wait
+behind it. Between small steps the log gets its turn. This promises nothing about durability: the caller syncs
+afterwards, when little is left to write. It calls sync_file_range through ctypes, because the standard library lacks
+it. Where the system lacks it too, nothing happens here, and the sync writes everything.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+from typing import Final
+
+from raftkv.system.libc import find_function
+
+STEP_BYTES: Final = 2 << 20
+"""A few milliseconds of work for a disk."""
+
+_WRITE_AND_WAIT: Final = 1 | 2 | 4
+"""SYNC_FILE_RANGE_WAIT_BEFORE, WRITE and WAIT_AFTER."""
+_UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.EPERM, errno.ESPIPE, errno.EOPNOTSUPP})
+"""These errors mean that the call does not work here, not that data was lost."""
+
+
+_sync_file_range: Final = find_function("sync_file_range")
+if _sync_file_range is not None:
+    _sync_file_range.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+
+
+def write_back(fd: int, size_bytes: int) -> None:
+    """Writes the dirty pages in the file's first `size_bytes`. In a thread: it blocks, without the interpreter lock.
+
+    Raises OSError if the kernel could not write a page. The kernel reports that only once: a later sync succeeds.
+    """
+    if _sync_file_range is None:
+        return
+    for offset in range(0, size_bytes, STEP_BYTES):
+        if _sync_file_range(fd, offset, min(STEP_BYTES, size_bytes - offset), _WRITE_AND_WAIT):
+            code = ctypes.get_errno()
+            if code in _UNSUPPORTED:
+                return
+            raise OSError(code, os.strerror(code))

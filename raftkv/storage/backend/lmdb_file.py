@@ -1,0 +1,231 @@
+"""The format of an LMDB 0.9 data file, as far as raftkv reads it without LMDB.
+
+A commit writes one of the first two pages, in turn. The one with the higher transaction id is the newest snapshot, and
+every other page is reached from it. So a copy of these two *meta pages* is a copy of the snapshot, as long as its
+pages are not reused. All numbers are little endian and 64 bits wide, as on the machines that raftkv runs on; the magic
+number checks it.
+
+    page header 16B: page number 8, pad 2, flags 2, lower 2, upper 2
+    meta: magic 4, version 4, address 8, map size 8, free-list tree 48, main tree 48, last page 8,
+        transaction id 8
+    tree 48B: pad 4 (page size, in the free-list tree), flags 2, depth 2, branch 8, leaf 8, overflow 8,
+        entries 8, root 8
+
+Behind the header of a tree page come the offsets of its nodes, 2 bytes each, up to `lower`.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple
+
+from raftkv.storage.backend.errors import REBUILD, DamagedError
+
+DATA_NAME: Final = "data.mdb"
+READER_TABLE_NAME: Final = "lock.mdb"
+"""LMDB chooses these two names itself."""
+
+MAGIC: Final = 0xBEEFC0DE
+DATA_VERSION: Final = 1
+NO_PAGE: Final = (1 << 64) - 1
+"""The root of an empty tree."""
+
+_META: Final = Struct("<16xIIQQ" + "IHHQQQQQ" + "48x" + "QQ")
+_META_FLAG: Final = 0x08
+_FLAGS_AT: Final = 10
+MIN_PAGE_BYTES: Final = 512
+MAX_PAGE_BYTES: Final = 1 << 16
+
+
+class MetaPage(NamedTuple):
+    """The content of one meta page."""
+
+    page_size: int
+    map_size_bytes: int
+    free_root: int
+    """Page number of the root of the free-list tree; NO_PAGE if nothing is free."""
+    last_page: int
+    """Highest page number in use. The content ends there, however long the (sparse) file is."""
+    txn_id: int
+
+
+class MetaPages(NamedTuple):
+    """Both meta pages: their bytes, and the content of the newer one."""
+
+    raw: bytes
+    newest: MetaPage
+
+    @property
+    def size_bytes(self) -> int:
+        """Bytes from the start of the file to the end of the last used page."""
+        return (self.newest.last_page + 1) * self.newest.page_size
+
+
+def parse_meta(page: bytes) -> MetaPage | None:
+    """None if these bytes are not a meta page of this format."""
+    if len(page) < _META.size or not page[_FLAGS_AT] & _META_FLAG:
+        return None
+    magic, version, _, map_size, page_size, _, _, _, _, _, _, free_root, last_page, txn_id = _META.unpack_from(page)
+    if magic != MAGIC or version != DATA_VERSION:
+        return None
+    if page_size & (page_size - 1) or not MIN_PAGE_BYTES <= page_size <= MAX_PAGE_BYTES or last_page < 1:
+        return None
+    return MetaPage(page_size, map_size, free_root, last_page, txn_id)
+
+
+def parse_metas(raw: bytes) -> MetaPages | None:
+    """`raw` begins with the first two pages; what follows them is ignored. None if either is not a meta page."""
+    first = parse_meta(raw)
+    if first is None or len(raw) < 2 * first.page_size:
+        return None
+    second = parse_meta(raw[first.page_size :])
+    if second is None or second.page_size != first.page_size:
+        return None
+    return MetaPages(raw[: 2 * first.page_size], first if first.txn_id > second.txn_id else second)
+
+
+def read_metas(fd: int, path: Path) -> MetaPages:
+    """The meta pages of an open data file. Raises DamagedError if it is not one."""
+    raw = os.pread(fd, 2 * MAX_PAGE_BYTES, 0)
+    metas = parse_metas(raw)
+    if metas is None:
+        raise DamagedError(
+            path,
+            "this is not an LMDB 0.9 data file" if raw else "the file is empty",
+            REBUILD,
+        )
+    return metas
+
+
+# --- trees --------------------------------------------------------------------------------------------------
+
+_PAGE_HEADER: Final = Struct("<10xHH2x")
+"""Flags, and `lower`, the offset behind the last node offset."""
+_BRANCH_PAGE: Final = 0x01
+_BIG_DATA: Final = 0x01
+"""Flag of a leaf node whose value lies in pages of its own."""
+
+_BRANCH_NODE: Final = Struct("<HHH")
+"""Child page number, in three parts; then the key, which is not needed here."""
+_FREE_NODE: Final = Struct("<4xHHQQ")
+"""In the free-list tree: flags, key size (8), key (transaction id), then the number of pages, or the page with it."""
+_U64: Final = Struct("<Q")
+
+
+def count_free_pages(fd: int, meta: MetaPage, path: Path) -> int:
+    """Pages on the free list of a snapshot: LMDB uses them before the file grows. There must be no commit while this
+    runs. Raises DamagedError."""
+    return sum(count for count, _ in _free_lists(fd, meta, path))
+
+
+def free_pages(fd: int, meta: MetaPage, path: Path) -> Iterator[int]:
+    """Their numbers, in any order. Raises DamagedError."""
+    for count, offset in _free_lists(fd, meta, path):
+        numbers = os.pread(fd, count * _U64.size, offset)
+        if len(numbers) < count * _U64.size:
+            raise _damaged_list(path)
+        for (number,) in _U64.iter_unpack(numbers):
+            if number > meta.last_page:
+                raise _damaged_list(path)
+            yield number
+
+
+def _damaged_list(path: Path) -> DamagedError:
+    return DamagedError(path, "the list of its free pages is damaged", REBUILD)
+
+
+def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]]:
+    """Number of pages in each list, and where in the file their numbers begin.
+
+    Reads the free-list tree: transaction id -> (number of pages 8B, page numbers 8B each). It has one entry for each
+    transaction whose pages are not reused yet. Checkpoints keep it short; an old pin makes it long.
+
+    A disk that lost what it had confirmed may leave anything there: any numbers, and trees that lead in circles.
+    """
+    if meta.free_root == NO_PAGE:
+        return
+    size, todo = meta.page_size, [meta.free_root]
+    pages_left = meta.last_page + 1
+    """How many pages can still be free or a part of the tree."""
+    while todo:
+        number = todo.pop()
+        pages_left -= 1
+        if number > meta.last_page or pages_left < 0:
+            raise _damaged_list(path)
+        try:
+            children, lists = _read_free_page(fd, size, number, meta.last_page)
+        except (struct.error, TypeError):
+            raise _damaged_list(path) from None
+        todo += children
+        for count, begin in lists:
+            pages_left -= count
+            if pages_left < 0:
+                raise _damaged_list(path)
+            yield count, begin
+
+
+def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[list[int], list[tuple[int, int]]]:
+    """The pages below a page of the free-list tree, and its lists as `_free_lists` returns them. Raises struct.error or
+    TypeError if it is no such page."""
+    at = number * size
+    page = os.pread(fd, size, at)
+    flags, lower = _PAGE_HEADER.unpack_from(page)
+    offsets = memoryview(page)[_PAGE_HEADER.size : lower].cast("H")
+    if flags & _BRANCH_PAGE:
+        parts = [_BRANCH_NODE.unpack_from(page, node) for node in offsets]
+        return [low | middle << 16 | high << 32 for low, middle, high in parts], []
+    lists = []
+    for node in offsets:
+        node_flags, _, _, count = _FREE_NODE.unpack_from(page, node)
+        begin = at + node + _FREE_NODE.size
+        if node_flags & _BIG_DATA:
+            if count > last_page:
+                raise struct.error("the list is behind the end of the file")
+            begin = count * size + _PAGE_HEADER.size + _U64.size
+            (count,) = _U64.unpack(os.pread(fd, _U64.size, begin - _U64.size))
+        lists.append((count, begin))
+    return [], lists
+
+
+_MAIN_ROOT_AT: Final = 128
+"""Offset in the meta page of the root of the main tree, which names the tables."""
+_TREE_ROOT_AT: Final = 40
+_NODE: Final = Struct("<HHHH")
+"""Size of the value in two parts, flags, size of the key. In a branch the first three are the page number."""
+_MAX_PAGES: Final = 100
+"""Small trees have a handful of pages. Damaged ones may lead in circles."""
+
+
+def find_value(fd: int, page_bytes: int, meta_page: bytes, table: bytes, key: bytes) -> bytes:
+    """A value from a small table of the snapshot of `meta_page`.
+
+    Reads plain bytes of the file, never through a map, so the pages may be damaged. Raises LookupError, struct.error,
+    OSError or OverflowError then.
+    """
+    (main_root,) = _U64.unpack_from(meta_page, _MAIN_ROOT_AT)
+    tree = _find_in_tree(fd, page_bytes, main_root, table)
+    (root,) = _U64.unpack_from(tree, _TREE_ROOT_AT)
+    return _find_in_tree(fd, page_bytes, root, key)
+
+
+def _find_in_tree(fd: int, page_bytes: int, root: int, wanted: bytes) -> bytes:
+    todo = [root]
+    for _ in range(_MAX_PAGES):
+        if not todo or todo[-1] == NO_PAGE:
+            break
+        page = os.pread(fd, page_bytes, todo.pop() * page_bytes)
+        flags, lower = _PAGE_HEADER.unpack_from(page)
+        for at in range(_PAGE_HEADER.size, lower, 2):
+            (node,) = struct.unpack_from("<H", page, at)
+            low, high, node_flags, key_bytes = _NODE.unpack_from(page, node)
+            if flags & _BRANCH_PAGE:
+                todo.append(low | high << 16 | node_flags << 32)
+                continue
+            value = node + _NODE.size + key_bytes
+            if page[node + _NODE.size : value] == wanted and not node_flags & _BIG_DATA:
+                return page[value : value + (low | high << 16)]
+    raise LookupError(wanted)

@@ -1,0 +1,124 @@
+"""Runs a function of this package in a child process.
+
+For work that would hold the interpreter lock for long, and for reading damaged pages, which may kill the process. The
+child ends when its parent ends, however that happens. An exception in the child is raised again in the parent.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import lmdb
+
+from raftkv.storage.backend.environment import from_lmdb
+from raftkv.storage.backend.errors import BackendError, DamagedError, NoSpaceError, SchemaError
+
+_ROOT: Final = Path(__file__).resolve().parents[4]
+# -P, and the root at the end of the path: a module in the member's working directory must not shadow ours.
+_START: Final = f"import sys; sys.path.append({str(_ROOT)!r}); from {__name__} import main; main()"
+_RAISED: Final = 3
+"""Exit status when the last line of the output is the error."""
+_KINDS: Final[dict[str, type[BackendError]]] = {
+    kind.__name__: kind for kind in (BackendError, NoSpaceError, SchemaError)
+}
+
+
+class EndedBySignal(BackendError):
+    """A signal killed the process: an operator, a lack of memory, or a damaged page was the cause."""
+
+    def __init__(self, doing: str, signal_number: int) -> None:
+        name = signal.strsignal(signal_number) or "unknown"
+        super().__init__(f"the process for {doing} was killed by signal {signal_number} ({name})")
+        self.signal_number = signal_number
+
+
+def run_in_child(
+    doing: str,
+    function: Callable[..., None],
+    *arguments: str,
+    pass_fds: Sequence[int] = (),
+    on_start: Callable[[subprocess.Popen[bytes]], None] | None = None,
+) -> None:
+    """Calls a module's function with these strings, and waits for its end. `doing`: its task, for the messages.
+    `on_start` gets the child, which may then be killed from another thread.
+
+    Raises as `end_of_child`.
+    """
+    child = start_child(function, *arguments, pass_fds=pass_fds)
+    if on_start is not None:
+        on_start(child)
+    end_of_child(doing, child)
+
+
+def start_child(
+    function: Callable[..., None], *arguments: str, pass_fds: Sequence[int] = ()
+) -> subprocess.Popen[bytes]:
+    """The same without waiting. Call `end_of_child` sooner or later, also after killing it."""
+    command = [sys.executable, "-P", "-c", _START, function.__module__, function.__name__, *arguments]
+    # Its standard input stays open as long as this process lives, so the end of input tells it that we are gone.
+    return subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, pass_fds=pass_fds
+    )
+
+
+def end_of_child(doing: str, child: subprocess.Popen[bytes]) -> None:
+    """Waits for the end of a child, in a thread.
+
+    Raises the function's own BackendError or OSError, EndedBySignal, or BackendError for everything else.
+    """
+    with child:
+        assert child.stdout is not None
+        output = child.stdout.read()
+    last_line = output.decode("utf-8", "replace").strip().rpartition("\n")[2]
+    if child.returncode < 0:
+        raise EndedBySignal(doing, -child.returncode)
+    if child.returncode == _RAISED:
+        raise _decode(json.loads(last_line))
+    if child.returncode:
+        raise BackendError(f"the process for {doing} failed: {last_line or f'exit status {child.returncode}'}")
+
+
+def main() -> None:
+    """Runs in the child."""
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+    module, name, *arguments = sys.argv[1:]
+    try:
+        getattr(sys.modules.get(module) or __import__(module, fromlist=[name]), name)(*arguments)
+    except (BackendError, OSError, MemoryError, lmdb.Error) as failure:
+        sys.stdout.write(f"\n{json.dumps(_encode(failure))}\n")
+        sys.stdout.flush()
+        os._exit(_RAISED)
+
+
+def _end_with_parent() -> None:
+    os.read(0, 1)
+    os._exit(1)
+
+
+def _encode(failure: BaseException) -> dict[str, Any]:
+    if isinstance(failure, lmdb.Error):
+        failure = from_lmdb(failure, Path("the store"))
+    if isinstance(failure, MemoryError):
+        failure = OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+    if isinstance(failure, DamagedError):
+        return {"damaged": str(failure.path), "found": failure.found, "remedy": failure.remedy}
+    if isinstance(failure, OSError):
+        return {"errno": failure.errno, "text": failure.strerror, "path": failure.filename}
+    return {"kind": type(failure).__name__, "text": str(failure)}
+
+
+def _decode(told: dict[str, Any]) -> Exception:
+    if "damaged" in told:
+        return DamagedError(Path(told["damaged"]), told["found"], told["remedy"])
+    if "errno" in told:
+        return OSError(told["errno"], told["text"], told["path"])
+    return _KINDS.get(told["kind"], BackendError)(told["text"])

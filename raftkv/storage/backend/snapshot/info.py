@@ -1,0 +1,94 @@
+"""Which store a data file holds: its size, its last entry, its cluster and its member.
+
+For files that are not open: copies from another member, and snapshots. Changes only whose store it is. Does not look at
+the checkpoint: a data file that was not closed goes back to its checkpoint (see datadir.py) and then holds something
+else.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import lmdb
+
+from raftkv.storage.backend.environment import consistent_index, from_lmdb, open_file, open_meta
+from raftkv.storage.backend.errors import DamagedError, SchemaError
+from raftkv.storage.backend.lmdb_file import read_metas
+from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
+
+_OWNING_BYTES: Final = 1 << 20
+"""Room in the map and on the disk for the three or four pages that are copied to write the member id."""
+
+
+class StoreFacts(NamedTuple):
+    """As of the newest commit in the file. None: the store has no such entry."""
+
+    size_bytes: int
+    """Up to the end of the last used page; the file may be longer."""
+    consistent_index: int
+    term: int
+    """(0, 0): nothing was applied yet."""
+    cluster_id: int | None
+    member_id: int | None
+    conf_state: bytes | None
+    """As `wire` encodes it."""
+
+
+def store_facts(path: Path) -> StoreFacts:
+    """Reads the facts from a data file of any name.
+
+    Not for a store that is open, because its pages may be reused during the read. A damaged page can kill the process,
+    so a file from elsewhere must have been checked with its checksums. Raises DamagedError unless it is a complete
+    store that this raftkv knows, OSError.
+    """
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        metas = read_metas(fd, path)
+        found_bytes = os.fstat(fd).st_size
+    finally:
+        os.close(fd)
+    if found_bytes < metas.size_bytes:
+        # LMDB would find out by SIGBUS, which ends the process.
+        raise DamagedError(path, f"{found_bytes} bytes of {metas.size_bytes}", "fetch it again")
+    env = open_file(path, metas.size_bytes, readahead=False)  # only a few pages are read
+    try:
+        meta = open_meta(env, path)
+        with env.begin() as txn:
+            index, term = consistent_index(txn, meta, path)
+            raw_ids = [txn.get(key, db=meta) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID)]
+            conf_state = txn.get(Meta.CONF_STATE, db=meta)
+        cluster_id, member_id = (None if raw is None else unpack_u64(raw) for raw in raw_ids)
+    except SchemaError as error:
+        raise DamagedError(path, f"an id in it cannot be read ({error})", "fetch it again") from error
+    except lmdb.Error as error:
+        raise from_lmdb(error, path) from error
+    finally:
+        env.close()
+    return StoreFacts(metas.size_bytes, index, term, cluster_id, member_id, conf_state)
+
+
+def claim_store(path: Path, member_id: int) -> None:
+    """Writes this member's id into a data file that is not open, and the mark that it has a log. The caller syncs it.
+
+    Without the mark, a start that finds no log would delete the store as a half-made one. Raises DamagedError, and
+    OSError, also if the disk is full; delete the file then.
+    """
+    size_bytes = path.stat().st_size
+    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        # LMDB reports an I/O error if only a part of a write fits.
+        os.posix_fallocate(fd, size_bytes, _OWNING_BYTES)
+    finally:
+        os.close(fd)
+    env = open_file(path, size_bytes + _OWNING_BYTES, readonly=False, readahead=False)
+    try:
+        meta = open_meta(env, path)
+        with env.begin(write=True) as txn:
+            txn.put(Meta.MEMBER_ID, pack_u64(member_id), db=meta)
+            txn.put(Meta.LOG_CREATED, b"\x01", db=meta)
+    except lmdb.Error as error:
+        raise from_lmdb(error, path) from error
+    finally:
+        env.close()

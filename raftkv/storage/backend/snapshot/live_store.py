@@ -1,0 +1,61 @@
+"""Reads the store of a running member from another process, while the member goes on writing.
+
+The member must have pinned a snapshot first (`Backend.begin_copy`), and must keep the pin. LMDB then keeps all pages of
+that snapshot and of every later one. Without the pin, this process would read pages that are overwritten.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import lmdb
+
+from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
+from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.snapshot.saved_store import open_saved_tables
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend.handles import ReadTxn, ViewTxn
+
+_TRIES = 1000
+"""A commit can come between the steps of opening. So many in a row cannot."""
+_GROWTH_BYTES = 1 << 30
+"""How much the file may grow while it is opened. This is only address space."""
+
+
+class LiveStore:
+    """The newest snapshot. Close it, or end the process."""
+
+    __slots__ = ("_env", "tables", "txn", "txn_id", "views")
+
+    def __init__(self, fd: int) -> None:
+        """`fd`: of the data file. That may have been replaced since. Raises DamagedError, OSError, BackendError."""
+        path = Path(f"/proc/self/fd/{fd}")
+        self._env = open_file(path, os.fstat(fd).st_size + _GROWTH_BYTES)
+        try:
+            open_meta(self._env, path)
+            self.tables = open_saved_tables(self._env, path)
+            self.txn, self.views = self._begin()
+            """Both read the same snapshot. Values of `txn` are bytes. Those of `views` are memoryviews: finding out
+            their length reads nothing."""
+            self.txn_id = self.txn.id()
+        except lmdb.Error as error:
+            raise from_lmdb(error, path) from error
+
+    def _begin(self) -> tuple[ReadTxn, ViewTxn]:
+        for _ in range(_TRIES):
+            txn, views = self._env.begin(), self._env.begin(buffers=True)
+            # A meta page is overwritten by the second commit after its own. If there was none at all yet, the
+            # transactions have read a whole one.
+            if txn.id() == views.id() == self._env.info()["last_txnid"]:
+                return txn, views
+            txn.abort()
+            views.abort()
+        raise BackendError("the store changes too fast to be read")
+
+    def close(self) -> None:
+        self.txn.abort()
+        self.views.abort()
+        self._env.close()

@@ -1,0 +1,112 @@
+"""A store that is filled from its first entry to its last, in a file of its own, before any member uses it.
+
+Each table is appended to in the order of its keys, so pages are filled completely and written once. After a crash the
+file is worthless: its directory says so, or it is deleted.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from raftkv.storage.backend.environment import from_lmdb, open_file, open_tables
+from raftkv.storage.backend.errors import BackendError, NoSpaceError
+from raftkv.storage.backend.files import FULL_ERRNOS
+from raftkv.storage.backend.handles import Db, WriteTxn
+from raftkv.storage.backend.lmdb_file import read_metas
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables, pack_u64
+from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
+
+_ENTRY_BYTES: Final = 16
+"""About what an entry takes beside its key and value."""
+_RESERVED_BYTES: Final = 4 * COMMIT_BYTES
+"""Blocks reserved ahead: for the pages that one transaction copies and adds."""
+
+
+class NewStore:
+    """One at a time in a thread. Call `finish` or `discard` at the end."""
+
+    __slots__ = ("_env", "_fd", "_left_bytes", "path", "tables", "txn")
+
+    txn: WriteTxn
+    """The open transaction. `append` and `note` may replace it."""
+
+    def __init__(self, path: Path, most_bytes: int) -> None:
+        """`most_bytes`: more than the store can need; it costs only addresses. Raises NoSpaceError, OSError."""
+        self.path = path
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        try:
+            self._env = open_file(path, most_bytes + _RESERVED_BYTES, readonly=False)
+        except BaseException:
+            os.close(self._fd)
+            path.unlink()
+            raise
+        try:
+            self._reserve()
+            self.tables: Tables = open_tables(self._env)
+            self._begin()
+            self.txn.put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION), db=self.tables.meta)
+        except BaseException:
+            self.discard()
+            raise
+
+    def _begin(self) -> None:
+        self._reserve()
+        self.txn = self._env.begin(write=True)
+        self._left_bytes = COMMIT_BYTES
+
+    def _reserve(self) -> None:
+        """Before any write: LMDB reports an I/O error if the disk becomes full in the middle of a page."""
+        info = self._env.info()
+        try:
+            os.posix_fallocate(self._fd, 0, (info["last_pgno"] + 1) * self._env.stat()["psize"] + _RESERVED_BYTES)
+        except OSError as error:
+            if error.errno in FULL_ERRNOS:
+                raise NoSpaceError(f"{self.path.parent}: no room for the new store; free some") from error
+            raise
+
+    def append(self, table: Db, entries: Sequence[tuple[bytes, bytes]]) -> None:
+        """Adds entries behind all others of the table: in the order of their keys, and a few MiB at most."""
+        try:
+            _, added = self.txn.cursor(table).putmulti(entries, append=True)
+        except lmdb.Error as error:
+            raise from_lmdb(error, self.path) from error
+        if added != len(entries):
+            raise BackendError(f"{self.path}: the entries are not in the order of their keys")
+        self.note(sum(map(len, chain.from_iterable(entries))) + _ENTRY_BYTES * len(entries))
+
+    def note(self, written_bytes: int) -> None:
+        """So much was written through `txn`, which is committed if that is enough."""
+        self._left_bytes -= written_bytes
+        if self._left_bytes <= 0:
+            self._commit()
+            self._begin()
+
+    def _commit(self) -> None:
+        try:
+            self.txn.commit()
+        except lmdb.Error as error:
+            raise from_lmdb(error, self.path) from error
+
+    def finish(self) -> None:
+        """Commits, cuts off the reserved blocks, and syncs. Raises NoSpaceError, OSError; call `discard` then."""
+        self._commit()
+        self._env.close()
+        os.ftruncate(self._fd, read_metas(self._fd, self.path).size_bytes)
+        os.fsync(self._fd)
+        os.close(self._fd)
+        self._fd = -1
+
+    def discard(self) -> None:
+        """Deletes the file. Idempotent; does nothing after `finish`."""
+        if self._fd < 0:
+            return
+        self._env.close()
+        os.close(self._fd)
+        self._fd = -1
+        self.path.unlink(missing_ok=True)

@@ -1,0 +1,280 @@
+"""A copy of another member's store, from its first byte until it is this member's own store.
+
+The copy has three names, one after the other. Each says what happens to it after a crash:
+
+    incoming.tmp/data.mdb                being written: deleted at the next open
+    received-<index>-<term>.mdb          complete, checked and durable: kept, until the log decides
+    data.mdb.next                        the store from now on: the next open finishes the swap (see datadir.py)
+
+The log decides between the second and the third: it restarts behind (index, term), durably. From then on it lacks the
+entries that the old store would need next. So the order is `ReceivedStore.finish`, the record in the log,
+`Backend.install`. After a crash: read the log, `settle_received`, `Backend.open`. Without the record the old store and
+the old log go on; with it, the new store and the new log. No crash mixes the two.
+
+This module knows neither the network nor the format of the log.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import logging
+import os
+import shutil
+import threading
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.storage.backend.durability.datadir import INCOMING_DIR_NAME, DirectoryLock, make_directory, stage_next
+from raftkv.storage.backend.errors import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend.files import FULL_ERRNOS
+from raftkv.storage.backend.lmdb_file import DATA_NAME
+from raftkv.storage.backend.snapshot.info import StoreFacts, claim_store, store_facts
+from raftkv.system.paths import is_directory, sync_directory
+
+_log = logging.getLogger(__name__)
+
+SEND_AGAIN: Final = "fetch the copy again, or from another member"
+SYNC_STEP_BYTES: Final = 32 << 20
+"""Synced after so many bytes, because one sync of gigabytes at the end would delay the log's own syncs."""
+_RECEIVED_GLOB: Final = "received-*.mdb"
+
+
+class Expected(NamedTuple):
+    """What the sender announced about the store, to be checked, and this member's id."""
+
+    consistent_index: int
+    term: int
+    cluster_id: int
+    conf_state: bytes
+    member_id: int
+    """This member's own id, which replaces the sender's in the copy."""
+
+
+class ReceivedStore:
+    """One copy that is being received. One at a time in a directory.
+
+    Several threads may call `write` at once; everything else needs one thread. After an error, call `discard`.
+    `done`: complete, checked and durable under `path`. Then `consistent_index` and `term` are set.
+    """
+
+    __slots__ = (
+        "_arrived",
+        "_changed",
+        "_directory",
+        "_failure",
+        "_fd",
+        "_incoming",
+        "_unsynced_bytes",
+        "_writers",
+        "consistent_index",
+        "done",
+        "path",
+        "size_bytes",
+        "term",
+    )
+
+    path: Path
+    consistent_index: int
+    term: int
+
+    def __init__(self, directory: Path, size_bytes: int) -> None:
+        """Reserves room for a copy of `size_bytes` beside the store in `directory`, which may be open, or not exist
+        yet.
+
+        In a thread. Deletes what an earlier, unfinished copy left. Raises NoSpaceError, DamagedError if no store can
+        have that size, OSError; nothing is left behind then.
+        """
+        self._directory = directory
+        self._incoming = directory / INCOMING_DIR_NAME / DATA_NAME
+        self._changed = threading.Condition()
+        """Lock for the fields below, which writers share. Not held while a writer waits for the disk."""
+        self._fd = -1
+        self._writers = 0
+        """Number of threads that write. Invariant: `_fd` is not closed while there are any. Otherwise another file
+        could get its number, and their bytes."""
+        self._arrived: list[tuple[int, int]] = []
+        """The ranges of offsets that have arrived, disjoint and ascending. Few: about one for each piece under way."""
+        self._unsynced_bytes = 0
+        self._failure: OSError | None = None
+        """Error of a write or a sync. Kept, because the kernel reports it only once; a later sync succeeds."""
+        self.size_bytes = size_bytes
+        self.done = False
+        if size_bytes <= 0 or size_bytes % 512:
+            raise DamagedError(self._incoming, f"no store has a size of {size_bytes} bytes", SEND_AGAIN)
+        make_directory(directory)
+        shutil.rmtree(self._incoming.parent, ignore_errors=True)
+        try:
+            self._incoming.parent.mkdir(mode=0o700)
+            self._fd = os.open(self._incoming, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            os.posix_fallocate(self._fd, 0, size_bytes)
+        except OSError as error:
+            self.discard()
+            self._raise_if_full(error)
+            raise
+
+    @property
+    def received_bytes(self) -> int:
+        """Bytes that have arrived."""
+        with self._changed:
+            return sum(end - begin for begin, end in self._arrived)
+
+    def write(self, offset: int, data: bytes) -> None:
+        """In a thread. Pieces may come in any order, and more than once.
+
+        Raises DamagedError if the piece is not within the store, BackendError after `discard`, NoSpaceError, OSError.
+        """
+        end = offset + len(data)
+        if not 0 <= offset <= end <= self.size_bytes:
+            found = f"got bytes {offset} to {end} of a store that has {self.size_bytes}"
+            raise DamagedError(self._incoming, found, SEND_AGAIN)
+        with self._changed:
+            if self._fd < 0:
+                raise BackendError(f"{self._incoming}: this copy was cancelled")
+            fd = self._fd
+            self._writers += 1
+        try:
+            self._write_all(fd, offset, data)
+        except OSError as error:
+            self._failure = error
+            self._raise_if_full(error)
+            raise
+        finally:
+            with self._changed:
+                self._writers -= 1
+                self._changed.notify_all()
+
+    def _write_all(self, fd: int, offset: int, data: bytes) -> None:
+        view, at = memoryview(data), offset
+        while view:
+            written = os.pwrite(fd, view, at)
+            view, at = view[written:], at + written
+        with self._changed:
+            self._arrived = _joined(self._arrived, offset, at)
+            self._unsynced_bytes += len(data)
+            sync_due = self._unsynced_bytes >= SYNC_STEP_BYTES
+            if sync_due:
+                self._unsynced_bytes = 0
+        if sync_due:
+            os.fdatasync(fd)
+
+    def finish(self, expect: Expected) -> None:
+        """In a thread. Checks that the copy is complete and as announced, writes this member's id into it, and syncs
+        it.
+
+        From here on it survives a crash, until `settle_received` decides. Raises DamagedError with every difference,
+        BackendError if a write has failed, NoSpaceError, OSError.
+        """
+        assert self._fd >= 0, "finished or discarded"
+        assert not self._writers, "pieces are being written"
+        self._check(expect)
+        index, term = expect.consistent_index, expect.term
+        path = self._directory / received_name(index, term)
+        try:
+            claim_store(self._incoming, expect.member_id)
+            # Content and name must be durable before the log names the file: after a crash the file is used unchecked.
+            os.fsync(self._fd)
+            os.close(self._fd)
+            self._fd = -1
+            os.rename(self._incoming, path)
+            self.path = path
+            sync_directory(self._directory)
+        except OSError as error:
+            self._failure = error
+            self._raise_if_full(error)
+            raise
+        shutil.rmtree(self._incoming.parent, ignore_errors=True)
+        self.consistent_index, self.term = index, term
+        self.done = True
+        _log.info("store received", extra={"kv": {"path": str(path), "size_bytes": self.size_bytes}})
+
+    def _check(self, expect: Expected) -> None:
+        if self._failure is not None:
+            raise BackendError(f"{self._incoming}: writing it failed: {self._failure}") from self._failure
+        if self._arrived != [(0, self.size_bytes)]:
+            raise DamagedError(self._incoming, f"{self.received_bytes} bytes of {self.size_bytes}", SEND_AGAIN)
+        differing = _differing(store_facts(self._incoming), self.size_bytes, expect)
+        if differing:
+            raise DamagedError(self._incoming, "; ".join(differing), SEND_AGAIN)
+
+    def _raise_if_full(self, error: OSError) -> None:
+        if error.errno in FULL_ERRNOS:
+            full = f"{self._directory}: no room for a copy of {self.size_bytes} bytes beside the store; free some"
+            raise NoSpaceError(full) from error
+
+    def discard(self) -> None:
+        """Deletes the copy. In a thread, because freeing many blocks takes time. Waits for writers. Idempotent.
+
+        Not after the log may have a record of it. Then only `settle_received` can decide.
+        """
+        with self._changed:
+            fd, self._fd = self._fd, -1
+            self._changed.wait_for(lambda: not self._writers)
+        if fd >= 0:
+            os.close(fd)
+        shutil.rmtree(self._incoming.parent, ignore_errors=True)
+        if hasattr(self, "path"):
+            self.path.unlink(missing_ok=True)
+        self.done = False
+
+
+def received_name(index: int, term: int) -> str:
+    """File name of a received store that contains the log up to this entry."""
+    return f"received-{index:016x}-{term:016x}.mdb"
+
+
+def settle_received(directory: Path, decided: tuple[int, int] | None) -> bool:
+    """At the start of a process, before `Backend.open`: stages the received store that the log decided for, and deletes
+    all others. True if one was staged; the next open puts it in place.
+
+    `decided`: the log, as read from disk, restarts behind this (index, term); None if it begins with the first entry.
+    May be repeated after a crash at any step: a store that was staged already has no received name any more. If there
+    were another file of that name, going back to it would be correct too, because the log has everything that follows.
+    Raises LockedError, OSError.
+    """
+    if not is_directory(directory):
+        return False
+    lock = DirectoryLock(directory)
+    try:
+        chosen = None if decided is None else directory / received_name(*decided)
+        staged = False
+        # Not `Path.glob`, which hides it when the directory may not be read.
+        for name in sorted(fnmatch.filter(os.listdir(directory), _RECEIVED_GLOB)):
+            path = directory / name
+            if path == chosen:
+                # Not synced again: it was durable before the log named it.
+                stage_next(directory, path)
+                staged = True
+            else:
+                path.unlink()
+            message = "received store staged" if path == chosen else "received store deleted"
+            _log.info(message, extra={"kv": {"path": str(path), "chosen": path == chosen}})
+        return staged
+    finally:
+        lock.release()
+
+
+def _joined(spans: list[tuple[int, int]], begin: int, end: int) -> list[tuple[int, int]]:
+    """Adds a span to disjoint, ascending spans, and merges it with those that it touches."""
+    if begin == end:
+        return spans
+    apart = [span for span in spans if span[1] < begin or span[0] > end]
+    touching = [(begin, end), *(span for span in spans if not (span[1] < begin or span[0] > end))]
+    return sorted([*apart, (min(each[0] for each in touching), max(each[1] for each in touching))])
+
+
+def _differing(facts: StoreFacts, size_bytes: int, expect: Expected) -> list[str]:
+    """One phrase for each difference between a store and what was announced."""
+    pairs = {
+        "size_bytes": (facts.size_bytes, size_bytes),
+        "consistent index": (facts.consistent_index, expect.consistent_index),
+        "term": (facts.term, expect.term),
+        "cluster id": (_hex(facts.cluster_id), _hex(expect.cluster_id)),
+        "conf_state": (_hex(facts.conf_state), _hex(expect.conf_state)),
+    }
+    return [f"its {name} is {found}, not {wanted}" for name, (found, wanted) in pairs.items() if found != wanted]
+
+
+def _hex(value: int | bytes | None) -> str:
+    if value is None:
+        return "missing"
+    return f"{value:x}" if isinstance(value, int) else value.hex() or "empty"

@@ -1,0 +1,116 @@
+"""Reads the store in a snapshot, or in a copy of a data file. Changes nothing, and takes no lock.
+
+LMDB trusts its pages: a damaged one can kill the process. So verify a file by its checksum first (snapshot_file.py).
+For a file without one, `check_by_reading` lets a child process read it all.
+"""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import Final, Self, cast
+
+import google_crc32c
+import lmdb
+
+from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
+from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.handles import Db, ReadTxn
+from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables
+from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
+from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
+
+_SIGNALS_OF_DAMAGE: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
+"""Signals that end a process when a damaged page number leads out of the file."""
+_ABSENT: Final = cast("Db", None)
+"""In place of a table that a store of an earlier release lacks. It must not be read."""
+
+
+def open_saved_tables(env: lmdb.Environment, path: Path) -> Tables:
+    """Without making missing ones. Raises DamagedError. `path`: for the message."""
+    return Tables(*(_open_table(env, name, path) for name in Tables._fields))
+
+
+def _open_table(env: lmdb.Environment, name: str, path: Path) -> Db:
+    dup = name in DUP_TABLES
+    try:
+        return env.open_db(name.encode("ascii"), dupsort=dup, dupfixed=dup, create=False)
+    except lmdb.NotFoundError:
+        if name in LATER_TABLES:
+            return _ABSENT
+        raise DamagedError(path, f"not a complete raftkv store: the table {name} is missing", TAKE_ANOTHER) from None
+
+
+class SavedStore:
+    """An open file; `txn` reads it. Close it, or use it in a `with`."""
+
+    __slots__ = ("_env", "_path", "tables", "txn")
+
+    txn: ReadTxn
+    tables: Tables
+
+    def __init__(self, path: Path) -> None:
+        """Raises DamagedError unless it is a complete store that this raftkv knows, OSError."""
+        self._path = path
+        self._env = open_file(path, open_snapshot(path).size_bytes)
+        try:
+            open_meta(self._env, path)
+            self.tables = open_saved_tables(self._env, path)
+            self.txn = self._env.begin()
+        except lmdb.Error as error:
+            self._env.close()
+            raise from_lmdb(error, path) from error
+        except BaseException:
+            self._env.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.txn.abort()
+        self._env.close()
+
+    def crc(self) -> int:
+        """CRC-32 Castagnoli over all tables in the order of their names: name, then keys and values. Reads everything.
+
+        etcd's tools hash their own format in the same way. The same file always gives the same number.
+        Snapshots of two members in the same state differ, because a store holds its member's id. Raises DamagedError.
+        """
+        crc = 0
+        extend = google_crc32c.extend
+        try:
+            for name, table in sorted(zip(Tables._fields, self.tables, strict=True)):
+                if table is _ABSENT:
+                    continue
+                crc = extend(crc, name.encode("ascii"))
+                for key, value in self.txn.cursor(table):
+                    crc = extend(extend(crc, key), value)
+        except lmdb.Error as error:
+            raise from_lmdb(error, self._path) from error
+        return int(crc)
+
+
+def read_through(path: str) -> None:
+    """Runs in the child. Reads every page in use; a damaged one may kill the process."""
+    with SavedStore(Path(path)) as store:
+        store.crc()
+
+
+def check_by_reading(path: Path) -> None:
+    """For a file without a checksum: raises DamagedError if it cannot be read to its end, OSError.
+
+    A child process does it, because a damaged page can kill the process that reads it. No error means that the store
+    can be read, not that the values are right: without a checksum that cannot be known.
+    """
+    try:
+        run_in_child(f"reading {path}", read_through, str(path))
+    except EndedBySignal as end:
+        if end.signal_number not in _SIGNALS_OF_DAMAGE:
+            raise  # an operator killed it, or there was too little memory
+        raise DamagedError(path, f"damaged: reading it ended in signal {end.signal_number}", TAKE_ANOTHER) from end
+    except DamagedError as damage:
+        raise DamagedError(path, f"damaged: reading it failed ({damage.found})", TAKE_ANOTHER) from damage

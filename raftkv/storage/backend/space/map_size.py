@@ -1,0 +1,85 @@
+"""Chooses the size of LMDB's memory map. The store can never grow beyond it.
+
+The map costs address space, not memory or disk blocks. It must hold what the quota allows, and free pages besides.
+Larger is better, because a map cannot grow while the store is open. So a large one is tried first, and smaller ones if
+the system refuses it.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import mmap
+import os
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from raftkv.storage.backend.errors import LimitError
+
+_log = logging.getLogger(__name__)
+
+USUAL_BYTES: Final = 64 << 30
+MAX_BYTES: Final = 96 << 40
+"""On most machines a process has 128 TiB of address space."""
+_GIB: Final = 1 << 30
+_MIB: Final = 1 << 20
+_BESIDE_BYTES: Final = _GIB
+"""Address space left for the rest of the process: threads, memory, and the copy of a defragmentation."""
+
+
+def choose_map_size(directory: Path, quota_bytes: int | None, used_bytes: int) -> int:
+    """The map size for a store in `directory` that has `used_bytes` already. `quota_bytes` None: it may fill the disk.
+
+    Raises LimitError if the system refuses even the smallest map that is enough, OSError.
+    """
+    allowed_bytes = max(quota_bytes or 0, used_bytes)
+    least_bytes = _whole(allowed_bytes + allowed_bytes // 4 + _GIB)
+    disk_bytes = _disk_bytes(directory) if quota_bytes is None else 0
+    size_bytes = _whole(max(USUAL_BYTES, 4 * allowed_bytes, disk_bytes))
+    wanted_bytes = size_bytes
+    while (refusal := _refusal(directory, size_bytes)) is not None:
+        if size_bytes <= least_bytes:
+            raise refusal
+        size_bytes = max(_whole(size_bytes // 2), least_bytes)
+    if size_bytes < wanted_bytes:
+        fields = {"store_can_grow_to_bytes": size_bytes, "wanted_bytes": wanted_bytes}
+        _log.info("the system limits how far the store can grow", extra={"kv": fields})
+    return size_bytes
+
+
+def _whole(size_bytes: int) -> int:
+    """Rounded up, because LMDB needs whole pages, and some machines have large ones."""
+    return min(-(-size_bytes // _MIB) * _MIB, MAX_BYTES)
+
+
+def _disk_bytes(directory: Path) -> int:
+    counts = os.statvfs(directory)
+    return counts.f_blocks * counts.f_frsize
+
+
+def _refusal(directory: Path, size_bytes: int) -> LimitError | None:
+    """Tries it, because several limits count: those of the process, the machine and the file system."""
+    gib = -(-size_bytes // _GIB)
+    try:
+        mmap.mmap(-1, size_bytes + _BESIDE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, mmap.PROT_READ).close()
+    except OSError as error:
+        if error.errno != errno.ENOMEM:
+            raise
+        return LimitError(
+            f"{directory}: cannot reserve {gib} GiB of address space for the store",
+            "raise `ulimit -v` (`LimitAS` in a systemd unit), or give a smaller --quota-backend-bytes",
+        )
+    try:
+        with tempfile.TemporaryFile(dir=directory) as file:
+            os.ftruncate(file.fileno(), size_bytes)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            return None  # there is no room for another file, but the store has its own already
+        if error.errno not in (errno.EFBIG, errno.EINVAL):
+            raise
+        return LimitError(
+            f"{directory}: the file system allows no file of {gib} GiB, which the store may need",
+            "raise `ulimit -f`, use another file system, or give a smaller --quota-backend-bytes",
+        )
+    return None

@@ -1,0 +1,54 @@
+"""Reserves disk blocks for LMDB's reader table, the file `lock.mdb`.
+
+LMDB makes the file long, but without blocks, and maps it into memory. On a full disk a reader whose slot gets no block
+would kill the process.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+from typing import Final
+
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.files import FULL_ERRNOS
+from raftkv.storage.backend.space.extents import blocks_end
+
+_log = logging.getLogger(__name__)
+
+_SLOT_BYTES: Final = 64
+_HEADER_SLOTS: Final = 2
+"""The header before the slots is as long as two slots."""
+_BLOCK_BYTES: Final = 4096
+
+
+def allocate(path: Path, slots: int) -> int:
+    """How many readers there can be: `slots`, or fewer on a full disk. Raises NoSpaceError if there is no room at all.
+
+    Call it before LMDB opens the file. LMDB locks it, and that lock ends when this process closes any descriptor of it.
+    """
+    size_bytes = (slots + _HEADER_SLOTS) * _SLOT_BYTES
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        if _has_blocks(fd, size_bytes):
+            return slots
+        if not _has_blocks(fd, _BLOCK_BYTES):
+            raise NoSpaceError(f"{path}: the disk is full; free some space")
+    finally:
+        os.close(fd)
+    fewer = min(_BLOCK_BYTES // _SLOT_BYTES - _HEADER_SLOTS, slots)
+    _log.warning("disk full: fewer reads at a time", extra={"kv": {"path": str(path), "readers": fewer}})
+    return fewer
+
+
+def _has_blocks(fd: int, size_bytes: int) -> bool:
+    if blocks_end(fd) >= size_bytes:
+        return True  # on a full disk XFS refuses even these
+    try:
+        os.posix_fallocate(fd, 0, size_bytes)
+    except OSError as error:
+        if error.errno not in FULL_ERRNOS:
+            raise
+        return False
+    return True

@@ -1,0 +1,200 @@
+"""Reserves disk blocks for the data file before a transaction writes to it.
+
+With a writable map a page that finds no block on a full disk kills the process (SIGBUS), and so does a page behind the
+end of the file. So blocks are reserved first, and a write that finds none is refused. On a copy-on-write file system a
+page that is written again needs a new block, so reserved blocks prove little (see copy_on_write.py). There, writes are
+refused while the volume still has room for everything that is rewritten until the next checkpoint.
+
+All figures are upper bounds that callers announce. This module does not look into transactions.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.files import FULL_ERRNOS
+
+_log = logging.getLogger(__name__)
+
+RESERVE_STEP_BYTES: Final = 64 << 20
+"""How far a large store reserves ahead. A smaller one doubles, so that a new member needs little disk."""
+LEAST_STEP_BYTES: Final = 4 << 20
+SPARE_BYTES: Final = 4 << 20
+"""The file is longer than its reserved part, by this and a sixteenth of that part, without blocks. So a transaction
+that outgrows its reservation is safe as long as the disk has room."""
+
+MAX_OPEN_PAGES: Final = 100_000
+"""LMDB gives up (MDB_TXN_FULL) at 131,071 dirty pages in one transaction."""
+MAX_OPEN_BYTES: Final = 32 << 20
+ENTRY_BYTES: Final = 64
+"""What an entry takes beside its key and value, if its table needs a new page. One page is announced for each entry."""
+SPLITS_BYTES: Final = 1 << 20
+"""For new pages in a small file."""
+COMMON_PAGES: Final = 40
+"""What a transaction changes however small it is: the upper levels of some trees, the root of all, and the list of free
+pages."""
+PAGES_PER_COMMON_PAGE: Final = 16
+"""A large transaction changes more of these, at most one for so many of the others."""
+
+REWRITTEN_BYTES: Final = 512 << 20
+"""Most bytes of pages that one transaction changes. By then the pages of the one before are being written to disk."""
+
+
+class Reservation:
+    """The reserved blocks of one data file, and its length.
+
+    `reserved_bytes`: all blocks up to this offset exist. Never decreases.
+    """
+
+    __slots__ = ("_end_bytes", "_fd", "_limit_bytes", "_step_bytes", "reserved_bytes")
+
+    def __init__(self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int) -> None:
+        """`limit_bytes`: the map size, which LMDB cannot exceed. LMDB has just made the file that long. This cuts it
+        again, behind its content (`size_bytes`) and the blocks that it had before (`kept_bytes`)."""
+        self._fd = fd
+        self._step_bytes = step_bytes
+        self._limit_bytes = limit_bytes
+        # Not reserved again, because a full XFS refuses even blocks that the file already has.
+        self.reserved_bytes = min(kept_bytes, limit_bytes)
+        self._end_bytes = 0
+        self._end_behind(max(kept_bytes, size_bytes))
+
+    def _end_behind(self, size_bytes: int) -> None:
+        end_bytes = size_bytes + size_bytes // 16 + SPARE_BYTES
+        end_bytes = min(end_bytes - end_bytes % SPARE_BYTES + SPARE_BYTES, self._limit_bytes)  # whole pages
+        if end_bytes > self._end_bytes:
+            os.ftruncate(self._fd, end_bytes)
+            self._end_bytes = end_bytes
+
+    def extend(self, needed_bytes: int) -> None:
+        """Reserves up to `needed_bytes` and one step more, or only `needed_bytes` if the disk is short.
+
+        Raises NoSpaceError; what was reserved before stays reserved."""
+        if needed_bytes > self._limit_bytes:
+            raise NoSpaceError(f"the store needs {needed_bytes} bytes, but its map ends at {self._limit_bytes}")
+        step_bytes = min(self._step_bytes, max(needed_bytes, LEAST_STEP_BYTES))
+        for target in (min(needed_bytes + step_bytes, self._limit_bytes), needed_bytes):
+            try:
+                # From the old end, not from 0. So only new blocks cost time. And where the file system has no
+                # fallocate, libc writes a byte into each block, which is safe only where no open transaction has
+                # written.
+                os.posix_fallocate(self._fd, self.reserved_bytes, target - self.reserved_bytes)
+            except OSError as error:
+                if error.errno not in FULL_ERRNOS:
+                    raise
+                continue
+            self.reserved_bytes = target
+            self._end_behind(target)
+            return
+        missing = needed_bytes - self.reserved_bytes
+        raise NoSpaceError(f"the disk has no room for {missing} more bytes of the data file")
+
+
+class Room:
+    """Compares what the open transaction may need with the reserved blocks.
+
+    It adds up two upper bounds: the bytes of new values, and the pages that may have been copied.
+    """
+
+    __slots__ = (
+        "_free_bytes",
+        "_is_short",
+        "_open_pages",
+        "_page_size",
+        "_reservation",
+        "_rewriting_takes_blocks",
+        "_size_bytes",
+        "open_bytes",
+    )
+
+    def __init__(
+        self,
+        reservation: Reservation,
+        page_size: int,
+        free_bytes: Callable[[], int],
+        rewriting_takes_blocks: Callable[[], bool],
+    ) -> None:
+        """`free_bytes`: free space of the file system."""
+        self._reservation = reservation
+        self._free_bytes = free_bytes
+        self._rewriting_takes_blocks = rewriting_takes_blocks
+        self._is_short = False
+        """`keep_ahead` last found too little free space."""
+        self._page_size = page_size
+        self._size_bytes = 0
+        """Size of the store as of the last commit."""
+        self._open_pages = 0
+        """Pages that the open transaction may have changed."""
+        self.open_bytes = 0
+        """Bytes of values that the open transaction may have written."""
+
+    def note_end(self, size_bytes: int) -> None:
+        """After a commit or an abort: nothing is open, and the store has `size_bytes`."""
+        self._size_bytes = size_bytes
+        self.open_bytes = self._open_pages = 0
+
+    def note(self, value_bytes: int, pages: int) -> None:
+        """Announces a write to the open transaction."""
+        self.open_bytes += value_bytes
+        self._open_pages += pages
+
+    def check(self, value_bytes: int, pages: int) -> None:
+        """Reserves blocks for such a write. Raises NoSpaceError."""
+        self._must_have(self._growth(value_bytes, pages))
+
+    def reserve(self, extra_bytes: int) -> None:
+        """Reserves blocks for so many bytes of new pages, beside those of the open transaction. Raises NoSpaceError."""
+        self._must_have((self._growth(0, 0) if self._open_pages else 0) + extra_bytes)
+
+    def keep_ahead(self, ahead_bytes: int) -> None:
+        """Makes sure that the store can grow by this later. A small store reserves only a part, and checks that the
+        disk has the rest. Raises NoSpaceError."""
+        blocks_bytes = min(ahead_bytes, max(self._size_bytes, LEAST_STEP_BYTES))
+        self.reserve(blocks_bytes)
+        missing_bytes = ahead_bytes - blocks_bytes
+        rewritten_bytes = min(self._size_bytes, REWRITTEN_BYTES)
+        free_bytes = self._free_bytes()
+        if self._is_short:
+            free_bytes -= free_bytes // 8  # hysteresis: other files come and go
+        self._is_short = free_bytes < missing_bytes or (
+            free_bytes < ahead_bytes + rewritten_bytes and self._rewriting_takes_blocks()
+        )
+        if self._is_short:
+            raise NoSpaceError(f"the disk has only {free_bytes} bytes left")
+
+    def reserve_if_there_is(self) -> None:
+        """At the start. Without free space the store can still be read; writes are refused later."""
+        try:
+            self.reserve(SPLITS_BYTES)
+        except NoSpaceError:
+            try:
+                self.reserve(0)
+            except NoSpaceError as error:
+                _log.warning("no free disk space for the store to grow", extra={"kv": {"error": str(error)}})
+
+    @property
+    def commit_due(self) -> bool:
+        return self._growth(0, 0) >= MAX_OPEN_PAGES * self._page_size or self.open_bytes >= MAX_OPEN_BYTES
+
+    @property
+    def reserved_bytes(self) -> int:
+        return self._reservation.reserved_bytes
+
+    def _growth(self, value_bytes: int, pages: int) -> int:
+        copies_bytes = (self._open_pages + pages) * self._page_size
+        new_bytes = (self._open_pages + pages) * ENTRY_BYTES
+        changed_bytes = min(copies_bytes, self._size_bytes + SPLITS_BYTES + new_bytes)
+        common_bytes = COMMON_PAGES * self._page_size + changed_bytes // PAGES_PER_COMMON_PAGE
+        return self.open_bytes + value_bytes + changed_bytes + common_bytes
+
+    def _must_have(self, growth_bytes: int) -> None:
+        # Twice, because the pages may be written again while those of the last checkpoint are still being written.
+        if self._is_short and self._free_bytes() < 2 * growth_bytes and self._rewriting_takes_blocks():
+            raise NoSpaceError(f"the disk has no {2 * growth_bytes} bytes left for pages that are written again")
+        needed_bytes = self._size_bytes + growth_bytes
+        if needed_bytes > self._reservation.reserved_bytes:
+            self._reservation.extend(needed_bytes)

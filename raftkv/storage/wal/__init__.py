@@ -1,0 +1,40 @@
+"""raftkv.storage.wal: the write-ahead log on disk.
+
+`wal` writes it, `reader` reads it back and tells an interrupted write from damage, `records` has the format, and
+`files` creates and removes the segment files.
+"""
+
+from raftkv.storage.wal.errors import (
+    WalCorruptError,
+    WalError,
+    WalExistsError,
+    WalFullError,
+    WalIoError,
+    WalMetadataError,
+    WalMissingError,
+)
+from raftkv.storage.wal.kernel_sync import UNSUPPORTED, KernelSync
+from raftkv.storage.wal.reader import SegmentReport, TornTail, WalContents, verify
+from raftkv.storage.wal.records import ORIGIN, LogPosition
+from raftkv.storage.wal.wal import SEGMENT_BYTES, FlushResult, Wal
+
+__all__ = [
+    "ORIGIN",
+    "SEGMENT_BYTES",
+    "UNSUPPORTED",
+    "FlushResult",
+    "KernelSync",
+    "LogPosition",
+    "SegmentReport",
+    "TornTail",
+    "Wal",
+    "WalContents",
+    "WalCorruptError",
+    "WalError",
+    "WalExistsError",
+    "WalFullError",
+    "WalIoError",
+    "WalMetadataError",
+    "WalMissingError",
+    "verify",
+]

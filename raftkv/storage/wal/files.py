@@ -1,0 +1,259 @@
+"""The segment files of the log: their names, and how they are created, prepared in advance, recycled and removed.
+
+A new file is renamed to its segment name only once its header is on disk, and the directory is synced after each rename
+or removal. So after any crash the segment names on disk have no gap, and every file with such a name has a valid
+header. All other files end in `.tmp` and can be deleted after a crash.
+
+The next segment is reserved and filled with zeros in advance, and old segments are used again. When such blocks are
+written, the file system need not update its metadata, so a sync of 20 kB is 1.5 to 2 times as fast (docs/design.md).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.storage.wal.errors import WalCorruptError, is_no_space
+from raftkv.storage.wal.records import MAX_SEGMENT_BYTES
+from raftkv.system.paths import files_ending, sync_directory
+
+_log = logging.getLogger(__name__)
+
+_NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
+_NEXT: Final = "next.tmp"
+_SPARE: Final = "spare.tmp"
+
+FIRST_SEGMENT_BYTES: int = 4 << 20
+"""A new log starts small. Each segment is twice as large as the one before, up to the usual size."""
+
+ZERO_STEP_BYTES: int = 256 * 1024
+"""Zeros written and synced per step. This takes about a millisecond, so a flush never waits long for it."""
+_ZEROS: Final = bytes(ZERO_STEP_BYTES)
+
+
+class SegmentName(NamedTuple):
+    """`SEQUENCE-INDEX.wal`, each 16 hexadecimal digits. INDEX: the next log entry when the segment was created."""
+
+    sequence: int
+    first_index: int
+
+    def path(self, directory: Path) -> Path:
+        return directory / f"{self.sequence:016x}-{self.first_index:016x}.wal"
+
+
+def list_segments(directory: Path) -> list[SegmentName]:
+    """The segments in order. Ignores other files. Raises WalCorruptError for a gap or an invalid name."""
+    names: list[SegmentName] = []
+    for path in files_ending(directory, ".wal"):
+        match = _NAME.fullmatch(path.name)
+        if match is None:
+            raise WalCorruptError(path, 0, "the file name does not have the form SEQUENCE-INDEX.wal")
+        name = SegmentName(int(match[1], 16), int(match[2], 16))
+        if names and name.sequence != names[-1].sequence + 1:
+            raise WalCorruptError(path, 0, f"segment {names[-1].sequence + 1:016x} is missing, or exists twice")
+        names.append(name)
+    return names
+
+
+def open_segment(path: Path, *, create: bool = False) -> int:
+    return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0), 0o600)
+
+
+def write_at(descriptor: int, parts: list[bytes], offset: int) -> None:
+    """Write all parts, one after the other, at `offset`."""
+    size = sum(map(len, parts))
+    written = os.pwritev(descriptor, parts, offset)
+    while written < size:
+        # The kernel wrote only a part: after a signal, or on a disk that is almost full. The next call either continues
+        # or raises the reason.
+        written += os.pwrite(descriptor, b"".join(parts)[written:], offset + written)
+
+
+def remove_leftovers(directory: Path) -> None:
+    """Delete files that a crash left unfinished. They never belonged to the log."""
+    for path in files_ending(directory, ".tmp"):
+        path.unlink()
+
+
+class SegmentPool:
+    """Files for the next segments: at most two. `spare.tmp` is recycled; `next.tmp` is new or recycled.
+
+    Only the WAL thread uses it, except for `failed`, which any thread may read.
+    """
+
+    __slots__ = ("_descriptor", "_directory", "_gave_up", "_largest_bytes", "_spare", "_zeroed", "failed", "next_bytes")
+
+    def __init__(self, directory: Path, largest_bytes: int) -> None:
+        self._directory = directory
+        self._largest_bytes = largest_bytes
+        """Usual size of a segment. Only a unit that is larger still gets a larger one."""
+        self.next_bytes = min(FIRST_SEGMENT_BYTES, largest_bytes)
+        """Size of the next segment, and of the files prepared for it."""
+        self._descriptor: int | None = None
+        """The open file `next.tmp`, with all its blocks reserved, or None."""
+        self._zeroed = 0
+        """Bytes of `next.tmp` that were written before. The rest works too, but its syncs are slower."""
+        self._spare = False
+        """`spare.tmp` exists: a recycled segment of the right size."""
+        self.failed = False
+        """The disk had no space for the next segment at the last attempt. Reset when an attempt succeeds or a file is
+        recycled."""
+        self._gave_up = False
+        """Do not try again until there may be space."""
+
+    @property
+    def has_next(self) -> bool:
+        """The disk space for the next segment is reserved."""
+        return self._spare or self._descriptor is not None
+
+    @property
+    def has_work(self) -> bool:
+        """`prepare_next` would do something."""
+        return not (self._spare or self._gave_up) and (self._descriptor is None or self._zeroed < self.next_bytes)
+
+    def follow(self, size_bytes: int) -> None:
+        """The current segment has this size; prepare a larger one."""
+        self._prepare_for(min(2 * size_bytes, self._largest_bytes))
+
+    def recycle(self, path: Path) -> None:
+        """Remove a segment from the log. Keep it if its size fits and fewer than two files are ready; else delete it.
+
+        Under load, checkpoints release sometimes two segments and sometimes none. With one spare, the log would delete
+        a segment in the first case and write to new blocks in the second.
+        """
+        is_prepared = self._descriptor is not None and self._zeroed == self.next_bytes
+        if (self._spare and is_prepared) or path.stat().st_size != self.next_bytes:
+            path.unlink()
+        elif self._spare:
+            self._discard_next()
+            os.rename(path, self._directory / _NEXT)
+            self._descriptor = open_segment(self._directory / _NEXT)
+            self._zeroed = self.next_bytes
+        else:
+            os.rename(path, self._directory / _SPARE)
+            self._spare = True
+            self.failed = False
+        self._gave_up = False  # in both cases there is more space than before
+        # Sync before the next segment is removed, so that a crash leaves no gap in the sequence, and before the spare
+        # is written to, so that no file has an old segment's name and a later segment's data.
+        sync_directory(self._directory)
+
+    def prepare_next(self) -> None:
+        """Do a short part of preparing the next segment. Call it while `has_work`.
+
+        Raises OSError, except when the disk is full: that only sets `failed`, since the current segment may still have
+        much space.
+        """
+        if self._spare or self._gave_up:
+            return
+        try:
+            if self._descriptor is None:
+                self._reserve()
+            elif self._zeroed < self.next_bytes:
+                count = min(ZERO_STEP_BYTES, self.next_bytes - self._zeroed)
+                write_at(self._descriptor, [_ZEROS[:count]], self._zeroed)
+                os.fdatasync(self._descriptor)
+                self._zeroed += count
+        except OSError as error:
+            if not is_no_space(error):
+                raise
+            self._discard_next()  # a copy-on-write file system may have granted a reservation that it does not keep
+            if not self.failed:
+                _log.warning(
+                    "disk too full to prepare the next log segment",
+                    extra={"kv": {"dir": str(self._directory), "size_bytes": self.next_bytes}},
+                )
+            self.failed = self._gave_up = True
+
+    def retry(self) -> None:
+        """Let `prepare_next` try again after the disk was full. `failed` stays set until that attempt succeeds."""
+        self._gave_up = False
+
+    def disk_has_room(self) -> bool:
+        """The file system reports enough free space for the next segment. Only an attempt shows it for certain."""
+        counts = os.statvfs(self._directory)
+        return counts.f_bavail * counts.f_frsize >= self.next_bytes
+
+    def take(self, name: SegmentName, header: list[bytes], size_bytes: int) -> int:
+        """Create the next segment with `header` on disk, and return its file descriptor.
+
+        Uses a prepared file if there is one. `size_bytes`: the result of `size_for`. Raises OSError.
+        """
+        descriptor, source = self._pick(size_bytes)
+        try:
+            write_at(descriptor, header, 0)
+            os.fsync(descriptor)
+            os.rename(source, name.path(self._directory))
+            sync_directory(self._directory)
+            self.follow(size_bytes)
+        except OSError:
+            os.close(descriptor)
+            raise
+        return descriptor
+
+    def size_for(self, least_bytes: int) -> int:
+        """The size of the next segment if it must hold at least `least_bytes`."""
+        assert least_bytes <= MAX_SEGMENT_BYTES, "a unit is larger than the largest segment"
+        size_bytes = self.next_bytes
+        while size_bytes < least_bytes and size_bytes < self._largest_bytes:
+            size_bytes = min(2 * size_bytes, self._largest_bytes)
+        return max(size_bytes, least_bytes)
+
+    def close(self) -> None:
+        """Close the file that is being prepared. It is deleted when the log is opened again."""
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+    def _pick(self, size_bytes: int) -> tuple[int, Path]:
+        if size_bytes > self._largest_bytes:
+            path = self._directory / "large.tmp"
+            return _create_reserved(path, size_bytes), path
+        self._prepare_for(size_bytes)
+        if self._spare:
+            path = self._directory / _SPARE
+            descriptor = open_segment(path)
+            self._spare = False
+            return descriptor, path
+        if self._descriptor is None:
+            self._reserve()
+        assert self._descriptor is not None
+        descriptor, self._descriptor = self._descriptor, None
+        return descriptor, self._directory / _NEXT
+
+    def _prepare_for(self, size_bytes: int) -> None:
+        """Set the size of the next segment, and delete prepared files of another size."""
+        if size_bytes == self.next_bytes:
+            return
+        self.next_bytes = size_bytes
+        if self._spare:
+            (self._directory / _SPARE).unlink()
+            self._spare = False
+        self._discard_next()
+
+    def _discard_next(self) -> None:
+        if self._descriptor is not None:
+            self.close()
+            (self._directory / _NEXT).unlink()
+
+    def _reserve(self) -> None:
+        self._descriptor = _create_reserved(self._directory / _NEXT, self.next_bytes)
+        self._zeroed = 0
+        self.failed = False
+
+
+def _create_reserved(path: Path, size_bytes: int) -> int:
+    """Create a file with all its disk space reserved, so that no later write to it fails on a full disk."""
+    descriptor = open_segment(path, create=True)
+    try:
+        os.posix_fallocate(descriptor, 0, size_bytes)
+        os.fsync(descriptor)
+    except OSError:
+        # A partial reservation would keep space that the member needs now.
+        os.close(descriptor)
+        path.unlink()
+        raise
+    return descriptor

@@ -1,0 +1,553 @@
+"""The write-ahead log: entries and hard states are on disk here before this member acknowledges them.
+
+    stage (encode) -> flush (write and sync) -> maintain (remove and prepare segments)
+
+After a failed write or sync, the log accepts nothing more. It stores what it is given and does not check it against
+Raft's rules. The caller must hold the lock of the data directory.
+
+Two threads use a Wal without a lock:
+  - the event loop calls `stage`, which only encodes and appends to the pending list;
+  - the WAL thread calls `flush`, and `maintain` after the result of the flush was passed on.
+While the WAL thread is idle, the event loop may do a flush itself: `begin_flush` writes, the caller syncs and then
+calls `end_flush`.
+
+Each field belongs to one of the two threads, and only that thread changes it. The pending list is shared: the event
+loop appends at its end and the WAL thread removes from its front, each with a single list operation.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from time import perf_counter
+from typing import Final, NamedTuple
+
+from raftkv.raft import Entry, HardState
+from raftkv.storage.wal import records
+from raftkv.storage.wal.errors import WalExistsError, WalIoError, from_os_error
+from raftkv.storage.wal.files import SegmentName, SegmentPool, list_segments, open_segment, remove_leftovers, write_at
+from raftkv.storage.wal.reader import LogReader, Tail, TornTail, WalContents
+from raftkv.storage.wal.records import ORIGIN, TERMINATOR, Kind, LogPosition, SegmentHeader
+from raftkv.system.page_cache import drop_page_cache
+from raftkv.system.paths import sync_directory
+
+_log = logging.getLogger(__name__)
+
+SEGMENT_BYTES: Final = 64 << 20
+"""Usual size of a segment, as in etcd. A new log begins with smaller ones."""
+
+MAX_STAGED_BYTES: Final = 64 << 20
+"""Limit for bytes that wait for a flush. Beyond it the log is `backlogged`, and the server takes no further Ready until
+a flush has ended. `stage` never refuses anything, because Raft has already handed it out."""
+
+MAX_INLINE_BYTES: Final = 1 << 20
+"""Largest write that `begin_flush` does on the event loop. Copying it into the page cache takes less than a
+millisecond."""
+
+MAX_UNIT_BYTES: Final = 4 << 20
+"""`stage` splits larger calls into several units, so that each fits into a prepared segment, even a small first one."""
+
+RESERVE_BYTES: int = 1 << 20
+"""Kept free by `room_bytes`. On a full disk, terms, votes and the entry that raises the NOSPACE alarm still need
+space."""
+
+_CUT_MARK: Final = b"cut here"
+"""Shorter than TERMINATOR, which later overwrites it."""
+
+
+class FlushResult(NamedTuple):
+    bytes_written: int
+    write_s: float
+    sync_s: float
+    """0.0 if no sync was needed or syncing is disabled."""
+
+
+class _Unit(NamedTuple):
+    """An encoded `stage` call, with the values that the header of the next segment needs."""
+
+    payload: bytes
+    last: LogPosition
+    hard_state: HardState
+    must_sync: bool
+
+
+class Wal:
+    """An open log. `create` and `open` return one. The module docstring says which thread may call which method."""
+
+    __slots__ = (
+        "_begun",
+        "_broken",
+        "_chain",
+        "_descriptor",
+        "_directory",
+        "_flushed_bytes",
+        "_hard_state",
+        "_last",
+        "_metadata",
+        "_no_sync",
+        "_offset",
+        "_pending",
+        "_pool",
+        "_release_index",
+        "_salt",
+        "_sealed",
+        "_secret",
+        "_segments",
+        "_size_bytes",
+        "_staged_bytes",
+        "_staged_hard_state",
+        "_staged_last",
+        "_synced",
+        "_unsynced",
+    )
+
+    def __init__(
+        self, directory: Path, header: SegmentHeader, last: LogPosition, segment_bytes: int, no_sync: bool
+    ) -> None:
+        """Private: use `create` or `open`."""
+        assert segment_bytes <= records.MAX_SEGMENT_BYTES
+        # Fields of the event loop.
+        self._staged_last = last
+        self._staged_hard_state = header.hard_state
+        self._staged_bytes = 0
+        """Total bytes of payload staged so far."""
+        self._release_index = 0
+        """Entries before this index are no longer needed. Never decreases."""
+
+        # Shared by both threads.
+        self._pending: list[_Unit] = []
+
+        # Fields of the WAL thread.
+        self._directory = directory
+        self._metadata = header.metadata
+        self._secret = header.secret
+        self._no_sync = no_sync
+        self._pool = SegmentPool(directory, segment_bytes)
+        self._segments: list[SegmentName] = []
+        """Oldest first. The last one is written to."""
+        self._last = last
+        """Position of the last entry written, not staged: a segment header describes only what comes before it."""
+        self._hard_state = header.hard_state
+        self._flushed_bytes = 0
+        self._descriptor = -1
+        self._size_bytes = 0
+        self._offset = 0
+        """Offset of the next frame in the segment. There are zeros now."""
+        self._synced = 0
+        """The segment is on disk up to this offset. Written to each frame."""
+        self._chain = 0
+        self._salt = 0
+        self._sealed = False
+        """The last frame is a SEAL, so `close` need not write another one."""
+        self._unsynced = False
+        """Something was written since the last fdatasync."""
+        self._begun: FlushResult | None = None
+        """Set between `begin_flush` and `end_flush`."""
+        self._broken = False
+        """A write or sync has failed or is under way. After a failure, only reading the log shows what is on disk."""
+
+    # -- create and open -------------------------------------------------------------------------------------
+
+    @classmethod
+    def create(
+        cls,
+        directory: Path,
+        metadata: bytes,
+        *,
+        base: LogPosition = ORIGIN,
+        segment_bytes: int = SEGMENT_BYTES,
+        unsafe_no_fsync: bool = False,
+    ) -> Wal:
+        """Create a log on disk. Its first entry will have the index base.index + 1.
+
+        `metadata`: any bytes; the server uses the member id and cluster id. Each segment repeats them. `base`: the
+        position of the snapshot that the member starts from, if any. Raises WalExistsError and WalIoError.
+        """
+        try:
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if list_segments(directory):
+                raise WalExistsError(f"there is already a write-ahead log in {directory}")
+            remove_leftovers(directory)
+            secret = int.from_bytes(os.urandom(4), "big")
+            header = SegmentHeader(0, base.index + 1, base.term, 0, secret, HardState(0, 0, 0), metadata)
+            wal = cls(directory, header, base, segment_bytes, unsafe_no_fsync)
+            wal._begin_segment(0)
+            sync_directory(directory.parent)
+        except OSError as error:
+            raise from_os_error(error, f"creating a log in {directory}") from error
+        return wal
+
+    @classmethod
+    def open(
+        cls,
+        directory: Path,
+        *,
+        metadata: bytes | None = None,
+        segment_bytes: int = SEGMENT_BYTES,
+        unsafe_no_fsync: bool = False,
+    ) -> tuple[Wal, WalContents]:
+        """Read the log, remove a torn tail, and prepare to append.
+
+        `metadata`: if given, the log must have the same. Raises WalMissingError, WalCorruptError and WalMetadataError,
+        and changes nothing then; also WalIoError.
+        """
+        reader = LogReader(directory, metadata)
+        for _ in reader.run():
+            pass
+        contents, tail = reader.contents, reader.tail
+        header = tail.header._replace(hard_state=contents.hard_state)
+        wal = cls(directory, header, contents.last, segment_bytes, unsafe_no_fsync)
+        try:
+            remove_leftovers(directory)
+            if reader.unfinished is not None:
+                reader.unfinished.unlink()
+            sync_directory(directory)
+            wal._segments = list_segments(directory)
+            wal._resume(tail, contents.torn)
+        except OSError as error:
+            raise from_os_error(error, f"opening the log in {directory}") from error
+        return wal, contents
+
+    def _resume(self, tail: Tail, torn: TornTail | None) -> None:
+        """Continue after the last valid frame, once everything before it is on disk and zeros follow it.
+
+        After a killed process, valid frames can be in the page cache but not on disk. If the kernel has failed to write
+        them once, a sync alone does not write them again. They are part of the log from now on, so they must be on disk
+        before a later frame claims it.
+        """
+        path = tail.name.path(self._directory)
+        descriptor = open_segment(path)
+        try:
+            failure = drop_page_cache(descriptor)
+            if failure is not None:  # what follows writes that part again, and syncs it
+                fields = {"file": str(path), "error": str(failure)}
+                _log.warning("an earlier write to the log had failed; writing that part again", extra={"kv": fields})
+            if torn is not None:
+                _cut_tail(descriptor, torn, tail.header.size_bytes)
+            write_at(descriptor, [tail.unproven, TERMINATOR], tail.offset - len(tail.unproven))
+            os.fsync(descriptor)
+        except OSError:
+            os.close(descriptor)
+            raise
+        self._descriptor = descriptor
+        self._size_bytes = tail.header.size_bytes
+        self._pool.follow(self._size_bytes)
+        self._salt = records.segment_salt(self._secret, tail.name.sequence)
+        self._offset = self._synced = tail.offset
+        self._chain = tail.chain
+        self._sealed = tail.sealed
+
+    # -- methods for the event loop --------------------------------------------------------------------------
+
+    def stage(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        snapshot: LogPosition | None = None,
+        *,
+        whole: bool = False,
+        must_sync: bool = False,
+    ) -> None:
+        """Encode data for the next flush. Never blocks.
+
+        `entries` must have no gaps, and must begin at the end of the log or before it. They replace the entries that
+        the log has from that index on. `snapshot`: restart the log after this position; earlier entries no longer
+        count. The snapshot itself must be on disk before the flush. `whole`: a crash leaves all of `entries` or those
+        that they replace, for entries that say again what the log has already. `must_sync`: also sync a new commit
+        index that comes alone. Usually that is not necessary: after a crash, the member learns it from the others.
+        """
+        last = snapshot or self._staged_last
+        if entries:
+            assert entries[0].index <= last.index + 1, "entries leave a gap"
+            final = entries[-1]
+            assert final.index - entries[0].index == len(entries) - 1, "entries are not consecutive"
+            last = LogPosition(final.index, final.term)
+        payload = records.encode_unit(hard_state, entries, snapshot)
+        if not payload:
+            return
+        if len(payload) > (records.MAX_PAYLOAD_BYTES if whole else MAX_UNIT_BYTES) and len(entries) > 1:
+            # The hard state goes with the second half, so it never commits an entry that is missing.
+            middle = len(entries) // 2
+            self.stage(None, entries[:middle], snapshot)
+            self.stage(hard_state, entries[middle:], must_sync=must_sync)
+            return
+        known, state = self._staged_hard_state, hard_state or self._staged_hard_state
+        is_new = bool(entries) or snapshot is not None or state.term != known.term or state.vote != known.vote
+        self._staged_last = last
+        self._staged_hard_state = state
+        self._staged_bytes += len(payload)
+        self._pending.append(_Unit(payload, last, state, must_sync or is_new))
+
+    def release_before(self, index: int) -> None:
+        """A checkpoint on disk covers the entries before `index`, so they are no longer needed.
+
+        `maintain` later removes segments that have only such entries.
+        """
+        self._release_index = max(self._release_index, index)
+
+    @property
+    def staged_bytes(self) -> int:
+        """Encoded and not yet on disk."""
+        return self._staged_bytes - self._flushed_bytes
+
+    @property
+    def backlogged(self) -> bool:
+        """MAX_STAGED_BYTES is reached."""
+        return self.staged_bytes >= MAX_STAGED_BYTES
+
+    @property
+    def room_bytes(self) -> int:
+        """How much can still be staged without new disk space. Negative if it would use the reserve."""
+        ahead = self._pool.next_bytes if self._pool.has_next else 0
+        return self._size_bytes - self._offset + ahead - self.staged_bytes - RESERVE_BYTES
+
+    @property
+    def preallocate_failed(self) -> bool:
+        """The disk has no space for the next segment. `room_bytes` are left until writes fail."""
+        return self._pool.failed
+
+    def disk_has_room(self) -> bool:
+        """The file system reports enough free space for the next segment."""
+        return self._pool.disk_has_room()
+
+    def retry_preallocation(self) -> None:
+        """Space may have been freed: let the next `maintain` try again."""
+        self._pool.retry()
+
+    @property
+    def segment_count(self) -> int:
+        return len(self._segments)
+
+    # -- methods for the WAL thread --------------------------------------------------------------------------
+
+    def flush(self) -> FlushResult:
+        """Bring everything staged so far to disk, with one write and one fdatasync unless a new segment is needed.
+
+        Raises WalIoError. The log cannot be used after that, and every later call raises it again.
+        """
+        units = self._take_pending()
+        if not units:
+            return FlushResult(0, 0.0, 0.0)
+        with_sync = not self._no_sync and any(unit.must_sync for unit in units)
+        started = perf_counter()
+        self._begin_write()
+        try:
+            written = self._write(units)
+            wrote = perf_counter()
+            if with_sync:
+                self._sync()
+        except OSError as error:
+            raise self._failed(error) from error
+        self._broken = False
+        self._flushed_bytes += sum(len(unit.payload) for unit in units)
+        return FlushResult(written, wrote - started, perf_counter() - wrote if with_sync else 0.0)
+
+    def begin_flush(self) -> int | None:
+        """Write everything staged. The caller must fdatasync the returned descriptor and then call `end_flush`.
+
+        Returns None, and does nothing, if the flush is large, needs a new segment or needs no sync. Then call `flush`
+        in the WAL thread. Raises WalIoError; the log cannot be used after that.
+        """
+        count = len(self._pending)
+        units = self._pending[:count]
+        size_bytes = sum(len(unit.payload) for unit in units)
+        with_sync = not self._no_sync and any(unit.must_sync for unit in units)
+        if not with_sync or size_bytes > MAX_INLINE_BYTES or not self._fits(size_bytes):
+            return None
+        self._begin_write()
+        del self._pending[:count]
+        started = perf_counter()
+        try:
+            written = self._write(units)
+        except OSError as error:
+            raise self._failed(error) from error
+        self._flushed_bytes += size_bytes
+        self._begun = FlushResult(written, perf_counter() - started, 0.0)
+        return self._descriptor
+
+    def end_flush(self, sync_s: float, error: OSError | None) -> FlushResult:
+        """The fdatasync after `begin_flush` has ended. `error`: why it failed, if it did; raises WalIoError then."""
+        assert self._begun is not None, "end_flush without begin_flush"
+        begun, self._begun = self._begun, None
+        if error is not None:
+            raise self._failed(error) from error
+        self._unsynced = False
+        self._synced = self._offset
+        self._broken = False
+        return begun._replace(sync_s=sync_s)
+
+    def _failed(self, error: OSError) -> WalIoError:
+        return from_os_error(error, f"writing to {self._segments[-1].path(self._directory)}")
+
+    @property
+    def maintenance_due(self) -> bool:
+        """`maintain` has something to do. The event loop reads this while the WAL thread is idle.
+
+        Space for the next segment is reserved at once, so that a full disk is noticed early. Zeros are written to it
+        only after a quarter of the current segment is used, since a flush may have to wait for each step.
+        """
+        released = len(self._segments) > 1 and self._segments[1].first_index <= self._release_index
+        near = not self._pool.has_next or 4 * self._offset >= self._size_bytes
+        return released or (near and self._pool.has_work)
+
+    def maintain(self) -> bool:
+        """Do one short step: remove segments that are no longer needed, or prepare the next one. True: call again.
+
+        Call it after the result of `flush` was passed on, so that no client waits for it. The log works without it, but
+        then old segments stay, and a flush must wait until a new segment is created. Raises WalIoError.
+        """
+        self._begin_write()
+        try:
+            self._release()
+            self._pool.prepare_next()
+        except OSError as error:
+            raise from_os_error(error, f"preparing a segment in {self._directory}") from error
+        self._broken = False
+        return self._pool.has_work
+
+    def close(self) -> None:
+        """Flush what is staged, write a SEAL, and close the files. No flush may be running.
+
+        Raises WalIoError if the rest could not be written. The files are closed in any case.
+        """
+        if self._descriptor < 0:
+            return
+        try:
+            if not self._broken:
+                self.flush()
+                self._seal()
+        except OSError as error:
+            raise from_os_error(error, f"closing the log in {self._directory}") from error
+        finally:
+            os.close(self._descriptor)
+            self._descriptor = -1
+            self._pool.close()
+
+    def _begin_write(self) -> None:
+        """Raise WalIoError if the log is broken. Otherwise mark it as broken until the caller's work has succeeded."""
+        if self._broken:
+            raise WalIoError("an earlier write to the write-ahead log failed, so it accepts no more")
+        self._broken = True
+
+    def _take_pending(self) -> list[_Unit]:
+        # Do not replace the list itself: the event loop may be about to append to the old one, and that unit would be
+        # lost.
+        count = len(self._pending)
+        units = self._pending[:count]
+        del self._pending[:count]
+        return units
+
+    def _write(self, units: list[_Unit]) -> int:
+        """Write the units as one frame, or as one per segment if they do not fit. Returns the bytes written."""
+        written = 0
+        for group in self._by_segment(units):
+            written += self._write_frame(Kind.BATCH, b"".join([unit.payload for unit in group]))
+            self._last = group[-1].last
+            self._hard_state = group[-1].hard_state
+        return written
+
+    def _by_segment(self, units: list[_Unit]) -> Iterator[list[_Unit]]:
+        """Group the units so that each group fits into a segment, and start a new segment between two groups."""
+        group: list[_Unit] = []
+        size = 0
+        for unit in units:
+            size += len(unit.payload)
+            if not self._fits(size):
+                if group:
+                    yield group
+                size = len(unit.payload)
+                group = []
+                if not self._fits(size):
+                    self._cut(size)
+            group.append(unit)
+        yield group
+
+    def _fits(self, length: int) -> bool:
+        return self._offset + records.frame_size(length) + len(TERMINATOR) <= self._size_bytes
+
+    def _write_frame(self, kind: Kind, payload: bytes) -> int:
+        parts, crc = records.encode_frame(
+            kind, self._chain, self._segments[-1].sequence, self._offset, self._synced, payload, self._salt
+        )
+        size = records.frame_size(len(payload))
+        write_at(self._descriptor, parts, self._offset)
+        self._chain = crc
+        self._offset += size
+        self._unsynced = True
+        self._sealed = kind is Kind.SEAL
+        return size
+
+    def _sync(self) -> None:
+        if self._unsynced:
+            os.fdatasync(self._descriptor)
+            self._unsynced = False
+        self._synced = self._offset
+
+    def _cut(self, length: int) -> None:
+        """Start a new segment with room for a payload of `length` bytes."""
+        # Also with `unsafe_no_fsync`: to the reader, a later segment proves that this one is completely on disk.
+        self._sync()
+        self._release()  # so that an old segment can be recycled as the new one
+        finished = self._descriptor
+        self._begin_segment(length)
+        os.close(finished)
+
+    def _begin_segment(self, length: int) -> None:
+        """Write to a new segment from now on."""
+        sequence = self._segments[-1].sequence + 1 if self._segments else 0
+        name = SegmentName(sequence, self._last.index + 1)
+        head_bytes = records.frame_size(records.SEGMENT_HEADER_BYTES + len(self._metadata))
+        size_bytes = self._pool.size_for(head_bytes + records.frame_size(length) + len(TERMINATOR))
+        payload = records.encode_segment_header(
+            SegmentHeader(
+                *name,
+                self._last.term,
+                size_bytes,
+                self._secret,
+                self._hard_state,
+                self._metadata,
+            )
+        )
+        parts, crc = records.encode_frame(Kind.HEADER, self._chain, sequence, 0, 0, payload, salt=0)
+        self._descriptor = self._pool.take(name, parts, size_bytes)
+        self._size_bytes = size_bytes
+        self._segments.append(name)
+        self._salt = records.segment_salt(self._secret, sequence)
+        self._offset = self._synced = records.frame_size(len(payload))
+        self._chain = crc
+
+    def _release(self) -> None:
+        # A segment's first_index was the end of the log when the segment was created. So the entries that still count
+        # in earlier segments have smaller indexes.
+        while len(self._segments) > 1 and self._segments[1].first_index <= self._release_index:
+            self._pool.recycle(self._segments[0].path(self._directory))
+            del self._segments[0]
+
+    def _seal(self) -> None:
+        if self._sealed or not self._fits(0):
+            return
+        self._sync()
+        self._write_frame(Kind.SEAL, b"")
+        self._sync()
+
+
+def _cut_tail(descriptor: int, torn: TornTail, size_bytes: int) -> None:
+    """Overwrite the torn tail with zeros, except for a mark at its beginning, and restore the size of the file.
+
+    May be interrupted and repeated. If the zeros do not reach the disk, the page cache can still show them, and after a
+    power failure a valid old record could reappear. The mark makes the next start remove the tail again. The caller
+    overwrites the mark once the zeros are on disk.
+    """
+    _log.warning(
+        "removed an unfinished write from the end of the log",
+        extra={"kv": {"file": str(torn.file), "offset": torn.offset, "size_bytes": torn.size_bytes}},
+    )
+    os.ftruncate(descriptor, size_bytes)
+    write_at(descriptor, [_CUT_MARK], torn.offset)
+    # Up to the end of the file, since an earlier attempt may have stopped anywhere. This also gives the file its blocks
+    # if it lacks any. Reserving them would fail on a full XFS, even for blocks that the file has.
+    for start in range(torn.offset + len(_CUT_MARK), size_bytes, 1 << 20):
+        write_at(descriptor, [bytes(min(1 << 20, size_bytes - start))], start)
+    os.fsync(descriptor)

@@ -1,0 +1,100 @@
+"""Copies of the store, from which a restore begins."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import aclosing
+from hashlib import file_digest, sha256
+from typing import TYPE_CHECKING
+
+from raftkv.state.mvcc import Store, times
+from raftkv.storage.backend import DamagedError, Meta, store_facts
+from raftkv.storage.backend.schema import unpack_u64
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
+from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_pieces
+from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
+from raftkv.tools.backup.catalog import FORMAT, Base
+from raftkv.tools.backup.errors import DamagedBackup
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from raftkv.client import AsyncClient
+    from raftkv.tools.backup.targets import Target
+
+
+async def take_store(client: AsyncClient, path: Path) -> None:
+    """Write a member's snapshot, in raftkv's own format, to a file that may have no name to rename it to.
+
+    Raises EtcdError, DamagedError, OSError."""
+    with path.open("wb") as file:
+        writer = SnapshotWriter(file.fileno())
+        async with aclosing(client.maintenance.snapshot_chunks(own_format=True)) as chunks:
+            async for chunk in chunks:
+                writer.write(chunk.blob)
+        writer.verify()
+
+
+def describe(path: Path, generation: str, taken_s: int) -> Base:
+    """What a snapshot contains. Raises DamagedError, SchemaError, OSError."""
+    facts = store_facts(path)
+    if facts.cluster_id is None:
+        raise DamagedError(path, "it does not name its cluster", "take it again")
+    with SavedStore(path) as saved:
+        store = Store(saved.tables)
+        store.load(saved.txn)
+        span = None if saved.tables.times is None else times.span_s(saved.txn, saved.tables)
+        revision = store.current_revision
+        state_hash = unpack_u64(saved.txn.get(Meta.STATE_HASH, bytes(8), saved.tables.meta))
+    return Base(
+        format=FORMAT,
+        cluster_id=f"{facts.cluster_id:x}",
+        last_index=facts.consistent_index,
+        term=facts.term,
+        revision=revision,
+        time=0 if span is None else span[1],
+        taken=taken_s,
+        size_bytes=path.stat().st_size,
+        sha256=_sha256(path),
+        name=f"{generation}/base-{facts.consistent_index:020}-{secrets.token_hex(4)}.db",
+        state_hash=state_hash,
+    )
+
+
+def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients) -> Base:
+    """Encrypt the snapshot in `path`, and describe the result. Raises OSError."""
+    with destination.open("wb") as file:
+        encrypt(file_pieces(path), file.write, recipients)
+    size_bytes = destination.stat().st_size
+    return base._replace(size_bytes=size_bytes, sha256=_sha256(destination), encrypted_to=" ".join(recipients))
+
+
+def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Identities = NO_IDENTITIES) -> None:
+    """Copy a store from the backup to `path`, decrypted. `hint`: what to do if it is damaged.
+
+    Raises DamagedBackup, TargetError, EncryptionError, and OSError if there is no room."""
+    with path.open("wb") as file:
+        if not base.recipients:
+            file.writelines(pieces(target, base, hint))
+            return
+        identities.require(base.recipients, base.name)
+        try:
+            identities.decrypt(pieces(target, base, hint), file.write, base.name)
+        except (CorruptCiphertext, EncryptionError) as damage:  # the key is right, so a mismatch is a corrupt header
+            raise DamagedBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from damage
+
+
+def pieces(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
+    """A store in the backup. Raises DamagedBackup behind the last piece, and TargetError."""
+    digest = sha256()
+    for piece in target.pieces(base.name):
+        digest.update(piece)
+        yield piece
+    if digest.hexdigest() != base.sha256:
+        raise DamagedBackup(f"{base.name} is damaged: its SHA-256 does not match", hint)
+
+
+def _sha256(path: Path) -> str:
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()

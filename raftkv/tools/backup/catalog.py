@@ -1,0 +1,383 @@
+"""What a target holds, and which part of it restores a moment.
+
+    20261221T160000Z-1f2e3d4c/                        a generation: one history, as a log without gaps
+        base-<index>-<random>.db                      a copy of the store that contains the log up to <index>
+        base-<index>-<random>.json                    what it is; written last, so a base without it is incomplete
+        log-<first index>-<last index>                entries of the log
+        status.json                                   up to when the backup is known to be complete
+
+A new generation begins unless the cluster proves that its log continues the old one (position.py). So two generations
+may be of different histories, with the same revisions; users see each one as a history of its own. A moment is restored
+from a base before it and the entries behind that base. Files may overlap: two services may write to one target, and
+small files are joined to larger ones.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftkv.tools.backup import logfile
+from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.position import Position
+from raftkv.tools.backup.targets.names import GENERATION
+
+if TYPE_CHECKING:
+    from raftkv.tools.backup.targets import Target
+
+FORMAT: Final = 2
+"""Format 1 stores no state hashes outside the contents, and one of its generations may mix two histories."""
+_LOG: Final = re.compile(GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
+_BASE: Final = re.compile(GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
+_STATUS: Final = re.compile(GENERATION + r"/status\.json")
+
+
+class Base(NamedTuple):
+    """A copy of the store. The fields are those of its JSON file."""
+
+    format: int
+    cluster_id: str
+    last_index: int
+    term: int
+    revision: int
+    time: int
+    """When its newest revision was written, in seconds since 1970; 0: not known."""
+    taken: int
+    """When it was made, by the clock of the service."""
+    size_bytes: int
+    sha256: str
+    name: str
+    """Of the file with the store."""
+    state_hash: int = 0
+    """After entry `last_index`. 0: not known, in format 1."""
+    origin: int = 0
+    """The state hash at which its generation began. 0: not known, in format 1."""
+    encrypted_to: str = ""
+    """Public keys, separated by spaces. Size and SHA-256 are then those of the encrypted file."""
+
+    @property
+    def recipients(self) -> tuple[str, ...]:
+        return tuple(self.encrypted_to.split())
+
+    @property
+    def position(self) -> Position:
+        return Position(self.last_index, self.term, self.state_hash)
+
+    @property
+    def made_s(self) -> int:
+        """When it was made. The clock of the service may have been behind."""
+        return max(self.taken, self.time)
+
+
+class LogName(NamedTuple):
+    first: int
+    last: int
+    name: str
+
+
+class Status(NamedTuple):
+    confirmed: int = 0
+    """Until then everything is in the backup, in seconds since 1970."""
+    last_index: int = 0
+    revision: int = 0
+    verified: int = 0
+    """When the service's last successful restore drill began."""
+
+
+class Span(NamedTuple):
+    """A part of a generation of which every moment can be restored. A generation has several if files are missing."""
+
+    bases: list[Base]
+    revision: int
+    """The newest one."""
+    complete_s: int
+    """Until then it has everything."""
+
+
+class DamagedBase(NamedTuple):
+    """A copy of the store whose JSON file cannot be read, so that it cannot be used."""
+
+    last_index: int
+    name: str
+    """Of the JSON file."""
+    why: DamagedBackup
+
+
+@dataclass
+class Generation:
+    name: str
+    bases: list[Base] = field(default_factory=list)
+    """Ascending by index."""
+    logs: list[LogName] = field(default_factory=list)
+    status: Status = field(default_factory=lambda: Status())
+    stores: list[tuple[int, str]] = field(default_factory=list)
+    """(index, name) of all files with stores, also of incomplete bases."""
+    ends: list[Status] = field(default_factory=list)
+    """What the last log file of each span says. The status is written less often. Set by `read_restorable`."""
+    damaged: list[DamagedBase] = field(default_factory=list)
+    lost_later: DamagedBackup | None = None
+    """A later generation cannot be restored because of this. So the newest moment of this one is not the newest."""
+
+    def chain(self, index: int) -> list[LogName]:
+        """The files that have the entries behind `index`, in order, up to the first gap."""
+        found: list[LogName] = []
+        furthest: LogName | None = None
+        for each in sorted(self.logs):
+            if furthest is not None and each.first > index + 1:
+                found.append(furthest)
+                index, furthest = furthest.last, None
+            if each.first > index + 1:
+                return found
+            if each.last > (index if furthest is None else furthest.last):
+                furthest = each
+        return found if furthest is None else [*found, furthest]
+
+    def reach(self, index: int) -> int:
+        """The last entry that follows this one without a gap."""
+        chain = self.chain(index)
+        return chain[-1].last if chain else index
+
+    def can_restore(self, index: int) -> bool:
+        """Everything is listed that leads to this entry."""
+        stores = {name for _, name in self.stores}
+        return any(base.name in stores and self.reach(base.last_index) >= index for base in self.bases)
+
+    def spans(self) -> list[Span]:
+        """Ascending by index."""
+        stores = {name for _, name in self.stores}
+        left = [base for base in self.bases if base.name in stores]
+        found: list[Span] = []
+        while left:
+            first, last = left[0].last_index, self.reach(left[0].last_index)
+            bases = [base for base in left if base.last_index <= last]
+            known = [each for each in (self.status, *self.ends) if first <= each.last_index <= last]
+            revision = max([bases[-1].revision, *(each.revision for each in known)])
+            found.append(Span(bases, revision, max([bases[-1].made_s, *(each.confirmed for each in known)])))
+            left = left[len(bases) :]
+        return found
+
+    @property
+    def is_format_1(self) -> bool:
+        """Then only a replay shows whether its files belong to one history."""
+        return any(base.format == 1 for base in self.bases)
+
+    @property
+    def revision(self) -> int:
+        """The newest one that was written, also if a file before it is missing now. There must be a base."""
+        return max(self.bases[-1].revision, *(each.revision for each in (self.status, *self.ends)))
+
+    @property
+    def complete_s(self) -> int:
+        """The same as a time."""
+        return max(self.bases[-1].made_s, *(each.confirmed for each in (self.status, *self.ends)))
+
+    def includes(self, revision: int | None, time_s: int | None) -> bool:
+        """Whether this revision or this time is between its beginning and its end."""
+        if revision is not None:
+            return self.bases[0].revision <= revision <= self.revision
+        return time_s is not None and self.bases[0].made_s <= time_s <= self.complete_s
+
+    @property
+    def last_index(self) -> int:
+        """Of the last entry that was written, also if a file before it is missing now."""
+        read = [each.last for each in self.logs] + [each.last_index for each in self.damaged]
+        return max([self.status.last_index, *read])
+
+    @property
+    def has_gap(self) -> bool:
+        """Files of the log are missing, so some moments cannot be restored. There must be a base."""
+        return self.last_index > self.reach(self.bases[0].last_index)
+
+    def has_time(self, time_s: int | None) -> bool:
+        return time_s is not None and (self.bases[0].time or self.bases[0].taken) <= time_s <= self.complete_s
+
+    def outlasts(self, later: Generation) -> bool:
+        """It went on beside the one that began later, and has more of the log. If it had ended before, the cluster went
+        back to an earlier entry, and the later one has what counts."""
+        end, later_end = (max(each.last_index, each.bases[-1].last_index) for each in (self, later))
+        return end > later_end and self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
+
+
+def read_catalog(target: Target) -> list[Generation]:
+    """All generations, the oldest first. Other files are ignored. Raises TargetError, and BackupError if a newer raftkv
+    has written a part of it."""
+    generations: dict[str, Generation] = {}
+    manifests: list[tuple[Generation, int, str]] = []
+    # Read before the files are listed: a running service writes first the log and then the status that counts it.
+    statuses: dict[str, Status] = {}
+    names = target.names()
+    for name in filter(_STATUS.fullmatch, names):
+        with suppress(DamagedBackup, _Deleted):  # nothing is lost with it, and the service writes it anew
+            statuses[name] = Status(**_numbers(_json_of(target, name), Status._fields))
+    # A list is not of one moment. If the service joins files meanwhile, it may have neither the small ones nor the
+    # large one. Then the small ones are in the first list.
+    for name in sorted({*names, *target.names()}):
+        match = _LOG.fullmatch(name) or _BASE.fullmatch(name) or _STATUS.fullmatch(name)
+        if match is None:
+            continue
+        generation = generations.setdefault(match["generation"], Generation(match["generation"]))
+        if match.re is _LOG:
+            generation.logs.append(LogName(int(match["first"]), int(match["last"]), name))
+        elif match.re is _STATUS:
+            generation.status = statuses.get(name, generation.status)
+        elif match["kind"] == "db":
+            generation.stores.append((int(match["index"]), name))
+        else:
+            manifests.append((generation, int(match["index"]), name))
+    for generation, index, name in manifests:
+        try:
+            generation.bases.append(_base_of(_json_of(target, name), name))
+        except DamagedBackup as damage:  # the log may lead there from an earlier copy
+            generation.damaged.append(DamagedBase(index, name, damage))
+        except _Deleted:
+            continue
+    for generation in generations.values():
+        generation.bases.sort(key=lambda base: (base.last_index, base.taken))
+    return [generations[name] for name in sorted(generations)]
+
+
+def read_restorable(target: Target) -> list[Generation]:
+    """As `restorable`. Raises TargetError, BackupError, and DamagedBackup if nothing can be restored because of it."""
+    generations = read_catalog(target)
+    for generation in generations:
+        generation.ends = [_end_of(target, generation, span.bases[0]) for span in generation.spans()]
+    found = restorable(generations)
+    damaged = [each for generation in generations if not generation.bases for each in generation.damaged]
+    if damaged and not found:
+        raise damaged[-1].why
+    if damaged and damaged[-1].name > found[-1].name:
+        found[-1].lost_later = damaged[-1].why
+    return found
+
+
+def _end_of(target: Target, generation: Generation, base: Base) -> Status:
+    """The newest revision in the log files behind this base. Raises TargetError."""
+    for log in reversed(generation.chain(base.last_index)):
+        if log.last == generation.status.last_index:
+            return generation.status
+        try:
+            summary = logfile.summary_of(target.get(log.name), log.name)
+        except DamagedBackup:
+            continue  # `verify` reports it
+        except TargetError:
+            if log.name in target.names():
+                raise
+            continue  # a running service has joined it to a larger file, and is further by now anyway
+        if summary.revision:
+            return Status(summary.time, log.last, summary.revision)
+    return Status()
+
+
+def restorable(generations: Iterable[Generation]) -> list[Generation]:
+    """Those that have a complete base; last the one with the newest moment. Two services may have begun one each, so
+    that is not always the one that began last."""
+    found: list[Generation] = []
+    for generation in generations:
+        if generation.bases:
+            at = len(found)
+            while at and found[at - 1].outlasts(generation):
+                at -= 1
+            found.insert(at, generation)
+    return found
+
+
+class _Deleted(Exception):
+    """A running service has deleted the file since it was listed, because it was too old."""
+
+
+def _json_of(target: Target, name: str) -> dict[str, Any]:
+    try:
+        found = json.loads(target.get(name))
+    except TargetError:
+        if name in target.names():
+            raise
+        raise _Deleted from None
+    except ValueError as damage:
+        raise DamagedBackup(f"{name} is damaged: it is not JSON") from damage
+    if not isinstance(found, dict):
+        raise DamagedBackup(f"{name} is damaged: it is not a JSON object")
+    return found
+
+
+def _numbers(found: dict[str, Any], names: Iterable[str]) -> dict[str, int]:
+    return {name: found[name] for name in names if type(found.get(name)) is int}
+
+
+def _base_of(found: dict[str, Any], name: str) -> Base:
+    if type(found.get("format")) is int and not 1 <= found["format"] <= FORMAT:
+        raise BackupError(f"{name} has format {found['format']}; this raftkv reads up to format {FORMAT}: upgrade it")
+    expected = {"cluster_id": str, "sha256": str, "name": str, "encrypted_to": str}
+    defaults = Base._field_defaults if found.get("format") == 1 else {}
+    fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
+    for each in Base._fields:
+        if type(fields.get(each)) is not expected.get(each, int):
+            raise DamagedBackup(f"{name} is damaged: it has no {each}")
+    return Base(**{each: fields[each] for each in Base._fields})
+
+
+# --- what a restore needs ---------------------------------------------------------------------------------------------
+
+
+class Plan(NamedTuple):
+    generation: Generation
+    base: Base
+    gap_before: Base | None
+    """The next base. If the log ends before the moment, the entries up to this one are missing. None: there is none."""
+
+
+def plan(generations: Sequence[Generation], *, revision: int | None = None, time_s: int | None = None) -> Plan | None:
+    """For this revision or this time; without both, for the newest moment. `generations`: in the order of `restorable`.
+    None: the backup begins later."""
+    later: Base | None = None
+    for at, generation in reversed(list(enumerate(generations))):
+        is_earlier = time_s is not None and time_s < generation.bases[0].taken
+        went_back = any(each.revision > generation.bases[0].revision for each in generations[:at])
+        if is_earlier and (went_back or any(each.has_time(time_s) for each in generations[:at])):
+            # This one lacks what was written until then if the cluster went back in between.
+            later = generation.bases[0]
+            continue
+        for base in reversed(generation.bases):
+            if revision is not None:
+                is_before = base.revision <= revision
+            else:
+                is_before = time_s is None or (base.time or base.taken) <= time_s
+            if is_before:
+                return Plan(generation, base, later)
+            later = base
+    return None
+
+
+# --- what is no longer needed -----------------------------------------------------------------------------------------
+
+
+def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
+    """Files that no moment since `before_s` needs. Bases come after their JSON files, so none looks complete when a
+    part of this is deleted."""
+    stores = {name for generation in generations for _, name in generation.stores}
+    old = {
+        generation.name: [base for base in generation.bases if base.made_s <= before_s and base.name in stores]
+        for generation in generations
+    }
+    if not any(old.values()):
+        return []
+    newest_s, newest = max((base.made_s, name) for name, bases in old.items() for base in bases)
+    names: list[str] = []
+    for generation in generations:
+        # An earlier one may go on: two services may have begun one each.
+        ended = generation.complete_s < newest_s if generation.bases else generation.name < newest
+        is_over = ended and generation.name != newest
+        # The base from which the kept moments are restored. In an idle cluster several have the same index.
+        oldest, oldest_s = max(((base.last_index, base.made_s) for base in old[generation.name]), default=(-1, 0))
+        gone = [base for base in generation.bases if is_over or (base.last_index, base.made_s) < (oldest, oldest_s)]
+        names += [f"{base.name.removesuffix('.db')}.json" for base in gone]
+        names += [each.name for each in generation.damaged if is_over or each.last_index < oldest]
+        unused = {base.name for base in gone}
+        names += [name for index, name in generation.stores if is_over or index < oldest or name in unused]
+        names += [each.name for each in generation.logs if is_over or each.last <= oldest]
+        if is_over and generation.status.confirmed:
+            names.append(f"{generation.name}/status.json")
+    return names

@@ -1,0 +1,123 @@
+"""How a backup service does, for Prometheus: `GET /metrics`, and `GET /health` for probes."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Final
+
+from raftkv.observability.metrics import CONTENT_TYPE, Exposition, Reader
+from raftkv.observability.metrics.family import counter, gauge
+from raftkv.tools.backup.errors import BackupError
+
+HEALTHY_S: Final = 120.0
+"""The backup may be behind for so long, beside the time between two files, before /health says so."""
+
+
+_FAMILIES: Final = (
+    gauge("raftkv_backup_confirmed_timestamp_seconds", "Until then everything is in the backup."),
+    gauge("raftkv_backup_behind_seconds", "Age of the newest moment that is in the backup."),
+    gauge("raftkv_backup_revision", "Newest revision in the backup."),
+    gauge("raftkv_backup_base_timestamp_seconds", "When the last copy of the store was made."),
+    gauge("raftkv_backup_waiting_bytes", "Log entries that are not in the target yet."),
+    counter("raftkv_backup_written_bytes_total", "Bytes written to the target."),
+    counter("raftkv_backup_failures_total", "Failed attempts to read the cluster or to write the target."),
+    gauge("raftkv_backup_verify_interval_seconds", "Time between two restore drills; 0 if none are scheduled."),
+    gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill began; 0 if none did."),
+    gauge("raftkv_backup_verify_failed", "1 if the last restore drill failed."),
+)
+
+
+class Health:
+    """Plain numbers, which the service sets and another thread reads."""
+
+    def __init__(self) -> None:
+        readers: dict[str, Reader] = {
+            "raftkv_backup_confirmed_timestamp_seconds": lambda: self.confirmed_s,
+            "raftkv_backup_behind_seconds": lambda: round(self.behind_s, 3),
+            "raftkv_backup_revision": lambda: self.revision,
+            "raftkv_backup_base_timestamp_seconds": lambda: self.base_s,
+            "raftkv_backup_waiting_bytes": lambda: self.waiting_bytes,
+            "raftkv_backup_written_bytes_total": lambda: self.written_bytes,
+            "raftkv_backup_failures_total": lambda: self.failures,
+            "raftkv_backup_verify_interval_seconds": lambda: self.verify_every_s,
+            "raftkv_backup_verified_timestamp_seconds": lambda: self.verified_s,
+            "raftkv_backup_verify_failed": lambda: int(self.verify_failed),
+        }
+        self._exposition: Final = Exposition(_FAMILIES, readers)
+        self.confirmed_s = 0
+        """Until then everything is in the backup, by the clock of a member."""
+        self.heard_s = time.monotonic()
+        """When the member said so, or the start. The clocks of members may differ and jump."""
+        self.every_s = 0.0
+        """How often something is written."""
+        self.revision = 0
+        self.base_s = 0
+        """When the last copy of the store was made."""
+        self.written_bytes = 0
+        self.waiting_bytes = 0
+        self.failures = 0
+        self.verify_every_s = 0.0
+        self.verified_s = 0
+        """When the last successful restore drill began."""
+        self.verify_failed = False
+
+    @property
+    def behind_s(self) -> float:
+        return time.monotonic() - self.heard_s
+
+    @property
+    def is_well(self) -> bool:
+        return self.behind_s < HEALTHY_S + self.every_s
+
+    def metrics(self) -> str:
+        return "".join(self._exposition.pieces())
+
+
+def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
+    """In a thread, until `shutdown`. `address`: HOST:PORT. Raises BackupError."""
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = 10
+
+        def do_GET(self) -> None:
+            if self.path == "/metrics":
+                self._answer(200, health.metrics())
+            elif self.path == "/health":
+                self._answer(200 if health.is_well else 503, f"the backup is {health.behind_s:.0f} s behind\n")
+            else:
+                self._answer(404, "there are /metrics and /health\n")
+
+        def _answer(self, status: int, text: str) -> None:
+            body = text.encode()
+            self.send_response(status)
+            self.send_header("Content-Type", CONTENT_TYPE)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, *_arguments: object) -> None:
+            """Scrapes are not worth a line."""
+
+    host, colon, port = address.rpartition(":")
+    if not colon or not (port.isascii() and port.isdigit() and len(port) <= 5) or int(port) > 65535:
+        raise BackupError(f"{address!r} is not an address", "Write HOST:PORT, such as 127.0.0.1:2389")
+
+    is_dual_stack = host in ("0.0.0.0", "[::]") and socket.has_dualstack_ipv6()  # as the listen URLs of a member
+
+    class Server(ThreadingHTTPServer):
+        address_family = socket.AF_INET6 if is_dual_stack or ":" in host else socket.AF_INET
+
+        def server_bind(self) -> None:
+            if is_dual_stack:
+                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            super().server_bind()
+
+    try:
+        server = Server(("::" if is_dual_stack else host.strip("[]"), int(port)), Handler)
+    except OSError as failure:
+        raise BackupError(f"cannot listen at {address}: {failure.strerror}") from failure
+    threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
+    return server

@@ -1,0 +1,108 @@
+"""A file with entries of the log.
+
+    "raftkv backup log 2\\n" | SHA-256 of the rest, 32 bytes | Summary | a raftkvpb.LogFile, compressed with zstd
+
+Only a restore reads behind the summary. Format 1 has none. In an encrypted backup, what follows the summary is an age
+file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
+from struct import Struct
+from typing import Final, NamedTuple
+
+import zstandard
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import backup_pb2
+from raftkv.raft.codec import WireError
+from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, Identities, Recipients, encrypt, is_encrypted
+from raftkv.tools.backup.errors import DamagedBackup
+from raftkv.tools.backup.position import Position, position_after
+
+_MAGIC: Final = b"raftkv backup log 2\n"
+_MAGIC_1: Final = b"raftkv backup log 1\n"
+_SUMMARY: Final = Struct(">Q4Q4Qqq")
+_DIGEST_BYTES: Final = 32
+_HEAD_BYTES: Final = len(_MAGIC) + _DIGEST_BYTES
+MOST_BYTES: Final = 1 << 30
+"""Most bytes of an uncompressed file. The service writes far smaller ones."""
+
+
+class Summary(NamedTuple):
+    """Where some entries belong, without their contents."""
+
+    origin: int
+    """The state hash at which their generation began. 0: not known, in format 1."""
+    before: Position
+    after: Position
+    revision: int = 0
+    """The newest one that these entries are known to reach. 0: none, because the service was catching up."""
+    time: int = 0
+    """When the member was at that revision, in seconds since 1970."""
+
+    def followed_by(self, later: Summary) -> Summary:
+        newest = later if later.revision else self
+        return Summary(self.origin, self.before, later.after, newest.revision, newest.time)
+
+
+def encode(summary: Summary, pieces: Iterable[backup_pb2.LogPiece], recipients: Recipients = ()) -> bytes:
+    body = zstandard.compress(backup_pb2.LogFile(pieces=pieces).SerializeToString(), 3)
+    if recipients:
+        parts: list[bytes] = []
+        encrypt([body], parts.append, recipients)
+        body = b"".join(parts)
+        # With the state hashes before and after a single write, anyone could test guesses of its value.
+        before, after = (each._replace(state_hash=0) for each in (summary.before, summary.after))
+        summary = summary._replace(before=before, after=after)
+    rest = _SUMMARY.pack(summary.origin, *summary.before, *summary.after, summary.revision, summary.time) + body
+    return _MAGIC + sha256(rest).digest() + rest
+
+
+def summary_of(data: bytes, name: str) -> Summary:
+    """Verifies the checksum of the whole file. `name`: for messages. Raises DamagedBackup."""
+    summary, _ = _split(data, name)
+    if summary is not None:
+        return summary
+    pieces = decode(data, name)
+    try:
+        before, after = Position(pieces[0].index, pieces[0].term), position_after(pieces[-1])
+    except (WireError, IndexError) as damage:
+        raise DamagedBackup(f"{name} cannot be read: {damage}") from damage
+    revision, time_s = next(((each.revision, each.time) for each in reversed(pieces) if each.revision), (0, 0))
+    return Summary(0, before, after, revision, time_s)
+
+
+def _split(data: bytes, name: str) -> tuple[Summary | None, bytes]:
+    """(summary, compressed entries)"""
+    magic, rest = data[: len(_MAGIC)], data[_HEAD_BYTES:]
+    if magic not in (_MAGIC, _MAGIC_1):
+        raise DamagedBackup(f"{name} is not a log file of a backup, or of a newer raftkv")
+    if sha256(rest).digest() != data[len(_MAGIC) : _HEAD_BYTES]:
+        raise DamagedBackup(f"{name} is damaged: its SHA-256 does not match")
+    if magic == _MAGIC_1:
+        return None, rest
+    if len(rest) < _SUMMARY.size:
+        raise DamagedBackup(f"{name} cannot be read: it is truncated")
+    origin, *places, revision, time_s = _SUMMARY.unpack_from(rest)
+    return Summary(origin, Position(*places[:4]), Position(*places[4:]), revision, time_s), rest[_SUMMARY.size :]
+
+
+def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Sequence[backup_pb2.LogPiece]:
+    """`name`: for messages. Raises DamagedBackup, EncryptionError."""
+    _, body = _split(data, name)
+    try:
+        if is_encrypted(body):
+            parts: list[bytes] = []
+            identities.decrypt([body], parts.append, name)
+            body = b"".join(parts)
+        size = zstandard.frame_content_size(body)
+        if not 0 <= size <= MOST_BYTES:
+            raise DamagedBackup(f"{name} says that it has {size:,} bytes, which no backup writes")
+        return backup_pb2.LogFile.FromString(zstandard.decompress(body, MOST_BYTES)).pieces
+    except CorruptCiphertext as damage:
+        raise DamagedBackup(str(damage)) from damage
+    except (zstandard.ZstdError, DecodeError) as damage:
+        raise DamagedBackup(f"{name} cannot be read: {damage}") from damage

@@ -1,0 +1,437 @@
+"""Makes a snapshot of any revision or time: a base, and behind it the entries of the log, applied as members do.
+
+After each piece of the log the hash of the state must be the one that the member had. So what is restored is what the
+members had, or there is an error.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import Entry, EntryType
+from raftkv.raft.codec import WireError, decode_entries
+from raftkv.state.apply import Kind, count_requests, decode_batch, encode_batch
+from raftkv.state.mvcc import Store, times
+from raftkv.storage.backend import Backend
+from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
+from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
+from raftkv.system.paths import sync_directory
+from raftkv.tools.backup import bases, logfile
+from raftkv.tools.backup.catalog import Plan, plan, read_catalog
+from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.scratch import scratch_directory
+from raftkv.tools.snapshot.replay import apply_offline, load_applier
+from raftkv.tools.snapshot.restore import copy_store
+from raftkv.tools.snapshot.save import save_store, snapshot_hash
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from raftkv.pb import backup_pb2
+    from raftkv.state.apply import Result
+    from raftkv.tools.backup.catalog import Base, Generation, LogName
+    from raftkv.tools.backup.targets import Target
+
+_MEMBER_ID: Final = 1
+"""Of the store while it is replayed. A restore gives it a new one."""
+LONGEST_AHEAD_S: Final = 3600
+"""A leader may have followed a wrong clock for so long. A restore to a time looks so far ahead whether it did."""
+
+
+class Moment(NamedTuple):
+    """What to restore: the last state of this revision or this second. Both None: the newest state.
+
+    So it has the changes of users and leases until the next revision, whichever base the restore begins with.
+    """
+
+    revision: int | None = None
+    time_s: int | None = None
+    last_index: int | None = None
+    """Instead of these: the state after this entry."""
+
+
+class Replayed(NamedTuple):
+    revision: int
+    time_s: int
+    """When that revision was written; 0: not known."""
+    entries: int
+    """Applied behind the base."""
+    is_final: bool
+    """The backup has something later, so every restore of this moment gives the same. Else it may grow: users, leases
+    and times come without a new revision."""
+    history: str = ""
+    """The name of the generation."""
+
+
+class State(NamedTuple):
+    """The state that a store has reached during a replay."""
+
+    last_index: int
+    revision: int
+    state_hash: int
+
+
+class _Diverged(DamagedBackup):
+    """The log leads to another state than the members had."""
+
+    def __init__(self, name: str, good: State) -> None:
+        super().__init__(
+            f"{name} does not continue the history before it: the state is not the one that the members had",
+            f"Up to revision {good.revision} everything is there: --to={good.revision}",
+        )
+        self.good = good
+
+
+def make_snapshot(
+    target: Target,
+    generations: Sequence[Generation],
+    moment: Moment,
+    path: Path,
+    progress: Callable[[int, int], None] | None = None,
+    identities: Identities = NO_IDENTITIES,
+) -> Replayed:
+    """Write a snapshot of that moment to `path`. `progress`: (files done, files in all).
+
+    Raises BackupError, EncryptionError."""
+    candidates = [each for each in generations if each.includes(moment.revision, moment.time_s)]
+    if len(candidates) > 1:
+        return _agreed(target, candidates, moment, path, progress, identities)
+    found = plan(candidates or generations, revision=moment.revision, time_s=moment.time_s)
+    if found is None:
+        raise _too_early(target, generations)
+    if moment == Moment() and (damage := found.generation.lost_later) is not None:
+        raise DamagedBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
+    try:
+        return _replayed(target, found, moment, path, progress, identities)
+    except _Diverged as diverged:
+        if diverged.good.revision != moment.revision:
+            raise
+        return _replayed(target, found, Moment(last_index=diverged.good.last_index), path, progress, identities)
+
+
+def _agreed(
+    target: Target,
+    candidates: Sequence[Generation],
+    moment: Moment,
+    path: Path,
+    progress: Callable[[int, int], None] | None,
+    identities: Identities,
+) -> Replayed:
+    """Several generations have the moment. They may be parts of one history: the keys decide."""
+    choices = " or ".join(f"--history={each.name}" for each in candidates)
+    hint = f"See `raftkv backup list`, and choose one: {choices}"
+    states = set()
+    with scratch_directory("replay", path.parent) as directory:
+        snapshot = directory / "snapshot"
+        for each in candidates:
+            try:
+                made = make_snapshot(target, [each], moment, snapshot, progress, identities)
+            except DamagedBackup as damage:
+                raise DamagedBackup(f"several histories have that moment, and {damage.text}", hint) from damage
+            states.add((made.revision, snapshot_hash(snapshot).hash))
+            if len(states) > 1:
+                raise BackupError("several histories have that moment, with different contents", hint)
+        snapshot.replace(path)
+    sync_directory(path.parent)
+    return made
+
+
+def _replayed(
+    target: Target,
+    found: Plan,
+    moment: Moment,
+    path: Path,
+    progress: Callable[[int, int], None] | None,
+    identities: Identities,
+) -> Replayed:
+    with scratch_directory("replay", path.parent) as scratch:
+        found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
+        with closing(_open(target, found, moment, scratch, identities)) as replay:
+            _replay_log(target, found, replay, progress, identities)
+            if moment.last_index is None:
+                _check_reached(replay, found)
+            if found.generation.is_format_1 and replay.checked.last_index < replay.index:
+                # The last entries may be of another history. Only the next hash tells, which is behind the moment.
+                replay_from(target, found.generation, found.base, None, scratch, proves=replay.index)
+            return replay.save(path)._replace(history=found.generation.name)
+
+
+def replay_from(
+    target: Target,
+    generation: Generation,
+    base: Base,
+    last_index: int | None,
+    work_dir: Path | None,
+    *,
+    proves: int | None = None,
+    identities: Identities = NO_IDENTITIES,
+) -> tuple[State, State]:
+    """Restore this base in scratch space, and apply the log up to `last_index` or its end; (first state, last state).
+    `proves`: stop earlier, at the first hash that confirms this entry.
+
+    Raises DamagedBackup, TargetError, EncryptionError, BackendError, OSError."""
+    found = Plan(generation, base, None)
+    with scratch_directory("replay", work_dir) as scratch:
+        bases.fetch(target, base, scratch / "base", identities=identities)
+        with closing(_open(target, found, Moment(last_index=last_index), scratch, identities)) as replay:
+            first, replay.proves = replay.state, proves
+            _replay_log(target, found, replay, None, identities)
+            return first, replay.state
+
+
+def _open(target: Target, found: Plan, moment: Moment, directory: Path, identities: Identities) -> _Replay:
+    """The base must be in the directory already."""
+    Backend.open(directory / "store").close()
+    copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
+    (directory / "base").unlink()
+    return _Replay(directory / "store", moment, partial(_taken_back, target, identities, found.generation.name))
+
+
+def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
+    """The base of the plan. If it is damaged or missing, an earlier one from which the log reaches it."""
+    generation, wanted = found.generation, found.base
+    failure: DamagedBackup | None = None
+    for base in reversed(generation.bases):
+        if not base.last_index <= wanted.last_index <= generation.reach(base.last_index):
+            continue
+        try:
+            bases.fetch(target, base, path, "Restore an earlier moment", identities)
+        except DamagedBackup as damage:
+            failure = failure or damage
+        except EncryptionError:
+            if failure is None:  # else the key is only wrong for this substitute
+                raise
+        except TargetError:
+            if base.name in target.names():
+                raise
+            failure = failure or DamagedBackup(f"{base.name} is missing", "Restore an earlier moment")
+        else:
+            return base
+    assert failure is not None
+    raise failure
+
+
+def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError:
+    first = next((base for generation in generations for base in generation.bases), None)
+    if first is None:
+        return BackupError(f"{target} has no complete backup", "Start one: raftkv backup run")
+    return BackupError(
+        f"the backup begins at revision {first.revision}, which is later", "Restore that one, or a later one"
+    )
+
+
+def _replay_log(
+    target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None, identities: Identities
+) -> None:
+    """Until the moment or the end of the log. Raises DamagedBackup, TargetError."""
+    logs, done = found.generation.chain(found.base.last_index), 0
+    while logs and not replay.is_done:
+        if progress is not None:
+            progress(done, done + len(logs))
+        name = logs[0].name
+        try:
+            data = target.get(name)
+            if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
+                raise DamagedBackup(f"{name} is of another history than {found.base.name}")
+            pieces = logfile.decode(data, name, identities)
+        except DamagedBackup as damage:
+            if replay.has_revision:
+                return
+            raise DamagedBackup(damage.text, _up_to(replay)) from damage
+        except TargetError:
+            if name in target.names():
+                raise
+            logs = _joined(target, found.generation.name, replay.index)
+            continue
+        replay.apply(pieces, name)
+        logs, done = logs[1:], done + 1
+
+
+def _joined(target: Target, generation: str, index: int) -> list[LogName]:
+    """The files behind entry `index` now: a running service has joined small ones to a larger one."""
+    return next((each.chain(index) for each in read_catalog(target) if each.name == generation), [])
+
+
+def _taken_back(target: Target, identities: Identities, generation: str, index: int, time_s: int) -> int:
+    """The entry with which a leader took back the time that entry `index` brought, because a clock had been ahead; 0 if
+    none did. Raises TargetError."""
+    for each in _joined(target, generation, index):
+        try:
+            pieces = logfile.decode(target.get(each.name), each.name, identities)
+        except DamagedBackup:
+            return 0
+        except TargetError:
+            if each.name in target.names():
+                raise
+            return _taken_back(target, identities, generation, index, time_s)
+        for entry in (entry for piece in pieces for entry in decode_entries(piece.entries)):
+            if entry.index <= index or entry.type is not EntryType.NORMAL or not entry.data:
+                continue
+            for _, mark in _marks(entry):
+                if mark.replaces_later_times and mark.time_s < time_s:
+                    return entry.index
+                if mark.time_s > time_s + LONGEST_AHEAD_S:
+                    return 0
+    return 0
+
+
+def _up_to(replay: _Replay) -> str:
+    return f"Up to revision {replay.revision} everything is there: --to={replay.revision}"
+
+
+def _check_reached(replay: _Replay, found: Plan) -> None:
+    """Raises BackupError if the log ends before the moment."""
+    if replay.is_done or replay.has_revision:
+        return
+    wanted, revision = replay.moment, replay.revision
+    spans = [each.complete_s for each in found.generation.spans() if found.base in each.bases]
+    complete_s = max(replay.complete_s, found.base.made_s, *spans)
+    is_whole = replay.index >= found.generation.reach(found.base.last_index)
+    if is_whole and wanted.time_s is not None and wanted.time_s <= complete_s:
+        return
+    if replay.index < found.generation.last_index:
+        raise DamagedBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(replay))
+    if found.gap_before is not None:
+        raise BackupError(
+            f"the backup has no log between revision {revision} and revision {found.gap_before.revision}",
+            "Restore one of these two, or another moment",
+        )
+    if wanted.revision is not None:
+        raise BackupError(f"the backup ends at revision {revision}", "Restore that one, or an earlier one")
+    if wanted.time_s is not None:
+        raise BackupError(
+            f"the backup ends {wanted.time_s - complete_s:,} seconds before that time, at revision {revision}",
+            f"To restore what it has: --to={revision}",
+        )
+
+
+class _Replay:
+    """An open store to which entries are applied, up to a moment."""
+
+    def __init__(self, directory: Path, moment: Moment, taken_back: Callable[[int, int], int]) -> None:
+        """`taken_back`: (entry, time that it brings) -> the entry that takes it back, or 0."""
+        self.moment = moment
+        self._taken_back = taken_back
+        self._right_from = 0
+        """The times of entries before this one are wrong."""
+        self.proves: int | None = None
+        """Stop at the first hash that confirms this entry."""
+        self.complete_s = 0
+        """Until then the applied pieces have everything."""
+        self._entries = 0
+        self._backend = backend = Backend.open(directory, quota_bytes=None)
+        self._store = Store(backend.tables)
+        self._applier = load_applier(backend, self._store)
+        self.checked = self.state
+        """The last state whose hash was compared, or the base."""
+        self.is_done = self.index == moment.last_index
+        """The next request would be too late."""
+
+    @property
+    def state(self) -> State:
+        return State(self.index, self.revision, self._applier.state_hash)
+
+    @property
+    def index(self) -> int:
+        return self._applier.index
+
+    @property
+    def revision(self) -> int:
+        return self._store.current_revision
+
+    @property
+    def has_revision(self) -> bool:
+        """The wanted one is there. More of the log would only add users and leases."""
+        return self.revision == self.moment.revision
+
+    def apply(self, pieces: Sequence[backup_pb2.LogPiece], name: str) -> None:
+        """Raises DamagedBackup."""
+        for piece in pieces:
+            try:
+                entries = decode_entries(piece.entries)
+            except WireError as damage:
+                raise DamagedBackup(f"{name} cannot be read: {damage}") from damage
+            for entry in entries:
+                if entry.index <= self._applier.index or self.is_done:
+                    continue
+                if entry.index != self._applier.index + 1:
+                    raise DamagedBackup(f"{name} lacks the entries {self._applier.index + 1} to {entry.index - 1}")
+                self._apply_entry(entry)
+            if self.is_done:
+                return
+            if piece.state_hash and entries[-1].index == self._applier.index:
+                if piece.state_hash != self._applier.state_hash:
+                    raise _Diverged(name, self.checked)
+                self.checked = self.state
+                self.is_done = self.proves is not None and self.index >= self.proves
+            if piece.revision:  # else more entries follow
+                self.complete_s = piece.time
+
+    def _apply_entry(self, entry: Entry) -> None:
+        revision, time_s, last_index = self.moment
+        if entry.type is EntryType.NORMAL and entry.data:
+            if time_s is not None:
+                self._apply_until(entry, time_s)
+                return
+            if revision is not None and self.revision + count_requests(entry.data) > revision:
+                self._apply_carefully(entry, revision)
+                return
+        self._apply_whole(entry)
+        self.is_done = entry.index == last_index
+
+    def _apply_until(self, entry: Entry, time_s: int) -> None:
+        """The entry may have a time after which nothing counts."""
+        later = None
+        if entry.index >= self._right_from:
+            later, later_s = next(((at, mark.time_s) for at, mark in _marks(entry) if mark.time_s > time_s), (None, 0))
+            if later is not None:
+                self._right_from = self._taken_back(entry.index, later_s)
+                later = None if self._right_from else later
+        self.is_done = later is not None
+        self._apply_whole(entry if later is None else _first_requests(entry, later))
+
+    def _apply_carefully(self, entry: Entry, revision: int) -> None:
+        """The revision may be between two requests of the entry. Only applying it tells: then it is undone, and the
+        first part applied."""
+        self._backend.commit()
+        results = self._apply_whole(entry)
+        if self.revision > revision:
+            self._backend.abort()
+            self._applier.load()
+            later = next(at for at, each in enumerate(results) if isinstance(each, tuple) and each[0] > revision)
+            self._apply_whole(_first_requests(entry, later))
+            self.is_done = True
+
+    def _apply_whole(self, entry: Entry) -> Sequence[Result]:
+        [applied] = apply_offline(self._applier, self._backend, (entry,))
+        self._entries += 1
+        return applied.results
+
+    def save(self, path: Path) -> Replayed:
+        self._backend.commit()
+        save_store(self._backend, path)
+        written_s = times.time_of(self._backend.read(), self._backend.tables, self.revision)
+        return Replayed(self.revision, written_s, self._entries, self.is_done)
+
+    def close(self) -> None:
+        self._backend.close()
+
+
+def _first_requests(entry: Entry, count: int) -> Entry:
+    batch = decode_batch(entry.data)
+    data = encode_batch(batch.proposer, batch.number, batch.requests[:count], batch.format)
+    return Entry(entry.term, entry.index, entry.type, data)
+
+
+def _marks(entry: Entry) -> list[tuple[int, peer_pb2.LeaseCheckpoints]]:
+    """The requests that may bring a time, each with its number."""
+    requests = enumerate(decode_batch(entry.data).requests)
+    return [
+        (at, peer_pb2.LeaseCheckpoints.FromString(message))
+        for at, (kind, message) in requests
+        if kind == Kind.LEASE_CHECKPOINT
+    ]

@@ -1,0 +1,123 @@
+"""A directory as a target, such as a mounted network disk."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import secrets
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from raftkv.system.paths import is_directory, sync_directory
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.tools.backup.targets.names import is_generation
+
+_PART: Final = ".part"
+_LOCK: Final = ".lock"
+_PIECE_BYTES: Final = 1 << 20
+_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
+
+
+class DirectoryTarget:
+    """The directory itself is never made: where a disk is not mounted, a backup would fill the disk below."""
+
+    def __init__(self, place: str) -> None:
+        """Raises BackupError if there is no such directory."""
+        self._root: Final = Path(place)
+        self._lock_fd = -1
+        self._written: Final[set[Path]] = set()
+        """Directories that must be there when more is written to them."""
+        if not place:  # a path would take it for the current directory
+            raise BackupError("the name of the target is empty", "Name a directory, or s3://BUCKET/PREFIX")
+        if "://" in place:
+            raise BackupError(f"{place} is not a target", "Name a directory, or s3://BUCKET/PREFIX")
+        if not is_directory(self._root):
+            raise BackupError(f"{place} is not a directory", f"Make it first: mkdir {place}")
+
+    def __str__(self) -> str:
+        return str(self._root)
+
+    def claim(self) -> None:
+        """The kernel ends the lock with the process. Raises BackupError."""
+        with self._explained("lock"):
+            self._lock_fd = os.open(self._root / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
+                fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise BackupError(
+                    f"another backup service writes to {self._root}", "Stop it, or give this one another directory"
+                ) from None
+            # Nothing else writes here now, so these are left over from a process that was killed.
+            for part in self._root.glob(f"*/*{_PART}"):
+                if is_generation(part.parent.name):
+                    part.unlink(missing_ok=True)
+
+    def names(self) -> list[str]:
+        found: list[str] = []
+        with self._explained("read"):
+            # Not with glob: it leaves out what cannot be read, and a restore would give an older moment.
+            for generation in filter(is_generation, os.listdir(self._root)):
+                with suppress(FileNotFoundError):  # a running service has just deleted it
+                    files = os.listdir(self._root / generation)
+                    found += [f"{generation}/{each}" for each in files if not each.endswith(_PART)]
+        return sorted(found)
+
+    def put(self, name: str, data: bytes | Path) -> None:
+        path = self._root / name
+        part = path.with_name(f"{path.name}.{secrets.token_hex(4)}{_PART}")
+        with self._explained("write to"):
+            if not is_directory(path.parent):
+                if path.parent in self._written:
+                    gone = f"{path.parent.name} is gone. Bring it back, or restart this service to begin anew"
+                    raise FileNotFoundError(errno.ENOENT, gone)
+                path.parent.mkdir(mode=0o700)
+                sync_directory(self._root)
+            try:
+                with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+                    if isinstance(data, Path):
+                        with data.open("rb") as source:
+                            shutil.copyfileobj(source, file, _PIECE_BYTES)
+                    else:
+                        file.write(data)
+                    file.flush()
+                    os.fsync(file.fileno())
+                part.rename(path)
+            except BaseException:
+                part.unlink(missing_ok=True)
+                raise
+            sync_directory(path.parent)
+            self._written.add(path.parent)
+
+    def get(self, name: str) -> bytes:
+        with self._explained("read"):
+            return (self._root / name).read_bytes()
+
+    def pieces(self, name: str) -> Iterator[bytes]:
+        with self._explained("read"), (self._root / name).open("rb") as file:
+            while piece := file.read(_PIECE_BYTES):
+                yield piece
+
+    def delete(self, names: Iterable[str]) -> None:
+        with self._explained("delete from"):
+            parents = set()
+            for name in names:
+                path = self._root / name
+                path.unlink(missing_ok=True)
+                parents.add(path.parent)
+            for parent in filter(is_directory, parents):
+                if not any(parent.iterdir()):
+                    parent.rmdir()
+                    self._written.discard(parent)
+
+    @contextmanager
+    def _explained(self, doing: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as failure:
+            what = failure.strerror or str(failure)
+            error = TargetFull if failure.errno in _FULL else TargetError
+            raise error(f"cannot {doing} {self._root}: {what}") from failure

@@ -1,0 +1,181 @@
+"""A bucket of S3-compatible storage as a target, through the library obstore.
+
+Settings and credentials come from the environment only, so they are in no process list.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.tools.backup.targets.names import is_generation
+from raftkv.tools.backup.targets.s3_failures import Failure, failure_of
+from raftkv.tools.backup.targets.s3_settings import read_settings
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+_log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_PLACE: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
+TIMEOUT: Final = "60s"
+"""For a whole request with its response."""
+PIECE_BYTES: Final = 16 << 20
+"""A large file is fetched in ranges of this size: each request must end in time, and only a failed one is repeated."""
+PART_BYTES: Final = 5 << 20
+"""A large file is sent in such parts, for the same reasons. S3 takes no smaller ones."""
+PARTS_AT_ONCE: Final = 2
+"""They share the line. With more of them, none would end in time on a slow one."""
+MAX_PARTS: Final = 10_000
+"""S3 takes no more for one file."""
+RETRY_S: Final = 120.0
+"""How long a read, or a part of an upload, is retried. Other writes fail at once: the service repeats them."""
+FIRST_BACKOFF_S: Final = 0.25
+MAX_BACKOFF_S: Final = 8.0
+
+
+class S3Target:
+    def __init__(self, place: str, environ: Mapping[str, str] = os.environ) -> None:
+        """Raises BackupError."""
+        place = place.rstrip("\r\n")
+        match = _PLACE.fullmatch(place)
+        if match is None:
+            raise BackupError(f"{place!r} does not name a bucket", "Write s3://BUCKET/PREFIX")
+        settings = read_settings(environ)
+        try:
+            import obstore
+            from obstore.store import S3Store
+        except ImportError as why:
+            raise BackupError("S3 needs the library obstore", "Install it with: pip install obstore") from why
+        self._secrets: Final = settings.secrets
+        self._place: Final = place.rstrip("/")
+        self._library: Final[Any] = obstore
+        self._has_responded = False
+        """Until then a failed connection means a wrong address rather than an outage, and is not retried."""
+        options: Any = {"timeout": TIMEOUT, "allow_http": settings.is_plain_http}
+        if settings.ca_bundle is not None:
+            options["root_certificate"] = settings.ca_bundle
+        store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None, client_options=options)
+        try:
+            with _aws_variables(settings.variables):
+                # These retries only bridge a connection that the server has closed while it was idle.
+                self._store: Final[Any] = store(retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)})
+                # Only the library can repeat a single part.
+                self._multipart_store: Final[Any] = store(
+                    retry_config={"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
+                )
+        except ValueError as why:
+            text = failure_of(why, self._secrets).text
+            raise BackupError(f"{place!r} cannot be a target: {text}", "Change its prefix") from None
+        except obstore.exceptions.BaseError as why:
+            raise BackupError(f"an AWS_* variable is invalid: {failure_of(why, self._secrets).text}") from None
+
+    def __str__(self) -> str:
+        return self._place
+
+    def claim(self) -> None:
+        """Two services do no harm: they write the same log, and files of any of them fit together."""
+
+    def names(self) -> list[str]:
+        return self._retried("list", self._list)
+
+    def _list(self) -> list[str]:
+        """Objects of other programs are avoided, not just filtered: there may be millions, and obstore rejects a whole
+        page for one key with `//`, `..` or a control character."""
+        try:
+            directories = self._library.list_with_delimiter(self._store)["common_prefixes"]
+            listings = [self._library.list(self._store, each) for each in filter(is_generation, directories)]
+        except self._library.exceptions.InvalidPathError:
+            listings = [self._library.list(self._store, offset="0")]  # PREFIX//x and PREFIX/./x sort before that
+        paths = (str(each["path"]) for listing in listings for page in listing for each in page)
+        return sorted(path for path in paths if path.count("/") == 1 and is_generation(path.partition("/")[0]))
+
+    def put(self, name: str, data: bytes | Path) -> None:
+        with self._explained("write to"):
+            size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
+            part_bytes = max(PART_BYTES, size_bytes // MAX_PARTS + 1)
+            store = self._multipart_store if size_bytes > part_bytes else self._store
+            self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+
+    def get(self, name: str) -> bytes:
+        return b"".join(self.pieces(name))
+
+    def pieces(self, name: str) -> Iterator[bytes]:
+        size_bytes, whole = self._retried("read", partial(self._get_if_small, name))
+        if whole is not None:
+            yield whole
+            return
+        for at in range(0, size_bytes, PIECE_BYTES):
+            end = min(at + PIECE_BYTES, size_bytes)
+            yield bytes(self._retried("read", partial(self._library.get_range, self._store, name, start=at, end=end)))
+
+    def _get_if_small(self, name: str) -> tuple[int, bytes | None]:
+        """Size and content. Not with HEAD: its response has no body, and so no error code."""
+        response = self._library.get(self._store, name)
+        self._has_responded = True
+        size_bytes = response.meta["size"]
+        return size_bytes, bytes(response.bytes()) if size_bytes <= PIECE_BYTES else None
+
+    def delete(self, names: Iterable[str]) -> None:
+        paths = list(names)
+        if paths:
+            with self._explained("delete from"):
+                self._library.delete(self._store, paths)
+
+    def _retried(self, doing: str, request: Callable[[], T]) -> T:
+        """Exponential backoff with jitter. Not the library's, which is silent, cannot be interrupted, and would also
+        retry a wrong address or an untrusted certificate."""
+        deadline_s, backoff_s = time.monotonic() + RETRY_S, FIRST_BACKOFF_S
+        with self._explained(doing):
+            while True:
+                try:
+                    return request()
+                except self._library.exceptions.BaseError as error:
+                    failure = failure_of(error, self._secrets)
+                    if not self._may_pass(failure) or time.monotonic() >= deadline_s:
+                        raise
+                if backoff_s == FIRST_BACKOFF_S:
+                    _log.warning("cannot %s %s: %s. Retrying for up to %.0f s", doing, self, failure.text, RETRY_S)
+                time.sleep(random.uniform(backoff_s / 2, backoff_s))
+                backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+
+    def _may_pass(self, failure: Failure) -> bool:
+        return failure.is_transient or (failure.is_network and self._has_responded)
+
+    @contextmanager
+    def _explained(self, doing: str) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            # A panic of Rust is no Exception, and its class cannot be imported.
+            is_panic = type(error).__name__ == "PanicException"
+            if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError)):
+                raise
+            failure = failure_of(error, self._secrets)
+            kind = TargetFull if failure.is_full else TargetError
+            raise kind(f"cannot {doing} {self}: {failure.text}", failure.hint) from None
+        self._has_responded = True
+
+
+@contextmanager
+def _aws_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """obstore reads the environment when a store is made, and arguments cannot unset what it finds there."""
+    saved = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(saved)

@@ -1,0 +1,144 @@
+"""Checks a whole backup: the checksum of every file, that the files fit together, and on request that they restore."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.storage.encryption import NO_IDENTITIES, Identities
+from raftkv.tools.backup import bases, logfile
+from raftkv.tools.backup.catalog import Base, read_catalog, read_restorable
+from raftkv.tools.backup.errors import DamagedBackup, TargetError
+from raftkv.tools.backup.replay import replay_from
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from raftkv.tools.backup.catalog import Generation, LogName, Span
+    from raftkv.tools.backup.position import Position
+    from raftkv.tools.backup.replay import State
+    from raftkv.tools.backup.targets import Target
+
+
+_OTHERS_MAY_BE_GOOD: Final = "Another copy of the store may still be good"
+
+
+class Verified(NamedTuple):
+    files: int
+    size_bytes: int
+    restored: int = 0
+    """How many bases were restored, each with the log behind it."""
+
+
+class _File(NamedTuple):
+    """What a file with a good checksum says about itself."""
+
+    size_bytes: int
+    origin: int
+    positions: tuple[Position, ...]
+
+
+def verify(
+    target: Target,
+    generations: Sequence[Generation],
+    progress: Callable[[int, int], None] | None = None,
+    *,
+    full: bool = False,
+    work_dir: Path | None = None,
+    identities: Identities = NO_IDENTITIES,
+) -> Verified:
+    """`progress`: (files done, files in all). `full`: also restore everything, below `work_dir`. Generations of format
+    1 always are, since nothing else shows that their files fit together.
+
+    Raises DamagedBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
+    for each in read_catalog(target):
+        if each.damaged:
+            raise DamagedBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
+    for file in _files(generations):
+        if full and isinstance(file, Base) and file.recipients:
+            identities.require(file.recipients, file.name)  # before everything is downloaded
+    good: dict[str, _File] = {}
+    left = _files(generations)
+    while left:
+        file = left.pop(0)
+        try:
+            good[file.name] = _read(target, file)
+        except TargetError:
+            if file.name in target.names():
+                raise
+            # A running service has joined it to a larger file, or it was too old. Then it is no longer listed.
+            generations = read_restorable(target)
+            files = _files(generations)
+            if file in files:
+                raise DamagedBackup(f"{file.name} is missing", _OTHERS_MAY_BE_GOOD) from None
+            left = [each for each in files if each.name not in good]
+        if progress is not None:
+            progress(len(good), len(good) + len(left))
+    for generation in generations:
+        _check_chain(generation, good)
+    restored = sum(
+        _restore(target, generation, span, work_dir, identities)
+        for generation in generations
+        if full or generation.is_format_1
+        for span in generation.spans()
+    )
+    files = _files(generations)
+    return Verified(len(files), sum(good[each.name].size_bytes for each in files), restored)
+
+
+def _files(generations: Sequence[Generation]) -> list[Base | LogName]:
+    files: list[Base | LogName] = []
+    for each in generations:
+        files += each.bases
+        files += each.logs
+    return files
+
+
+def _read(target: Target, file: Base | LogName) -> _File:
+    if isinstance(file, Base):
+        return _File(sum(map(len, bases.pieces(target, file))), file.origin, (file.position,))
+    data = target.get(file.name)
+    summary = logfile.summary_of(data, file.name)
+    first, last = summary.before.last_index + 1, summary.after.last_index
+    if (first, last) != (file.first, file.last):
+        raise DamagedBackup(f"{file.name} has the entries {first} to {last}, not those in its name")
+    return _File(len(data), summary.origin, (summary.before, summary.after))
+
+
+def _check_chain(generation: Generation, good: Mapping[str, _File]) -> None:
+    """Each log file begins at the position at which the one before it ends, so they agree on it if they are of one
+    history."""
+    if generation.has_gap:
+        raise DamagedBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
+    first = generation.bases[0]
+    seen: dict[int, tuple[Position, str]] = {}
+    for file in _files([generation]):
+        if good[file.name].origin != first.origin:
+            raise DamagedBackup(f"{file.name} is of another history than {first.name}", _OTHERS_MAY_BE_GOOD)
+        for position in good[file.name].positions:
+            known, other = seen.setdefault(position.last_index, (position, file.name))
+            if position.contradicts(known):
+                raise DamagedBackup(
+                    f"{file.name} does not fit {other}: they differ at entry {position.last_index}", _OTHERS_MAY_BE_GOOD
+                )
+
+
+def _restore(target: Target, generation: Generation, span: Span, work_dir: Path | None, identities: Identities) -> int:
+    """Restore each base, and apply the log up to the next one, where it must arrive at that one's state. Returns how
+    many were restored."""
+    reached: State | None = None
+    restored = 0
+    for base, until in zip(span.bases, [*(each.last_index for each in span.bases[1:]), None], strict=True):
+        try:
+            first, last = replay_from(target, generation, base, until, work_dir, identities=identities)
+            if reached not in (None, first):
+                raise DamagedBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
+            if last.last_index < until if until is not None else last.revision < span.revision:
+                raise DamagedBackup(f"the log behind {base.name} ends early, at revision {last.revision}")
+        except (DamagedBackup, TargetError):
+            if any(base in each.bases for each in read_catalog(target)):
+                raise
+            reached = None  # a running service has deleted it meanwhile, because it was too old
+        else:
+            reached, restored = last, restored + 1
+    return restored

@@ -1,0 +1,190 @@
+"""The directory of a local cluster: its members, their ports, data and logs.
+
+    cluster.json    the members; written once, when the cluster is made
+    m1/             data of a member
+    m1.log          everything that its process has ever written
+    m1.pid          its current or last process (see processes.py)
+
+Owns these names and the members' command lines. Never connects to a member.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import os
+import secrets
+import socket
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from raftkv.errors import StartError
+from raftkv.system.paths import contents, exists
+from raftkv.tools.devcluster.processes import DetachedProcess
+
+HOST: Final = "127.0.0.1"
+SIZES: Final = (3, 5)
+DEFAULT_SIZE: Final = 3
+DEFAULT_BASE_PORT: Final = 2379
+"""etcdctl's default port, so that it finds m1 without a flag."""
+_FORMAT: Final = 1
+_DESCRIPTION_NAME: Final = "cluster.json"
+
+
+@dataclass(frozen=True)
+class LocalMember:
+    directory: Path
+    """The directory of the cluster."""
+    name: str
+    client_port: int
+    peer_port: int
+    process: DetachedProcess = field(init=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "process", DetachedProcess(self.directory / f"{self.name}.pid"))
+
+    @property
+    def endpoint(self) -> str:
+        return f"{HOST}:{self.client_port}"
+
+    @property
+    def client_url(self) -> str:
+        return f"http://{self.endpoint}"
+
+    @property
+    def peer_url(self) -> str:
+        return f"http://{HOST}:{self.peer_port}"
+
+    @property
+    def data_dir(self) -> Path:
+        return self.directory / self.name
+
+    @property
+    def log(self) -> Path:
+        return self.directory / f"{self.name}.log"
+
+
+@dataclass(frozen=True)
+class LocalCluster:
+    directory: Path
+    token: str
+    """Random, so that two clusters that use the same ports one after the other never mix."""
+    members: tuple[LocalMember, ...]
+
+    @classmethod
+    def plan(cls, directory: Path, size: int, base_port: int) -> LocalCluster:
+        """A new cluster, not written to disk yet. Raises StartError if the port or the directory cannot be used."""
+        if not 0 < base_port <= 65536 - 2 * size:
+            raise StartError(
+                f"--base-port {base_port} does not leave room for {2 * size} ports",
+                f"Each member uses two ports. Choose a base port from 1 to {65536 - 2 * size}",
+            )
+        if exists(directory) and contents(directory):
+            raise StartError(f"{directory} is not empty and holds no cluster", "Choose another directory with --dir")
+        ports = range(base_port, base_port + 2 * size, 2)
+        members = (LocalMember(directory, f"m{i}", port, port + 1) for i, port in enumerate(ports, 1))
+        return cls(directory, f"raftkv-cluster-{secrets.token_hex(8)}", tuple(members))
+
+    @classmethod
+    def load(cls, directory: Path) -> LocalCluster | None:
+        """The cluster in that directory, or None. Raises StartError if cluster.json cannot be read."""
+        path = directory / _DESCRIPTION_NAME
+        try:
+            found = json.loads(path.read_bytes())
+            if found["format"] != _FORMAT:
+                raise ValueError(f"unknown format {found['format']}")
+            members = tuple(
+                LocalMember(directory, each["name"], int(each["client_port"]), int(each["peer_port"]))
+                for each in found["members"]
+            )
+            return cls(directory, str(found["token"]), members)
+        except FileNotFoundError:
+            return None
+        except (ValueError, KeyError, TypeError) as damage:
+            raise StartError(
+                f"{path} does not describe a cluster ({damage})", "Choose another directory with --dir"
+            ) from damage
+
+    def save(self) -> None:
+        members = [
+            {"name": each.name, "client_port": each.client_port, "peer_port": each.peer_port} for each in self.members
+        ]
+        description = {"format": _FORMAT, "token": self.token, "members": members}
+        (self.directory / _DESCRIPTION_NAME).write_text(json.dumps(description, indent=2) + "\n")
+
+    @property
+    def quorum(self) -> int:
+        return len(self.members) // 2 + 1
+
+    @property
+    def endpoints(self) -> str:
+        return ",".join(each.endpoint for each in self.members)
+
+    def member(self, name: str) -> LocalMember | None:
+        """By number or name: 2, m2."""
+        return next((each for each in self.members if name in (each.name, each.name[1:])), None)
+
+    def command(self, member: LocalMember) -> list[str]:
+        """The command line that starts this member."""
+        return [
+            sys.executable,
+            "-m",
+            "raftkv",
+            "serve",
+            f"--name={member.name}",
+            f"--data-dir={member.data_dir.absolute()}",
+            f"--listen-client-urls={member.client_url}",
+            f"--advertise-client-urls={member.client_url}",
+            f"--listen-peer-urls={member.peer_url}",
+            f"--initial-advertise-peer-urls={member.peer_url}",
+            f"--initial-cluster={','.join(f'{each.name}={each.peer_url}' for each in self.members)}",
+            f"--initial-cluster-token={self.token}",
+        ]
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Makes the directory if it is missing, and locks it.
+
+    Only one command at a time may make the cluster, or start and stop its members. Two commands could start the same
+    member twice, and the pid file would know only one of the processes.
+    """
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as failure:
+        raise StartError(
+            f"cannot create {directory}: {failure.strerror}", "Choose another directory with --dir"
+        ) from failure
+    fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(fd)
+
+
+def refuse_taken_ports(members: Iterable[LocalMember], instead: str) -> None:
+    """Checks all ports before anything is started. `instead`: a command that uses other ports. Raises StartError."""
+    taken = []
+    for port in [port for member in members for port in (member.client_port, member.peer_port)]:
+        with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((HOST, port))
+            except OSError as failure:
+                if failure.errno != errno.EADDRINUSE:
+                    raise StartError(
+                        f"cannot listen on {HOST}:{port}: {failure.strerror}", f"Choose other ports: {instead}"
+                    ) from failure
+                taken.append(str(port))
+    if taken:
+        ports = f"port {taken[0]} is" if len(taken) == 1 else f"ports {', '.join(taken)} are"
+        raise StartError(
+            f"{ports} in use by another program",
+            f"Stop it (`make run`, `raftkv serve`, etcd or another cluster?), or choose other ports: {instead}",
+        )

@@ -1,0 +1,54 @@
+"""Commands to suggest, written so that they work in the current directory as they are."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+from typing import Final
+
+from raftkv.system.paths import exists
+from raftkv.tools.devcluster.directory import DEFAULT_SIZE, LocalCluster
+
+DEFAULT_DIR: Final = Path("raftkv.cluster")
+
+
+def typed(directory: Path, verb: str, *words: str) -> str:
+    """`raftkv cluster VERB …` for the cluster in that directory."""
+    where = [] if directory == DEFAULT_DIR else ["--dir", str(directory)]
+    return shlex.join([program(), "cluster", verb, *words, *where])
+
+
+def on_other_ports(cluster: LocalCluster, directory: Path) -> str:
+    """The command that makes a cluster of the same size in `directory`, on ports that are probably free."""
+    port = cluster.members[0].client_port
+    words = ["--base-port", str(port + 10_000 if port < 50_000 else 12379)]
+    if len(cluster.members) != DEFAULT_SIZE:
+        words += ["--size", str(len(cluster.members))]
+    return typed(directory, "start", *words)
+
+
+def what_next(cluster: LocalCluster) -> str:
+    """Commands to try after the first start of a cluster."""
+    directory = cluster.directory
+    rows = {
+        typed(directory, "status", "--watch"): "watch the cluster, best in a second terminal",
+        typed(directory, "kill", "leader"): "kill the leader; the others elect a new one",
+        typed(directory, "start"): "start the stopped members",
+        typed(directory, "stop"): "stop all members; data is kept",
+        f'eval "$({typed(directory, "env")})"': "point clients to the members; then:",
+        f"{shlex.quote(program())} put greeting hello": "",
+    }
+    width = max(map(len, rows))
+    return "\nTry:\n" + "\n".join(f"  {command:<{width}}   {what}".rstrip() for command, what in rows.items())
+
+
+def program() -> str:
+    """`raftkv` if the shell finds the program of this environment, or if there is none; otherwise its path."""
+    ours = Path(sys.executable).parent / "raftkv"
+    found = shutil.which("raftkv")
+    if not exists(ours) or (found is not None and Path(found).resolve() == ours.resolve()):
+        return "raftkv"
+    return os.path.relpath(ours) if ours.is_relative_to(Path.cwd()) else str(ours)

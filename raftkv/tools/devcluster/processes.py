@@ -1,0 +1,151 @@
+"""Processes that outlive the command that started them, and how a later command recognises them.
+
+The kernel reuses pids. So the pid file also has the start time of the process and the id of the boot: together they
+name one process. Signals go to a pidfd that was opened before the check, so they cannot reach another process.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import time
+from collections.abc import Sequence
+from enum import Enum
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.observability.health.commands import LOCAL, SUPERVISOR_VARIABLE
+
+_POLL_S: Final = 0.02
+_STATE, _START_TICKS = 0, 19
+"""Fields of /proc/<pid>/stat, counted from behind the command's name."""
+
+
+class State(Enum):
+    RUNNING = "running"
+    PAUSED = "paused"
+    DEAD = "dead"
+    """Ended, or never started."""
+
+
+class _Identity(NamedTuple):
+    pid: int
+    start_ticks: int
+    """Clock ticks from boot to the start of the process."""
+    boot_id: str
+
+
+class DetachedProcess:
+    """The process that was last started with this pid file, by any command."""
+
+    def __init__(self, pid_file: Path) -> None:
+        self._pid_file = pid_file
+
+    def start(self, command: Sequence[str], log: Path) -> int:
+        """Starts it in its own session, so that Ctrl-C and the end of this command do not reach it. Returns the pid.
+
+        Its output is appended to `log`. It does not inherit ETCD_* variables. Raises OSError.
+        """
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
+        environment[SUPERVISOR_VARIABLE] = LOCAL
+        outputs = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+        pid = os.posix_spawn(
+            command[0],
+            list(command),
+            environment,
+            file_actions=(
+                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+                (os.POSIX_SPAWN_OPEN, 1, str(log), outputs, 0o600),
+                (os.POSIX_SPAWN_DUP2, 1, 2),
+            ),
+            setsid=True,
+        )
+        # It is our child and not waited for, so its entry in /proc exists even if it has ended already.
+        identity = _Identity(pid, _stat(pid)[1], _boot_id())
+        try:
+            self._write(identity)
+        except OSError:
+            os.kill(pid, signal.SIGKILL)  # no later command could find it
+            os.waitpid(pid, 0)
+            raise
+        return pid
+
+    @property
+    def pid(self) -> int | None:
+        """None if it has ended."""
+        identity = self._read()
+        return identity.pid if identity is not None and _state(identity) is not State.DEAD else None
+
+    @property
+    def state(self) -> State:
+        identity = self._read()
+        return State.DEAD if identity is None else _state(identity)
+
+    def send(self, number: signal.Signals) -> bool:
+        """False if it has ended, and no signal was sent. Raises PermissionError."""
+        identity = self._read()
+        if identity is None:
+            return False
+        try:
+            descriptor = os.pidfd_open(identity.pid)
+        except ProcessLookupError:
+            return False
+        try:
+            # Check after opening: from then on the descriptor can only mean this process.
+            if _state(identity) is State.DEAD:
+                return False
+            signal.pidfd_send_signal(descriptor, number)
+        except ProcessLookupError:
+            return False
+        finally:
+            os.close(descriptor)
+        return True
+
+    def wait_for(self, state: State, timeout_s: float) -> bool:
+        """Whether it reaches this state in time."""
+        deadline = time.monotonic() + timeout_s
+        while self.state is not state:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
+
+    def _write(self, identity: _Identity) -> None:
+        new = self._pid_file.with_suffix(".tmp")
+        new.write_text(json.dumps(identity._asdict()) + "\n")
+        new.rename(self._pid_file)
+
+    def _read(self) -> _Identity | None:
+        """None also for a file in another format: its pid may belong to any process."""
+        try:
+            fields = json.loads(self._pid_file.read_bytes())
+            identity = _Identity(**fields)
+        except (FileNotFoundError, ValueError, TypeError):
+            return None
+        sound = type(identity.pid) is int and identity.pid > 1 and type(identity.start_ticks) is int
+        return identity if sound else None
+
+
+def _state(identity: _Identity) -> State:
+    if identity.boot_id != _boot_id():
+        return State.DEAD
+    try:
+        letter, start_ticks = _stat(identity.pid)
+    except (FileNotFoundError, ProcessLookupError):
+        return State.DEAD
+    # A zombie has ended; its parent has not collected it yet.
+    if start_ticks != identity.start_ticks or letter in "ZX":
+        return State.DEAD
+    return State.PAUSED if letter in "Tt" else State.RUNNING
+
+
+def _stat(pid: int) -> tuple[str, int]:
+    """(state letter, start in ticks since boot)."""
+    # The command's name is in parentheses and may itself contain parentheses.
+    fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+    return fields[_STATE], int(fields[_START_TICKS])
+
+
+def _boot_id() -> str:
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

@@ -1,0 +1,149 @@
+"""What must hold before anything is written to the target."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.cli.base.failures import described, remedy
+from raftkv.cli.output.gotext import size
+from raftkv.client import EtcdError, PermissionDenied, Refused
+from raftkv.client._methods import GET_ALARMS, RANGE, STATUS, TXN
+from raftkv.pb import rpc_pb2
+from raftkv.tools.key_history import tells_progress
+from raftkv.tools.migrate.errors import ImportFailed
+from raftkv.tools.migrate.writer import explained
+
+if TYPE_CHECKING:
+    from raftkv.tools.migrate.side import Side
+
+_PROBE_S: Final = 2.0
+MOST_VERSION_BYTES: Final = 10_000
+
+
+class Facts(NamedTuple):
+    """What a cluster says of itself."""
+
+    cluster_id: int
+    version: str
+    """Empty if the user may not know."""
+    used_bytes: int
+    quota_bytes: int
+    """0: not known."""
+
+    @property
+    def reports_progress(self) -> bool:
+        return tells_progress(self.version)
+
+
+async def facts(side: Side) -> Facts:
+    """Raises ImportFailed if this is no etcd, or cannot be reached."""
+    client = side.client
+    request = rpc_pb2.RangeRequest(key=side.reserved, keys_only=True)
+    try:
+        answer = await client.call(RANGE.name, request, RANGE.answer, repeatable=True)
+    except PermissionDenied as refusal:
+        raise explained(refusal, side) from refusal
+    except EtcdError as failure:
+        raise await _unreachable(side, failure) from failure
+    try:
+        status = await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.answer, repeatable=True)
+    except Refused:
+        status = rpc_pb2.StatusResponse()
+    return Facts(answer.header.cluster_id, status.version, status.dbSizeInUse, status.dbSizeQuota)
+
+
+async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
+    address = side.client.endpoints[0]
+    version = await asyncio.to_thread(_version_by_http, address)
+    if version is not None and re.fullmatch(r"[0-2]\.[\w.+-]{1,40}", version):
+        return ImportFailed(
+            f"the {side.name} {address} is etcd {version}, which has only the v2 API", "Upgrade it to etcd 3 first"
+        )
+    flag = "--from" if side.name == "source" else "--endpoints"
+    if version == "":
+        return ImportFailed(
+            f"the {side.name} {address} is a web server, but no etcd 3",
+            f"Name in {flag} the address for clients, usually port 2379",
+        )
+    text = described(failure)
+    if "Connect call failed" in text:
+        return ImportFailed(f"the {side.name} {address} cannot be reached: nothing listens there", f"Correct {flag}")
+    if "connection lost" in text:
+        hint = f"Does it use TLS? Then write https:// before the address in {flag}"
+        return ImportFailed(f"the {side.name} {address} cannot be reached: it closed the connection", hint)
+    hint = remedy(text)
+    if side.name == "source":
+        hint = re.sub("--(cacert|cert|key|user)", r"--from-\1", hint).replace("--endpoints", flag)
+    return ImportFailed(f"the {side.name} {address} cannot be reached: {text}", hint)
+
+
+def _version_by_http(address: str) -> str | None:
+    """What a server without TLS says of itself. Empty: it does not say it is etcd. None: it does not speak HTTP/1."""
+    scheme, _, place = address.partition("://")
+    if scheme != "http":
+        return None
+    connection = http.client.HTTPConnection(place, timeout=_PROBE_S)
+    try:
+        connection.request("GET", "/version")
+        answer = connection.getresponse().read(MOST_VERSION_BYTES)
+    except (OSError, http.client.HTTPException, UnicodeError):
+        return None
+    finally:
+        connection.close()
+    try:
+        return str(json.loads(answer)["etcdserver"])
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return ""
+
+
+async def refuse_same_cluster(source: Side, target: Side, of_source: Facts, of_target: Facts) -> None:
+    """The cluster id alone proves nothing: clusters that were started with the same flags have the same one. But then
+    they hold other keys, or have other revisions."""
+    if of_source.cluster_id != of_target.cluster_id:
+        return
+    before, between, after = await source.newest(), await target.newest(), await source.newest()
+    if not before <= between <= after:
+        return
+    everything = rpc_pb2.RangeRequest(key=source.prefix or b"\0", range_end=b"\0", limit=1, revision=before)
+    try:
+        first, same = await source.call(RANGE, everything), await target.call(RANGE, everything)
+    except Refused:  # the user may read only the prefix
+        return
+    if first.kvs and (first.kvs, first.count) == (same.kvs, same.count):
+        raise ImportFailed(
+            f"source and target are the same cluster, {of_source.cluster_id:x}",
+            "--from names the old cluster, --endpoints the new one",
+        )
+
+
+async def check_target(target: Side, first_key: bytes) -> None:
+    """Raises ImportFailed if it cannot take writes of this user."""
+    try:
+        alarms = (await target.call(GET_ALARMS, rpc_pb2.AlarmRequest())).alarms
+    except Refused:  # the user may not know
+        alarms = []  # type: ignore[assignment]
+    if any(each.alarm == rpc_pb2.NOSPACE for each in alarms):
+        hint = "Make room there or raise --quota-backend-bytes, then `raftkv alarm disarm`"
+        raise ImportFailed("the target has no space left: its alarm NOSPACE is raised", hint)
+    # etcd checks the permissions for both branches of a transaction, also for the one that is not taken.
+    never = rpc_pb2.Compare(key=target.reserved, target=rpc_pb2.Compare.VERSION, result=rpc_pb2.Compare.LESS, version=0)
+    puts = [rpc_pb2.PutRequest(key=key) for key in {target.reserved, first_key}]
+    request = rpc_pb2.TxnRequest(compare=[never], success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
+    try:
+        await target.call(TXN._replace(repeatable=True), request)
+    except Refused as refusal:
+        raise explained(refusal, target) from refusal
+
+
+def size_warning(of_source: Facts, of_target: Facts) -> str:
+    """Empty if the target has room."""
+    if not of_target.quota_bytes or of_source.used_bytes <= of_target.quota_bytes:
+        return ""
+    return (
+        f"The source uses {size(of_source.used_bytes)}, and the target may hold {size(of_target.quota_bytes)} "
+        "(--quota-backend-bytes). It may become full."
+    )

@@ -1,0 +1,130 @@
+"""What differs between both sides, each as it was at one revision.
+
+Both are read in the order of their keys, page by page. So the size of the store does not matter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.tools.migrate.side import ahead
+
+if TYPE_CHECKING:
+    from raftkv.pb import kv_pb2
+    from raftkv.tools.migrate.leases import Leases
+    from raftkv.tools.migrate.side import Side
+
+MOST_EXAMINED: Final = 512
+"""Keys whose values are fetched together."""
+
+
+class Moment(NamedTuple):
+    """The same state, in the words of both sides."""
+
+    source: int
+    """Revision."""
+    target: int
+
+
+START: Final = Moment(0, 0)
+
+
+class Difference(NamedTuple):
+    key: bytes
+    """As the source calls it."""
+    what: str
+    kv: kv_pb2.KeyValue | None
+    """What the source holds. None: nothing."""
+
+
+class Comparison:
+    """`since`: both sides were equal at that moment, so only the values of keys that changed after it are read.
+    `start`: keys before this one are left out."""
+
+    def __init__(
+        self, source: Side, target: Side, leases: Leases, now: Moment, since: Moment = START, start: bytes = b""
+    ) -> None:
+        self._source: Final = source
+        self._target: Final = target
+        self._leases: Final = leases
+        self._now: Final = now
+        self._since: Final = since
+        self.keys = 0
+        """Keys of the source that were compared."""
+        self.reached = start
+        """All keys before this one were compared."""
+
+    async def differences(self) -> AsyncIterator[Difference]:
+        """In the order of the keys. Raises Compacted."""
+        reads_values = self._since == START
+        changed: list[bytes] = []
+        async for key, kv, copy in self._pairs(keys_only=not reads_values):
+            self.keys += kv is not None
+            self.reached = key
+            if reads_values:
+                if (difference := self._difference(key, kv, copy)) is not None:
+                    yield difference
+                continue
+            if kv is None or copy is None or self._has_changed(kv, copy):
+                changed.append(key)
+            if len(changed) == MOST_EXAMINED:
+                for difference in await self._examined(changed):
+                    yield difference
+                changed.clear()
+        for difference in await self._examined(changed):
+            yield difference
+
+    async def _pairs(
+        self, *, keys_only: bool
+    ) -> AsyncIterator[tuple[bytes, kv_pb2.KeyValue | None, kv_pb2.KeyValue | None]]:
+        """Each key with what both sides hold."""
+        start = self.reached
+        copied_start = self._target.prefix + start[len(self._source.prefix) :] if start else b""
+        kvs = _kvs(self._source, self._now.source, start, keys_only)
+        copies = _kvs(self._target, self._now.target, copied_start, keys_only)
+        kv, copy = await anext(kvs, None), await anext(copies, None)
+        while kv is not None or copy is not None:
+            copied = b"" if copy is None else self._source.prefix + copy.key[len(self._target.prefix) :]
+            if copy is None or (kv is not None and kv.key < copied):
+                assert kv is not None
+                yield kv.key, kv, None
+                kv = await anext(kvs, None)
+            elif kv is None or copied < kv.key:
+                yield copied, None, copy
+                copy = await anext(copies, None)
+            else:
+                yield copied, kv, copy
+                kv, copy = await anext(kvs, None), await anext(copies, None)
+
+    def _has_changed(self, kv: kv_pb2.KeyValue, copy: kv_pb2.KeyValue) -> bool:
+        return kv.mod_revision > self._since.source or copy.mod_revision > self._since.target
+
+    async def _examined(self, keys: Sequence[bytes]) -> list[Difference]:
+        """Compare the values of these keys."""
+        if not keys:
+            return []
+        copies = {self._target.prefix + key[len(self._source.prefix) :]: key for key in keys}
+        held = await self._source.read(keys, self._now.source)
+        copied = await self._target.read(list(copies), self._now.target)
+        found = (self._difference(key, held.get(key), copied.get(copy)) for copy, key in copies.items())
+        return [each for each in found if each is not None]
+
+    def _difference(self, key: bytes, kv: kv_pb2.KeyValue | None, copy: kv_pb2.KeyValue | None) -> Difference | None:
+        if kv is None:
+            return None if copy is None else Difference(key, "only in the target", None)
+        if copy is None:
+            return Difference(key, "missing in the target", kv)
+        if kv.value != copy.value:
+            return Difference(key, "another value", kv)
+        # Without a lease if it has ended: such a key is deleted soon, or was left behind by a damaged store.
+        if copy.lease not in (self._leases.name_of(kv.lease), self._leases.copy_of(kv.lease)):
+            return Difference(key, "another lease", kv)
+        return None
+
+
+async def _kvs(side: Side, revision: int, start: bytes, keys_only: bool) -> AsyncIterator[kv_pb2.KeyValue]:
+    async for page in ahead(side.pages(revision, start, keys_only=keys_only)):
+        for kv in page.kvs:
+            if kv.key != side.reserved:
+                yield kv

@@ -1,0 +1,158 @@
+"""How far an import is, in a key of the target.
+
+The key is written in the transaction whose effect it describes, so that it is never wrong. Every other transaction of
+the import demands that the key is unchanged. So when a second import goes on with the first one's work, nothing of the
+first one arrives any more, however late.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from base64 import b64decode, b64encode
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
+
+from raftkv.client import OutcomeUnknown
+from raftkv.client._methods import RANGE, TXN
+from raftkv.pb import rpc_pb2
+from raftkv.tools.migrate.errors import EXIT_TAKEN_OVER, ImportFailed
+from raftkv.tools.migrate.side import RETRY_S
+
+if TYPE_CHECKING:
+    from raftkv.tools.migrate.side import Side
+
+FORMAT: Final = 1
+
+
+class State(NamedTuple):
+    source_id: int
+    """Cluster id."""
+    source_prefix: bytes
+    revision: int
+    """Every copied key is as the source had it at this revision or later. 0: nothing is copied yet."""
+    copied_to: bytes | None
+    """The first copy runs, and has copied all keys of the source before this one. None: it is complete."""
+    leases: tuple[tuple[int, int], ...] = ()
+    """Id in the source and in the target, for leases whose id the target had already given to another one."""
+    roles: tuple[str, ...] = ()
+    """Those that this import creates, written before the first one. So an interruption leaves none half made."""
+    users: tuple[str, ...] = ()
+
+    def encode(self, number: int, writer: str) -> bytes:
+        fields = {
+            "format": FORMAT,
+            "source_id": f"{self.source_id:x}",
+            "source_prefix": b64encode(self.source_prefix).decode(),
+            "revision": self.revision,
+            "copied_to": None if self.copied_to is None else b64encode(self.copied_to).decode(),
+            "leases": self.leases,
+            "roles": self.roles,
+            "users": self.users,
+            "writer": writer,
+            "number": number,
+        }
+        return json.dumps(fields, separators=(",", ":")).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Raises ValueError."""
+        try:
+            fields = json.loads(data)
+            if fields["format"] != FORMAT:
+                raise ValueError(f"format {fields['format']}")
+            return cls(
+                int(fields["source_id"], 16),
+                b64decode(fields["source_prefix"], validate=True),
+                int(fields["revision"]),
+                None if fields["copied_to"] is None else b64decode(fields["copied_to"], validate=True),
+                tuple((int(source), int(copy)) for source, copy in fields["leases"]),
+                *(tuple(map(str, fields.get(each, ()))) for each in ("roles", "users")),  # earlier releases wrote none
+            )
+        except (KeyError, TypeError, OverflowError, RecursionError) as error:
+            raise ValueError(f"{error!r}") from None
+
+
+class Journal:
+    def __init__(self, target: Side) -> None:
+        self._target: Final = target
+        self.key: Final = target.reserved
+        self._writer: Final = secrets.token_hex(8)
+        self._written = 0
+        self._key_revision = 0
+        """Revision of the target at which the key was written last. Only then may this import write."""
+        self.state = State(0, b"", 0, b"")
+
+    async def read(self) -> State | None:
+        """What an earlier import left. Raises ValueError if it cannot be understood."""
+        kv = await self._stored()
+        if kv is None:
+            return None
+        self._key_revision = kv[1]
+        self.state = State.decode(kv[0])
+        return self.state
+
+    async def begin(self, state: State) -> None:
+        """Become the one that writes."""
+        if not self._key_revision and (stored := await self._stored()) is not None:
+            self._key_revision = stored[1]  # with --replace, what cannot be understood is replaced too
+        await self.save(state)
+
+    async def save(self, state: State) -> None:
+        await self.write(rpc_pb2.TxnRequest(), state)
+
+    async def write(self, request: rpc_pb2.TxnRequest, state: State | None = None) -> None:
+        """One transaction, with the new state if there is one. Without it, the operations must have the same effect if
+        they are done twice. Raises EtcdError for a refusal."""
+        compare = request.compare.add()
+        compare.key, compare.mod_revision = self.key, self._key_revision
+        compare.target, compare.result = rpc_pb2.Compare.MOD, rpc_pb2.Compare.EQUAL
+        value = b""
+        if state is not None:
+            self._written += 1
+            value = state.encode(self._written, self._writer)
+            put = request.success.add().request_put
+            put.key, put.value = self.key, value
+        while True:
+            try:
+                answer = await self._target.call(TXN, request)
+            except OutcomeUnknown as failure:
+                self._target.trouble = failure.text
+                await asyncio.sleep(RETRY_S)
+                continue
+            revision = answer.header.revision
+            if not answer.succeeded:
+                # An attempt without an answer may have succeeded. Then the key holds what it wrote.
+                stored = await self._stored()
+                if not value or stored is None or stored[0] != value:
+                    raise _taken_over()
+                revision = stored[1]
+            if state is not None:
+                self._key_revision = revision
+                self.state = state
+            return
+
+    async def check(self) -> None:
+        """Raises ImportFailed if another import has taken over."""
+        stored = await self._stored()
+        if stored is None or stored[1] != self._key_revision:
+            raise _taken_over()
+
+    async def remove(self) -> None:
+        """The import is complete."""
+        request = rpc_pb2.TxnRequest()
+        request.success.add().request_delete_range.key = self.key
+        try:
+            await self.write(request)
+        except ImportFailed:
+            if await self._stored() is not None:
+                raise
+
+    async def _stored(self) -> tuple[bytes, int] | None:
+        """Its value and its revision."""
+        found = (await self._target.call(RANGE, rpc_pb2.RangeRequest(key=self.key))).kvs
+        return (found[0].value, found[0].mod_revision) if found else None
+
+
+def _taken_over() -> ImportFailed:
+    return ImportFailed("another `raftkv import` has taken over", "It goes on where this one stopped", EXIT_TAKEN_OVER)

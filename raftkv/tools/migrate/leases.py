@@ -1,0 +1,278 @@
+"""Leases of the source, and their counterparts in the target.
+
+A counterpart has the same id, and lives at least as long as the lease in the source. This is how:
+
+- It gets the time that the lease has left, or the full time if the lease is new or was renewed just now.
+- It is renewed when the lease was renewed. The source does not announce that, so each lease is looked at, three times
+  or more in the time that it has left.
+- A counterpart that got less than the full time cannot be renewed to it. `settle` replaces it.
+- It is revoked when the lease has ended in the source *and* all changes up to then were applied, so that no key goes
+  with it that was moved to another lease meanwhile.
+
+`adopt` and `tend` only grant and renew, so they may run beside anything. `settle` changes keys, so only the conductor
+calls it, between two batches of changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.client import NotFound, OutcomeUnknown, Refused
+from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
+from raftkv.pb import rpc_pb2
+from raftkv.rpc.codes import Code
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from raftkv.tools.migrate.side import Side
+
+MARGIN_S: Final = 2
+"""How much longer a counterpart lives. Servers round the time that is left down to seconds."""
+LIST_S: Final = 2.0
+"""How often the list of leases is read."""
+MOST_PAUSE_S: Final = 60.0
+LEAST_PAUSE_S: Final = 0.3
+AT_ONCE: Final = 32
+_EXISTS: Final = "lease already exists"
+
+
+class Info(NamedTuple):
+    left_s: int
+    granted_s: int
+    keys: frozenset[bytes]
+    """Those that the import is about, if they were asked for."""
+    has_others: bool
+
+
+class Counterpart:
+    def __init__(self, id: int, granted_s: int, ends_at: float) -> None:  # noqa: A002
+        self.id: Final = id
+        self.granted_s = granted_s
+        self.ends_at = ends_at
+        """It lives at least until then, by the clock of this process."""
+        self.look_at = 0.0
+        self.is_short = False
+        """It got less time than the lease in the source has now."""
+
+
+class Ended(NamedTuple):
+    id: int
+    revision: int
+    """Of the source, after the end of the lease."""
+
+
+class Leases:
+    def __init__(self, source: Side, target: Side) -> None:
+        self._source: Final = source
+        self._target: Final = target
+        self._carries_all: Final = not source.prefix
+        """With a prefix, only the leases of copied keys."""
+        self._renamed: dict[int, int] = {}
+        self._known: dict[int, Counterpart] = {}
+        self._ended: list[Ended] = []
+        """Counterparts to revoke."""
+        self._lost: set[int] = set()
+        """Leases whose keys are missing in the target, because the counterpart has ended."""
+        self._renewed: set[int] = set()
+        """Seen to be renewed, so that a new counterpart gets the full time."""
+        self._list_at = 0.0
+
+    def __len__(self) -> int:
+        return len(self._known)
+
+    def copy_of(self, lease: int) -> int:
+        """0 if the lease has ended in the source: then its keys are deleted there, and that change follows."""
+        known = self._known.get(lease)
+        return 0 if known is None else known.id
+
+    def name_of(self, lease: int) -> int:
+        """Which id this lease has in the target, whether it has ended or not."""
+        return self._renamed.get(lease, lease)
+
+    # --- the beginning ------------------------------------------------------------------------------------------------
+
+    async def renamed(self) -> tuple[tuple[int, int], ...]:
+        """New ids for the leases whose id the target has given to a lease of its own."""
+        taken = await _ids(self._source) & await _ids(self._target)
+        return tuple((lease, secrets.randbits(62) + 1) for lease in sorted(taken))
+
+    def rename(self, renamed: Iterable[tuple[int, int]]) -> None:
+        self._renamed = dict(renamed)
+
+    async def resume(self, copied_to: bytes | None) -> None:
+        """Counterparts may have expired while no import ran. `settle` brings their keys back."""
+
+        async def look(lease: int) -> None:
+            info = await _info(self._source, lease, keys=True)
+            if info is None or not (self._carries_all or info.keys):
+                return
+            copy = await _info(self._target, self.name_of(lease), keys=True)
+            await self._grant(lease)
+            copied = {key for key in info.keys if copied_to is None or key < copied_to}
+            cut = len(self._target.prefix)
+            if copied - {self._source.prefix + key[cut:] for key in (() if copy is None else copy.keys)}:
+                self._lost.add(lease)
+
+        await _each(await _ids(self._source), look)
+
+    # --- beside anything ----------------------------------------------------------------------------------------------
+
+    async def adopt(self, leases: Iterable[int]) -> None:
+        """Make sure that these have a counterpart."""
+        new = [lease for lease in leases if lease not in self._known]
+        if new:
+            await _each(new, self._grant)
+
+    async def tend(self) -> None:
+        """Goes on until it is cancelled."""
+        while True:
+            now = time.monotonic()
+            if self._carries_all and now >= self._list_at:
+                self._list_at = now + LIST_S
+                listed = await _ids(self._source)
+                await self.adopt(listed)
+                for lease in self._known.keys() - listed:
+                    self._known[lease].look_at = now  # the list of one member may be old: ask for each
+            await _each([lease for lease, copy in self._known.items() if copy.look_at <= now], self._look)
+            await asyncio.sleep(LEAST_PAUSE_S)
+
+    async def refresh(self) -> None:
+        """Look at all leases now: at the end, when no import will do it any more."""
+        await _each(list(self._known), self._look)
+
+    async def _grant(self, lease: int) -> None:
+        info = await _info(self._source, lease)
+        if info is not None:
+            is_fresh = lease in self._renewed or info.left_s >= info.granted_s - MARGIN_S
+            ttl = info.granted_s if is_fresh else info.left_s + MARGIN_S
+            self._known[lease] = await self._counterpart(self.name_of(lease), ttl)
+
+    async def _counterpart(self, id: int, ttl: int) -> Counterpart:  # noqa: A002
+        while True:
+            began = time.monotonic()
+            try:
+                answer = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
+                return Counterpart(id, answer.TTL, began + answer.TTL)
+            except OutcomeUnknown:
+                continue
+            except Refused as refusal:
+                if _EXISTS not in refusal.text:
+                    raise
+            # This import made it, perhaps in an earlier run.
+            info = await _info(self._target, id)
+            if info is not None:
+                return Counterpart(id, info.granted_s, began + info.left_s)
+
+    async def _look(self, lease: int) -> None:
+        copy = self._known.get(lease)
+        if copy is None:
+            return
+        info = await _info(self._source, lease)
+        now = time.monotonic()
+        if info is None:
+            self._known.pop(lease, None)
+            self._renewed.discard(lease)
+            self._ended.append(Ended(copy.id, await self._source.newest()))
+            return
+        if copy.ends_at < now + info.left_s + 1:
+            answer = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=copy.id))
+            if answer.TTL <= 0:
+                self._known.pop(lease, None)
+                self._lost.add(lease)
+                return
+            copy.ends_at = now + answer.TTL
+            copy.is_short = copy.granted_s < info.left_s
+        pause_s = min(info.left_s, copy.ends_at - now) / 3
+        copy.look_at = now + min(max(pause_s, LEAST_PAUSE_S), MOST_PAUSE_S)
+
+    # --- by the conductor ---------------------------------------------------------------------------------------------
+
+    async def find_lost(self) -> None:
+        """A write named a lease that the target does not have."""
+
+        async def look(lease: int) -> None:
+            copy = self._known.get(lease)
+            if copy is not None and await _info(self._target, copy.id) is None:
+                self._known.pop(lease, None)  # several writes may find it out at once
+                self._lost.add(lease)
+                await self._grant(lease)
+
+        await _each(list(self._known), look)
+
+    async def settle(self, position: int) -> set[bytes]:
+        """Replace short counterparts, and revoke those of ended leases. `position`: all changes of the source up to
+        this revision are applied. Returns the keys of the source that must be copied again."""
+        for lease, copy in list(self._known.items()):
+            if copy.is_short and not await self._is_shared(copy.id):
+                del self._known[lease]
+                self._renewed.add(lease)
+                await self._revoke(copy.id)
+                self._lost.add(lease)
+        again: set[bytes] = set()
+        while self._lost:
+            lease = self._lost.pop()
+            info = await _info(self._source, lease, keys=True)
+            if info is not None:
+                await self.adopt({lease})
+                again |= info.keys
+        for ended in [each for each in self._ended if each.revision <= position]:
+            self._ended.remove(ended)
+            info = await _info(self._target, ended.id, keys=True)
+            if info is not None and not info.keys and not info.has_others:
+                await self._revoke(ended.id)
+        return again
+
+    async def _is_shared(self, id: int) -> bool:  # noqa: A002
+        """Keys outside the prefix depend on it, perhaps those of another import."""
+        info = await _info(self._target, id, keys=True)
+        return info is not None and info.has_others
+
+    async def _revoke(self, id: int) -> None:  # noqa: A002
+        while True:
+            try:
+                await self._target.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=id))
+                return
+            except OutcomeUnknown:
+                continue
+            except NotFound:
+                return
+
+
+async def _each(leases: Iterable[int], do: Callable[[int], Awaitable[None]]) -> None:
+    limit = asyncio.Semaphore(AT_ONCE)
+
+    async def one(lease: int) -> None:
+        async with limit:
+            await do(lease)
+
+    async with asyncio.TaskGroup() as group:
+        for lease in leases:
+            group.create_task(one(lease))
+
+
+async def _ids(side: Side) -> set[int]:
+    try:
+        return {each.ID for each in (await side.call(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
+    except Refused as refusal:
+        # etcd before 3.3 has no such list, and a user with few permissions may not see it. Then the leases are found
+        # through the copied keys.
+        if refusal.code not in (Code.UNIMPLEMENTED, Code.PERMISSION_DENIED):
+            raise
+        return set()
+
+
+async def _info(side: Side, lease: int, *, keys: bool = False) -> Info | None:
+    """None if the lease has ended."""
+    try:
+        answer = await side.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys))
+    except NotFound:
+        return None
+    if answer.TTL < 0 or answer.grantedTTL <= 0:
+        return None
+    concerned = frozenset(key for key in answer.keys if key.startswith(side.prefix))
+    return Info(answer.TTL, answer.grantedTTL, concerned, len(concerned) < len(answer.keys))

@@ -1,0 +1,87 @@
+"""The beginning of an import: all that can be checked is checked, and then the journal is written."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftkv.display.escape import visible
+from raftkv.pb import rpc_pb2
+from raftkv.tools.migrate import checks
+from raftkv.tools.migrate.errors import ImportFailed
+from raftkv.tools.migrate.journal import State
+from raftkv.tools.migrate.progress import counted
+
+if TYPE_CHECKING:
+    from raftkv.tools.migrate.checks import Facts
+    from raftkv.tools.migrate.journal import Journal
+    from raftkv.tools.migrate.leases import Leases
+    from raftkv.tools.migrate.progress import Display
+    from raftkv.tools.migrate.side import Side
+
+
+async def begin(
+    source: Side, target: Side, journal: Journal, leases: Leases, display: Display, *, replaces: bool
+) -> Facts:
+    """Go on with an earlier import, or begin a new one. `replaces`: what the target holds may be deleted.
+
+    Returns what the source says of itself. Raises ImportFailed."""
+    of_source = await checks.facts(source)
+    of_target = await checks.facts(target)
+    await checks.refuse_same_cluster(source, target, of_source, of_target)
+    newest = await source.newest()
+    state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
+    await checks.check_target(target, target.prefix or b"a")
+    if state is not None:
+        await journal.begin(state)
+        leases.rename(state.leases)
+        await leases.resume(state.copied_to)
+        display.say("Going on with the import that was begun before.")
+        return of_source
+    held = await target.count()
+    if held and not replaces:
+        below = f"below {visible(target.prefix)}" if target.prefix else "already"
+        raise ImportFailed(
+            f"the target holds {counted(held, 'key')} {below}",
+            "Choose another place with --dest-prefix, or add --replace to delete these keys first",
+        )
+    if warning := checks.size_warning(of_source, of_target):
+        display.say(warning)
+    renamed = await leases.renamed()
+    await journal.begin(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
+    leases.rename(renamed)
+    if held:
+        await _clear(target, journal)
+    return of_source
+
+
+async def _earlier(
+    journal: Journal, of_source: Facts, source_prefix: bytes, newest: int, *, replaces: bool
+) -> State | None:
+    """What an earlier run left, if this one can go on with it."""
+    try:
+        state = await journal.read()
+        if state is None:
+            return None
+        if (state.source_id, state.source_prefix) == (of_source.cluster_id, source_prefix):
+            if state.revision <= newest:
+                return state
+            why = f"its source was at revision {state.revision:,}, and this one is at {newest:,}"
+        else:
+            keys = f"the keys below {visible(state.source_prefix)}" if state.source_prefix else "all keys"
+            why = f"it copies {keys} of the cluster {state.source_id:x}"
+    except ValueError as error:
+        why = f"its journal cannot be read: {error}"
+    if replaces:
+        return None
+    raise ImportFailed(
+        f"another import into the target is not complete: {why}", "Add --replace to delete it and to begin anew"
+    )
+
+
+async def _clear(target: Side, journal: Journal) -> None:
+    """Delete all keys but the journal."""
+    first, last = target.interval()
+    ranges = [(first, journal.key), (journal.key + b"\0", last)]
+    requests = [rpc_pb2.DeleteRangeRequest(key=start, range_end=end) for start, end in ranges]
+    operations = [rpc_pb2.RequestOp(request_delete_range=each) for each in requests]
+    await journal.write(rpc_pb2.TxnRequest(success=operations))

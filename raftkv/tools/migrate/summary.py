@@ -1,0 +1,88 @@
+"""What an import says at its end: what was carried over, what was not, and what to do next."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from raftkv.display.escape import visible
+from raftkv.tools.migrate.errors import EXIT_STILL_WRITTEN
+from raftkv.tools.migrate.progress import counted
+
+if TYPE_CHECKING:
+    from raftkv.tools.migrate.migration import Result
+    from raftkv.tools.migrate.side import Side
+
+
+def exit_code(result: Result) -> int:
+    return EXIT_STILL_WRITTEN if result.late_keys else 0
+
+
+def as_json(result: Result) -> dict[str, Any]:
+    accounts = result.accounts
+    return {
+        "phase": "end",
+        "equal": True,
+        "complete": not result.late_keys,
+        "keys": result.keys,
+        "leases": result.leases,
+        "source_revision": result.moment.source,
+        "target_revision": result.moment.target,
+        "late_puts": result.late_keys,  # programs read it by this name
+        "new_users": list(result.new_users or ()),
+        "source_users": None if accounts is None else list(accounts.users),
+        "source_roles": None if accounts is None else list(accounts.roles),
+    }
+
+
+def lines(result: Result, source: Side, target: Side) -> Iterator[str]:
+    revision = f"revision {result.moment.source:,}"
+    held = f"{counted(result.keys, 'key')}, {counted(result.leases, 'lease')}"
+    yield f"Source and target are equal at {revision} of the source: {held}."
+    yield "All keys, values and leases were compared."
+    yield ""
+    if result.late_keys:
+        yield f"NOT COMPLETE: clients still write to the source. {counted(result.late_keys, 'key')} changed after that."
+        yield "Stop these clients, then run the same command again: it goes on from here."
+        yield f"If the copy was all you wanted, end the import with: raftkv del {_shown(target.reserved)}"
+        return
+    yield "Not carried over:"
+    yield "- History: the target has the newest value of each key. Versions of keys begin again at 1."
+    yield f"- Revisions: the source was at {result.moment.source:,}, the target is at {result.moment.target:,}."
+    yield from _about_revisions(result)
+    yield from _about_users(result)
+    yield ""
+    yield "Next:"
+    yield f"  export ETCDCTL_ENDPOINTS={shlex.quote(','.join(target.client.endpoints))}"
+    yield "  raftkv endpoint health"
+    yield "Then start your clients with these endpoints, and stop the members of the source when all have moved."
+
+
+def _about_revisions(result: Result) -> Iterator[str]:
+    if result.moment.target <= result.moment.source:
+        yield "  Clients that remember a revision, such as controllers of Kubernetes, must be restarted."
+
+
+def _about_users(result: Result) -> Iterator[str]:
+    accounts = result.accounts
+    if accounts is None:
+        yield "- Users and roles: the user of --from-user may not see them."
+        return
+    if not accounts.users and not accounts.roles:
+        return
+    if result.new_users is None:
+        yield f"- {accounts.text}. Create them with `raftkv role add` and `raftkv user add`."
+        return
+    if not result.new_users:
+        yield "- Users: the target has all of these names already, and they were not changed."
+        return
+    yield "- Passwords: nothing can read them. Set new ones, and turn on authentication:"
+    for user in result.new_users:
+        yield f"    raftkv user passwd {_shown(user.encode())}"
+    if accounts.has_auth:
+        yield "    raftkv auth enable"
+
+
+def _shown(word: bytes) -> str:
+    return shlex.quote(visible(word))

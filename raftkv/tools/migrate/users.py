@@ -1,0 +1,77 @@
+"""Users and roles. No API gives their passwords."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.client import Refused
+from raftkv.tools.migrate.progress import counted
+
+if TYPE_CHECKING:
+    from raftkv.tools.migrate.side import Side
+
+
+ROOT: Final = "root"
+
+
+class Accounts(NamedTuple):
+    users: tuple[str, ...]
+    roles: tuple[str, ...]
+    has_auth: bool
+    """Authentication is on."""
+
+    @property
+    def text(self) -> str:
+        return f"{counted(len(self.users), 'user')} and {counted(len(self.roles), 'role')}"
+
+
+async def accounts(side: Side) -> Accounts | None:
+    """None if the user may not see them."""
+    auth = side.client.auth
+    try:
+        users, roles = await auth.users(), await auth.roles()
+    except Refused:
+        return None
+    try:
+        return Accounts(users, roles, await auth.is_enabled())
+    except Refused:  # etcd before 3.5 does not say
+        return Accounts(users, roles, False)
+
+
+class Names(NamedTuple):
+    roles: tuple[str, ...]
+    users: tuple[str, ...]
+
+
+async def missing(source: Side, target: Side, begun: Names) -> Names:
+    """Those that the target does not have, and those that an interrupted import has begun to create."""
+    old, new = source.client.auth, target.client.auth
+    known_roles = set(await new.roles()) - set(begun.roles)
+    known_users = set(await new.users()) - set(begun.users)
+    return Names(
+        tuple(role for role in await old.roles() if role not in known_roles),
+        tuple(user for user in await old.users() if user not in known_users),
+    )
+
+
+async def carry(source: Side, target: Side, names: Names) -> None:
+    """Create these, as far as they do not exist. The users have random passwords, which nothing keeps: a user that is
+    created without one could never get one. Raises EtcdError."""
+    old, new = source.client.auth, target.client.auth
+    known_roles, known_users = set(await new.roles()), set(await new.users())
+    for role in names.roles:
+        if role not in known_roles:
+            await new.add_role(role)
+        if role == ROOT:  # it may do everything, and no permission can be added
+            continue
+        for each in await old.permissions_of(role):
+            if each.range_end:
+                await new.grant_permission(role, each.access, start=each.key, end=each.range_end)
+            else:
+                await new.grant_permission(role, each.access, each.key)
+    for user in names.users:
+        if user not in known_users:
+            await new.add_user(user, secrets.token_urlsafe(32))
+        for role in await old.roles_of(user):
+            await new.grant_role(user, role)

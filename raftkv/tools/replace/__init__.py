@@ -1,0 +1,1 @@
+"""Replaces a lost member."""

@@ -1,0 +1,233 @@
+"""`snapshot save` from a running cluster: chooses a member that is current, and downloads its snapshot.
+
+A member is current if it has served a linearizable read. The snapshot is then requested over the same connection, so it
+has every write that was acknowledged before the command began.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, aclosing
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.cli.base.failures import described, remedy
+from raftkv.cli.target import HINT_UNAVAILABLE
+from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
+from raftkv.errors import StartError
+from raftkv.rpc.codes import Code
+from raftkv.state.etcdfiles.bbolt.writer import file_start
+
+if TYPE_CHECKING:
+    from raftkv.cli.target import Target
+    from raftkv.client import AsyncClient
+    from raftkv.config.urls import Url
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotWriter
+
+REQUEST_S: Final = 5.0
+"""How long a member has to confirm that it is current, without --command-timeout."""
+HEAD_START_S: Final = 1.0
+"""How long a member is preferred to those that are named after it."""
+
+_NEEDS_ROOT: Final = "With authentication on, only the user root can save a snapshot: --user root"
+_LEARNER: Final = (
+    "A learner cannot confirm that it is current: name a voting member, or add --allow-stale to save what it has"
+)
+_NO_QUORUM: Final = (
+    "Only a member that reaches a majority can confirm that it is current: name more members in --endpoints. If the "
+    "majority is lost, add --allow-stale to save what a member has"
+)
+_NO_LOGIN: Final = (
+    "A password login needs a voting member that reaches a majority. Use root's client certificate, or stop the member "
+    "and save with --data-dir"
+)
+
+
+class Saved(NamedTuple):
+    size_bytes: int
+    warning: str
+    """Empty if the member was current."""
+
+
+class _Source(NamedTuple):
+    """A member that responds."""
+
+    url: Url
+    client: AsyncClient
+    revision: int
+    why_stale: str
+    """Why it could not confirm that it is current; empty if it has."""
+
+
+class OnlineSave:
+    """One run of the command."""
+
+    def __init__(
+        self,
+        targets: Sequence[Target],
+        open_writer: Callable[[], SnapshotWriter],
+        progress: Progress | None,
+        *,
+        own_format: bool,
+        allow_stale: bool,
+        timeout_s: float | None,
+    ) -> None:
+        """`open_writer` is called for each download. `timeout_s`: for everything; None: no limit."""
+        self._targets = targets
+        self._open_writer = open_writer
+        self._progress = progress
+        self._own_format = own_format
+        self._allow_stale = allow_stale
+        self._timeout_s = timeout_s
+        self._failures: dict[Url, EtcdError] = {}
+        self._downloading: Url | None = None
+        self._clients = AsyncExitStack()
+
+    async def run(self) -> Saved:
+        """Raises StartError, DamagedError, OSError; no file is left then."""
+        limit = asyncio.timeout(self._timeout_s)
+        try:
+            async with self._clients, limit, aclosing(self._sources()) as sources:
+                async for source in sources:
+                    size_bytes = await self._download(source)
+                    if size_bytes is not None:
+                        return Saved(size_bytes, _warning(source))
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            if self._downloading is not None:
+                raise StartError(
+                    f"the snapshot of {self._downloading.address} was not complete within --command-timeout",
+                    "Raise it, or leave it and ETCDCTL_COMMAND_TIMEOUT out: then a download has no time limit",
+                ) from None
+        raise self._error()
+
+    async def _sources(self) -> AsyncGenerator[_Source]:
+        """Best first. All members are asked at once, so that one that hangs does not use up the time of the others."""
+        checks = [asyncio.ensure_future(self._confirm(target)) for target in self._targets]
+        try:
+            while checks:
+                await asyncio.wait(checks[:1], timeout=min(HEAD_START_S, self._request_s / 4))
+                done, _ = await asyncio.wait(checks, return_when=asyncio.FIRST_COMPLETED)
+                first = min(done, key=checks.index)
+                checks.remove(first)
+                if (source := first.result()) is not None:
+                    yield source
+        finally:
+            for check in checks:
+                check.cancel()
+        if self._allow_stale:
+            stale = await asyncio.gather(*map(self._unconfirmed, self._targets))
+            for source in sorted(filter(None, stale), key=lambda each: -each.revision):
+                yield source
+
+    @property
+    def _request_s(self) -> float:
+        """For one read. A stale save may wait for three of them before its download."""
+        default_s = REQUEST_S + (self._targets[0].dial_timeout_s or 0.0)
+        if self._timeout_s is None:
+            return default_s
+        return min(default_s, self._timeout_s / 6) if self._allow_stale else self._timeout_s * 0.9
+
+    async def _confirm(self, target: Target) -> _Source | None:
+        try:
+            return await self._read(target, why_stale="")
+        except EtcdError as failure:
+            self._failures[target.url] = failure
+            return None
+
+    async def _unconfirmed(self, target: Target) -> _Source | None:
+        """The member with whatever it has, if it lacks a majority or is a learner."""
+        why = self._failures[target.url]
+        if not (isinstance(why, Unavailable) or _is_of_learner(why)):
+            return None
+        # A login needs a majority too, but authentication may be off, or a certificate may do.
+        for attempt in dict.fromkeys((target, target._replace(credentials=None))):
+            try:
+                return await self._read(attempt, why_stale=described(why))
+            except EtcdError as failure:
+                if target.credentials is None:
+                    self._failures[target.url] = failure
+        return None
+
+    async def _read(self, target: Target, why_stale: str) -> _Source:
+        """Raises EtcdError."""
+        client = await self._clients.enter_async_context(target.client(self._request_s))
+        found = await client.range(b"\0", count_only=True, serializable=bool(why_stale))
+        return _Source(target.url, client, found.header.revision, why_stale)
+
+    async def _download(self, source: _Source) -> int | None:
+        """The size of the store. None: it failed, and another member may be tried."""
+        self._downloading = source.url
+        writer = self._open_writer()
+        try:
+            async with aclosing(source.client.maintenance.snapshot_chunks(own_format=self._own_format)) as chunks:
+                async for chunk in chunks:
+                    if not (self._own_format or writer.written_bytes or _may_be_of_etcd(chunk.blob)):
+                        raise Refused(
+                            "this member runs an earlier release, which cannot make a snapshot in etcd's format; "
+                            "update it, or save the snapshot without --format=etcd"
+                        )
+                    writer.write(chunk.blob)
+                    if self._progress is not None:
+                        self._progress(writer.written_bytes, writer.written_bytes + chunk.remaining_bytes)
+            return writer.finish()
+        except EtcdError as failure:
+            if writer.is_stream and writer.written_bytes:
+                raise StartError(
+                    f"the snapshot of {source.url.address} broke off: {described(failure)}",
+                    "What was written is incomplete: discard it, and run the command again",
+                ) from failure
+            self._failures[source.url] = failure
+            self._downloading = None
+            return None
+        finally:
+            writer.discard()
+
+    def _error(self) -> StartError:
+        silent = Unavailable("no response within --command-timeout", Code.DEADLINE_EXCEEDED)
+        failures = {each.url: self._failures.get(each.url, silent) for each in self._targets}
+        reasons = "; ".join(f"from {url.address}: {described(why)}" for url, why in failures.items())
+        return StartError(f"cannot save a snapshot {reasons}", self._hint(failures.values()))
+
+    def _hint(self, failures: Iterable[EtcdError]) -> str:
+        """For the members that respond, if there are any."""
+        hints = [self._hint_for(each) for each in failures]
+        return next((each for each in hints if each != HINT_UNAVAILABLE), HINT_UNAVAILABLE)
+
+    def _hint_for(self, failure: EtcdError) -> str:
+        if isinstance(failure, PermissionDenied) or failure.text.startswith("auth: "):  # etcd's code for it is UNKNOWN
+            return _NEEDS_ROOT
+        if _is_of_learner(failure) or _lacks_quorum(failure):
+            if not self._allow_stale:
+                return _LEARNER if _is_of_learner(failure) else _NO_QUORUM
+            if self._targets[0].credentials is not None:
+                return _NO_LOGIN
+        if "TLS:" in failure.text:
+            return remedy(failure.text) or HINT_UNAVAILABLE
+        return HINT_UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)
+
+
+def _may_be_of_etcd(first_chunk: bytes) -> bool:
+    """An earlier release does not know that it was asked for another format than its own."""
+    return not first_chunk or first_chunk.startswith(file_start())
+
+
+def _is_of_learner(failure: EtcdError) -> bool:
+    return failure.text.endswith("not supported for learner")
+
+
+def _lacks_quorum(failure: EtcdError) -> bool:
+    """A member that has not noticed yet that it is cut off lets the read time out."""
+    return failure.code is Code.DEADLINE_EXCEEDED or (
+        isinstance(failure, Unavailable) and failure.text.startswith("etcdserver: ")
+    )
+
+
+def _warning(source: _Source) -> str:
+    if not source.why_stale:
+        return ""
+    return (
+        f"warning: the snapshot may lack acknowledged writes: {source.url.address} was at revision {source.revision}, "
+        f"and could not confirm that it is current ({source.why_stale})"
+    )

@@ -1,0 +1,159 @@
+"""Restores from etcd's own files: a snapshot, a copy of its database, or the data directory of a stopped member.
+
+The database becomes a store of raftkv. From a data directory, the entries that only the log has are applied to it then.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
+
+from google.protobuf.message import DecodeError
+
+from raftkv.config import StartError
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.auth import AuthStore
+from raftkv.state.etcdfiles.bbolt.reader import is_bbolt
+from raftkv.state.etcdfiles.conversion import convert
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.directory import EtcdDirectory, lock_database
+from raftkv.state.etcdfiles.recognition import DATABASE, is_etcd_directory
+from raftkv.state.lease import Lessor
+from raftkv.state.mvcc import Store
+from raftkv.steps import run_to_end
+from raftkv.storage.backend import Backend, DamagedError, Meta, install
+from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES
+from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.snapshot.info import claim_store
+from raftkv.storage.backend.snapshot.snapshot_file import DIGEST_BYTES, SnapshotFile, is_with_digest, verify_snapshot
+from raftkv.system.paths import is_directory
+from raftkv.tools.snapshot.etcd_entries import apply_entries
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress
+
+_CONVERTED_NAME: Final = "etcd.tmp"
+_ROOM_BYTES: Final = 1 << 20
+"""For the few pages that the last changes copy."""
+_POSITION: Final = (1, 1)
+"""Where the log of the new cluster begins."""
+
+
+class Replayed(NamedTuple):
+    """What came from the log."""
+
+    entries: int
+    left_out: int
+    """At the end of the log; it is not known whether they are committed."""
+
+
+class EtcdSource:
+    """Checked files of etcd, open. Close it, or use it in a `with`."""
+
+    def __init__(self, database: EtcdDatabase, directory: EtcdDirectory | None = None) -> None:
+        self._database = database
+        self._directory = directory
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        (self._directory or self._database).close()
+
+    def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> Replayed | None:
+        """Replaces the store in `store_dir`. None: there is no log. Raises DamagedError, NoSpaceError, OSError."""
+        path = store_dir / _CONVERTED_NAME
+        convert(self._database, path, progress)
+        claim_store(path, member_id)
+        install(store_dir, path)
+        backend = Backend.open(store_dir)
+        try:
+            replayed = None if self._directory is None else _replay(self._directory, backend, progress)
+            _forget_position(backend)
+        finally:
+            backend.close()
+        return replayed
+
+
+def is_of_etcd(path: Path) -> bool:
+    """Whether etcd has written this file or directory. Raises OSError."""
+    if is_directory(path):
+        with suppress(FileNotFoundError, NotADirectoryError):
+            os.stat(path / DATABASE)  # raises if this user may not know
+        return is_etcd_directory(path)
+    with path.open("rb") as file:
+        return is_bbolt(file.read(2 * MAX_PAGE_BYTES))
+
+
+def open_etcd_source(
+    path: Path, wal_dir: Path | None, *, skip_hash_check: bool, progress: Progress | None
+) -> EtcdSource:
+    """Verifies what can be verified before anything is written. Raises StartError, DamagedError, LockedError,
+    OSError."""
+    if is_directory(path):
+        directory = EtcdDirectory(path, wal_dir)
+        return EtcdSource(directory.database, directory)
+    with ExitStack() as stack:
+        database = stack.enter_context(open_database(path))
+        if not skip_hash_check and not verify_database(path, progress):
+            raise StartError(
+                f"{path} has no checksum at its end, so `snapshot save` did not write it, or it is incomplete",
+                "If it is the database of a stopped member, name its data directory instead, and what only its log has "
+                "is restored too; or add --skip-hash-check",
+            )
+        stack.pop_all()
+    return EtcdSource(database)
+
+
+def open_database(path: Path) -> EtcdDatabase:
+    """Raises DamagedError, LockedError if a running etcd uses it, OSError."""
+    in_use = f"{path}: a running etcd uses this file; take a snapshot of it instead: etcdctl snapshot save"
+    os.close(lock_database(path, in_use))
+    return EtcdDatabase(path)
+
+
+def verify_database(path: Path, progress: Progress | None) -> bool:
+    """Compares the checksum at the end. False: there is none. Raises DamagedError, OSError."""
+    size = path.stat().st_size
+    if not is_with_digest(size):
+        return False
+    with path.open("rb") as file:
+        file.seek(-DIGEST_BYTES, os.SEEK_END)
+        verify_snapshot(SnapshotFile(path, size - DIGEST_BYTES, file.read()), progress)
+    return True
+
+
+def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | None) -> Replayed:
+    first, last = directory.applied + 1, directory.last
+    total = last + 1 - first
+
+    def report(index: int) -> None:
+        if progress is not None:  # it counts bytes, and the bar goes once more from its beginning to its end
+            size_bytes = directory.database.size_bytes
+            progress(size_bytes * (index + 1 - first) // total, size_bytes)
+
+    try:
+        apply_entries(backend, directory.log.entries(first, last), report)
+    except (DecodeError, MalformedEntry) as error:
+        found = f"its log has an entry that cannot be read: {error}"
+        raise DamagedError(directory.database.path, found, "take a snapshot from a running member instead") from error
+    return Replayed(total, directory.left_out)
+
+
+def _forget_position(backend: Backend) -> None:
+    """The log of etcd ends here. What counts from now on is the content.
+
+    Members that are restored from different directories of one cluster have the same state hash if they have the same
+    keys, however much of it came from the log.
+    """
+    store = Store(backend.tables)
+    for part in (store, Lessor(backend.tables), AuthStore(backend.tables)):
+        part.load(backend.read())  # what would prevent a start must be found now
+    hashed = run_to_end(store.hash_kv(backend.read, 0))
+    backend.reserve(_ROOM_BYTES)
+    txn, meta = backend.begin_write(), backend.tables.meta
+    txn.put(Meta.STATE_HASH, pack_u64(hashed.hash), db=meta)
+    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION), db=meta)
+    backend.commit()

@@ -1,0 +1,320 @@
+"""Makes a member of a new cluster from a snapshot, or from the files of an etcd (from_etcd.py).
+
+The store keeps its keys, revisions, leases, alarms and users. Its identity is new: the members are those of
+--initial-cluster, all voters, with the ids that a new cluster with the same settings has, and the log is empty. Every
+member of the new cluster is restored from the same snapshot, with the same settings except for its name.
+
+A directory that is not empty is rejected; lost+found does not count. No unfinished restore can be started, because of
+this order:
+
+    1  an empty store with the mark that it had a log      from now on a start is refused
+    2  the copy, verified and with its new identity        replaces the empty store
+    3  the log                                             the member exists
+
+After a failure everything that was made is removed. After a crash the directory must be removed by hand.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.config import StartError
+from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.raft.codec import encode_conf_state
+from raftkv.server.bootstrap.data_dir import GENESIS, DirectoryLock, Ids, write_founding
+from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.state.apply import Response
+from raftkv.state.apply.state_hash import NO_EVENTS, mix
+from raftkv.state.mvcc import Store
+from raftkv.storage.backend import (
+    Backend,
+    DamagedError,
+    Expected,
+    Meta,
+    ReceivedStore,
+    forget_commits,
+    install,
+    store_facts,
+)
+from raftkv.storage.backend.durability.datadir import make_directory
+from raftkv.storage.backend.schema import pack_u64, unpack_u64
+from raftkv.storage.backend.snapshot.saved_store import check_by_reading
+from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_pieces
+from raftkv.storage.wal import Wal
+from raftkv.system.paths import contents, exists, is_directory, sync_directory
+from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_etcd_source
+from raftkv.tools.snapshot.ownership import give_to_owner_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from raftkv.config import Config
+    from raftkv.server.bootstrap.initial_cluster import Founding
+    from raftkv.state.membership import Member
+    from raftkv.storage.backend import StoreFacts, WriteTxn
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
+    from raftkv.tools.snapshot.from_etcd import Replayed
+
+_log = logging.getLogger(__name__)
+
+MAX_REVISION: Final = (1 << 63) - 1
+_SCRATCH_PREFIX: Final = "raftkv-restore-"
+"""Of the directory in which `backup restore` builds the snapshot that it then restores."""
+_ROOM_BYTES: Final = 1 << 20
+"""For the pages that writing the new identity copies: a few in each table."""
+
+
+class Restored(NamedTuple):
+    """The new member."""
+
+    member_id: int
+    cluster_id: int
+    members: tuple[Member, ...]
+    revision: int
+    compacted_revision: int
+    """-1: never compacted."""
+    same_cluster: bool
+    """The snapshot comes from a cluster with the same id: same URLs and token."""
+    replayed: Replayed | None = None
+    """From the log of an etcd; None without one."""
+
+
+def restore(
+    config: Config,
+    path: Path,
+    *,
+    etcd_wal_dir: Path | None = None,
+    skip_hash_check: bool = False,
+    bump: int = 0,
+    progress: Progress | None = None,
+) -> Restored:
+    """Make the member that `config` describes, in its data directory, from `path`: a snapshot of raftkv or etcd, or the
+    data directory of a stopped etcd, whose log may be in `etcd_wal_dir`.
+
+    `bump`: how much to add to the newest revision, which then counts as compacted; 0: leave both as they are.
+    Raises StartError, DamagedError, NoSpaceError, WalError, OSError; nothing is left behind then.
+    """
+    check_new(config)
+    if not is_of_etcd(path):
+        saved = _open_saved(path, skip_hash_check)
+
+        def fill(store_dir: Path, founding: Founding) -> _Filled:
+            facts = copy_store(saved, store_dir, founding.member_id, verify=not skip_hash_check, progress=progress)
+            return _Filled(same_cluster=facts.cluster_id == founding.cluster_id)
+
+        return _restore(config, fill, bump)
+    with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check, progress=progress) as source:
+
+        def fill_from_etcd(store_dir: Path, founding: Founding) -> _Filled:
+            return _Filled(replayed=source.fill(store_dir, founding.member_id, progress))
+
+        return _restore(config, fill_from_etcd, bump)
+
+
+class _Filled(NamedTuple):
+    """What the store was filled from."""
+
+    same_cluster: bool = False
+    replayed: Replayed | None = None
+
+
+def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
+    if is_directory(path):
+        raise StartError(
+            f"{path} is a directory, and not one of etcd",
+            "Name a snapshot. Of a stopped member of raftkv: raftkv snapshot save FILE --data-dir=DIR",
+        )
+    saved = open_snapshot(path)
+    if saved.digest is None and not skip_hash_check:
+        raise StartError(
+            f"{path} has no checksum at its end, so `snapshot save` did not write it, or it is incomplete",
+            "If it is a copy of the data file of a stopped member, add --skip-hash-check",
+        )
+    if saved.digest is None or skip_hash_check:
+        check_by_reading(path)
+    return saved
+
+
+def _restore(config: Config, fill: Callable[[Path, Founding], _Filled], bump: int) -> Restored:
+    """`fill` replaces the empty store in a directory."""
+    directory = _Directory(config)
+    try:
+        directory.claim()
+        founding = found_cluster(config)
+        filled = fill(directory.store_dir, founding)
+        revision, compacted = own_store(directory.store_dir, founding, bump)
+        ids = Ids(founding.member_id, founding.cluster_id, secrets.randbits(64) or 1)
+        directory.make_wal_dir()
+        # From now on the member exists.
+        Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
+        directory.give_to_owner()
+    except BaseException:
+        directory.take_back()
+        raise
+    directory.release()
+    return Restored(founding.member_id, founding.cluster_id, founding.members, revision, compacted, *filled)
+
+
+def check_new(config: Config) -> None:
+    """Raises StartError if no new member can be made of these settings."""
+    verify_bootstrap(config)
+    data_dir = config.data_dir
+    if exists(data_dir) and (not is_directory(data_dir) or any(_is_data(config, path) for path in contents(data_dir))):
+        raise StartError(
+            f"{data_dir} is not an empty directory, and a restore never overwrites data",
+            "Give a new directory with --data-dir, or remove this one if it is left over from an interrupted restore",
+        )
+    _check_new_log(config.wal_dir)
+
+
+def _is_data(config: Config, path: Path) -> bool:
+    """Whether this entry of the data directory prevents a restore."""
+    return path != config.wal_dir and not path.name.startswith(_SCRATCH_PREFIX)
+
+
+def _check_new_log(wal_dir: Path) -> None:
+    if exists(wal_dir) and (not is_directory(wal_dir) or contents(wal_dir)):
+        raise StartError(
+            f"{wal_dir} is not an empty directory, and a restore never overwrites a log",
+            "Give a new or empty directory with --wal-dir",
+        )
+
+
+class _Directory:
+    """The directories that this restore makes."""
+
+    def __init__(self, config: Config) -> None:
+        self._data_dir = config.data_dir
+        self._wal_dir = config.wal_dir
+        self._member_dir = config.data_dir / "member"
+        self.store_dir = self._member_dir / "snap"
+        self._made: list[Path] = []
+        """Removed again after a failure; in the order in which they were made."""
+        self._above_wal: list[Path] = []
+        """New directories above that of the log. They stay after a failure: others may use them by then."""
+        self._uses_existing_wal_dir = False
+        """It was empty, so all that it has now is from this restore."""
+        self._lock: DirectoryLock | None = None
+
+    def claim(self) -> None:
+        """From now on no member can start in the directory, and no other restore can begin."""
+        if not exists(self._data_dir):
+            make_directory(self._data_dir)
+            self._made.append(self._data_dir)
+        self._make(self._member_dir)
+        self._lock = DirectoryLock(self._member_dir)
+        backend = Backend.open(self.store_dir)
+        try:
+            backend.begin_write().put(Meta.LOG_CREATED, b"\x01", db=backend.tables.meta)
+            backend.commit()
+        finally:
+            backend.close()  # durable
+
+    def make_wal_dir(self) -> None:
+        if exists(self._wal_dir):  # such as a mount point
+            _check_new_log(self._wal_dir)  # again: another process may have used it meanwhile
+            self._uses_existing_wal_dir = True
+            return
+        self._above_wal = [path for path in self._wal_dir.parents if not exists(path)]
+        make_directory(self._wal_dir.parent)
+        self._make(self._wal_dir)
+
+    def _make(self, directory: Path) -> None:
+        """Fails if the directory exists: another process has made it meanwhile."""
+        directory.mkdir(mode=0o700)
+        self._made.append(directory)
+        sync_directory(directory.parent)
+
+    def give_to_owner(self) -> None:
+        """An empty data directory may exist already, for the user that the member runs as."""
+        inside = [path for each in self._made for path in each.rglob("*")]
+        give_to_owner_of(self._data_dir, [*self._above_wal, *self._made, *inside, *self._loose_log_files()])
+
+    def _loose_log_files(self) -> list[Path]:
+        """Those outside the directories that this restore has made."""
+        return contents(self._wal_dir) if self._uses_existing_wal_dir else []
+
+    def release(self) -> None:
+        if self._lock is not None:
+            self._lock.release()
+            self._lock = None
+
+    def take_back(self) -> None:
+        """Remove what this restore has made, and nothing else."""
+        with suppress(OSError):
+            for path in self._loose_log_files():
+                path.unlink()
+        for directory in reversed(self._made):
+            shutil.rmtree(directory, ignore_errors=True)
+        self.release()
+
+
+def copy_store(
+    saved: SnapshotFile, store_dir: Path, member_id: int, *, verify: bool = True, progress: Progress | None = None
+) -> StoreFacts:
+    """Replace the empty store by the snapshot, which gets this member id. Returns the identity and position that the
+    snapshot had."""
+    received = ReceivedStore(store_dir, saved.size_bytes)
+    try:
+        for piece in store_pieces(saved, verify=verify, progress=progress):
+            received.write(received.received_bytes, piece)
+        facts = store_facts(saved.path)
+        if facts.cluster_id is None or facts.conf_state is None:
+            raise DamagedError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
+        expect = Expected(facts.consistent_index, facts.term, facts.cluster_id, facts.conf_state, member_id)
+        received.finish(expect)
+    except BaseException:
+        received.discard()
+        raise
+    install(store_dir, received.path)
+    return facts
+
+
+def own_store(store_dir: Path, founding: Founding, bump: int) -> tuple[int, int]:
+    """Give the store its new identity, durably; (current revision, compact revision)."""
+    backend = Backend.open(store_dir)
+    try:
+        store = Store(backend.tables)
+        store.load(backend.read())
+        _check_bump(store, bump)
+        backend.reserve(_ROOM_BYTES)
+        txn = backend.begin_write()
+        if bump:
+            store.current_revision += bump
+            store.schedule_compaction(txn, store.current_revision)
+        _replace_members(txn, backend, founding, store.current_revision)
+        backend.commit()
+    finally:
+        backend.close()
+    forget_commits(store_dir)
+    return store.current_revision, store.compacted_revision
+
+
+def _check_bump(store: Store, bump: int) -> None:
+    if store.current_revision + bump > MAX_REVISION:
+        raise StartError(
+            f"the snapshot is at revision {store.current_revision}, and --bump-revision={bump} would exceed the "
+            f"largest possible one, {MAX_REVISION}",
+            "A few times the number of writes since the snapshot is enough",
+        )
+
+
+def _replace_members(txn: WriteTxn, backend: Backend, founding: Founding, revision: int) -> None:
+    """Write the new members, as of the beginning of an empty log (see GENESIS)."""
+    tables = backend.tables
+    for table in (tables.members, tables.members_removed):
+        txn.drop(table, delete=False)
+    old_index = txn.get(Meta.CONSISTENT_INDEX, bytes(16), tables.meta)
+    old_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), tables.meta))
+    conf_state = encode_conf_state(write_founding(txn, tables, founding, GENESIS))
+    # Not zero as in a new cluster: members that were restored from different snapshots must detect the difference.
+    results = (Response(revision, old_index + conf_state),)
+    state_hash = mix(old_hash, GENESIS.index, GENESIS.term, revision, NO_EVENTS, results)
+    txn.put(Meta.STATE_HASH, pack_u64(state_hash), db=tables.meta)
+    # The log is made next. Until then a start must be refused.
+    txn.put(Meta.LOG_CREATED, b"\x01", db=tables.meta)

@@ -1,0 +1,265 @@
+"""Saves the snapshot of a stopped member, and shows what a snapshot contains.
+
+The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
+the last checkpoint is only in the log. An existing snapshot file is replaced only when the new one is complete.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.config import StartError, load
+from raftkv.raft import EntryType
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
+from raftkv.state.etcdfiles.conversion import convert
+from raftkv.state.etcdfiles.snapshot import (
+    ETCD_FORMAT,
+    RAFTKV_FORMAT,
+    SnapshotProcess,
+)
+from raftkv.state.etcdfiles.snapshot_pipe import ArrivingSnapshot
+from raftkv.state.mvcc import Store
+from raftkv.steps import run_to_end
+from raftkv.storage.backend import BackendError, Meta
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
+from raftkv.storage.backend.snapshot.snapshot_file import PIECE_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
+from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
+from raftkv.tools.snapshot.ownership import keeping_owner
+from raftkv.tools.snapshot.replay import apply_offline
+
+if TYPE_CHECKING:
+    from raftkv.config import Config
+    from raftkv.server.bootstrap.data_dir import Booted
+    from raftkv.state.mvcc.hashkv import HashResult
+    from raftkv.storage.backend import Backend, HotCopy
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
+    from raftkv.storage.encryption import Recipients
+
+_APPLY_BYTES: Final = 4 << 20
+"""Size of the entries that are applied at once."""
+
+
+# --- of a stopped member ----------------------------------------------------------------------------------------------
+
+
+class SavedOffline(NamedTuple):
+    size_bytes: int
+    applied: int
+    """Index of the last entry that is applied in the snapshot."""
+    replayed: int
+    """Entries that were only in the log before. They are applied in the snapshot now, and in the member's store."""
+    left_out: int
+    """Entries at the end of the log that may not be committed, and are not in the snapshot."""
+    last_term: int = 0
+    """Of the last entry in the log; 0 for the only voter. Of several members that are left, the one with the highest
+    term has every acknowledged write that any of them has, and of several with that term the one with most entries."""
+
+
+def save_offline(
+    data_dir: Path,
+    wal_dir: Path | None,
+    path: Path | int,
+    progress: Progress | None = None,
+    *,
+    format_: str = RAFTKV_FORMAT,
+    recipients: Recipients = (),
+) -> SavedOffline:
+    """Save the store of a stopped member, with all entries of its log that are known to be committed.
+
+    `path` may be a file descriptor. Raises StartError if the member could not start either, DamagedError,
+    NoSpaceError, OSError.
+    """
+    flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
+    config = load(flags, {})
+    refuse_etcd_data(config.data_dir, config.wal_dir)
+    if not config.has_data():  # `boot` would make a new member
+        raise StartError(
+            f"there is no log in {config.wal_dir}, so there is no member to take a snapshot of",
+            "Check --data-dir, and --wal-dir if the member is started with one",
+        )
+    with keeping_owner(config.data_dir / "member" / "snap", config.wal_dir):
+        return _save_offline(config, path, progress, format_, recipients)
+
+
+def _save_offline(
+    config: Config, path: Path | int, progress: Progress | None, format_: str, recipients: Recipients
+) -> SavedOffline:
+    booted = boot(config)
+    try:
+        before = booted.applier.index
+        last = _last_committed(booted)
+        _apply_up_to(booted, last)
+        size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
+        end = booted.storage.last_index()
+        is_alone = booted.applier.conf_state.voters == (booted.member_id,)
+        return SavedOffline(size_bytes, last, last - before, end - last, 0 if is_alone else booted.storage.term(end))
+    except BaseException:
+        booted.backend.abort()  # Ctrl-C may come in the middle of an entry, and closing would commit that half
+        raise
+    finally:
+        booted.close()
+
+
+def _last_committed(booted: Booted) -> int:
+    """The last entry that is known to be committed.
+
+    The commit index on disk may be older than acknowledged writes. While this member is the only voter, every entry in
+    its log is committed, up to the first membership change. The store may not know that change yet.
+    """
+    commit, last = booted.storage.initial_state()[0].commit, booted.storage.last_index()
+    if booted.conf_state.voters != (booted.member_id,) or booted.conf_state.voters_outgoing:
+        return commit
+    alone = booted.applier.index
+    while alone < last:
+        for entry in booted.storage.entries(alone + 1, last + 1, _APPLY_BYTES):
+            alone = entry.index
+            if entry.type is EntryType.CONF_CHANGE:
+                return max(commit, alone)
+    return max(commit, alone)
+
+
+def _apply_up_to(booted: Booted, last: int) -> None:
+    applier, backend = booted.applier, booted.backend
+    while applier.index < last:
+        apply_offline(applier, backend, booted.storage.entries(applier.index + 1, last + 1, _APPLY_BYTES))
+    backend.commit()
+
+
+def save_store(
+    backend: Backend,
+    path: Path | int,
+    progress: Progress | None = None,
+    *,
+    format_: str = RAFTKV_FORMAT,
+    recipients: Recipients = (),
+) -> int:
+    """Write a snapshot of an open store; returns its size."""
+    writer = SnapshotWriter(path, recipients)
+    copy = backend.begin_copy()
+    try:
+        write = _convert if format_ == ETCD_FORMAT else _copy_as_it_is
+        write(copy, writer, progress)
+        return writer.finish()
+    finally:
+        copy.close()
+        writer.discard()
+
+
+def _copy_as_it_is(copy: HotCopy, writer: SnapshotWriter, progress: Progress | None) -> None:
+    while piece := copy.read(writer.written_bytes, PIECE_BYTES):
+        writer.write(piece)
+        if progress is not None:
+            progress(writer.written_bytes, copy.size_bytes)
+    writer.write_digest()
+
+
+def _convert(copy: HotCopy, writer: SnapshotWriter, progress: Progress | None) -> None:
+    """To etcd's format."""
+    process = SnapshotProcess(copy)
+    arriving = ArrivingSnapshot()
+    try:
+        while piece := os.read(process.fd, PIECE_BYTES):
+            writer.write(arriving.add(piece))
+            if progress is not None and arriving.size_bytes > 0:
+                progress(writer.written_bytes, arriving.size_bytes)
+    except BaseException:
+        process.kill()
+        with suppress(BackendError, OSError):
+            process.finish()
+        raise
+    process.finish()
+    writer.write(arriving.digest())
+
+
+# --- the content of a snapshot ----------------------------------------------------------------------------------------
+
+
+class SnapshotStatus(NamedTuple):
+    """What `snapshot status` prints, and more."""
+
+    hash: int
+    """Of the content, see `SavedStore.crc`."""
+    revision: int
+    compacted_revision: int
+    """-1: never compacted."""
+    total_keys: int
+    """Keys that exist at that revision."""
+    size_bytes: int
+    """Without the checksum at the end."""
+    version: str
+    """Of the storage format, like 3.6.0."""
+    verified: bool
+    """The checksum at the end matches; False: there is none."""
+
+
+def snapshot_status(path: Path, progress: Progress | None = None) -> SnapshotStatus:
+    """Verify a snapshot of raftkv or etcd, and read all of it. Raises DamagedError, SchemaError, OSError."""
+    if is_of_etcd(path):
+        return _status_of_etcd(path, progress)
+    saved = _verified(path, progress)
+    with SavedStore(path) as opened:
+        txn, tables = opened.txn, opened.tables
+        store = Store(tables)
+        store.load(txn)
+        return SnapshotStatus(
+            hash=opened.crc(),
+            revision=store.current_revision,
+            compacted_revision=store.compacted_revision,
+            total_keys=store.live_keys,
+            size_bytes=saved.size_bytes,
+            version=txn.get(Meta.STORAGE_VERSION, b"", tables.meta).decode("ascii", "replace"),
+            verified=saved.digest is not None,
+        )
+
+
+def _status_of_etcd(path: Path, progress: Progress | None) -> SnapshotStatus:
+    with open_database(path) as database:
+        verified = verify_database(path, progress)
+        summary = database.summary()
+        return SnapshotStatus(
+            hash=summary.crc,
+            revision=summary.revision,
+            compacted_revision=database.compaction()[0],
+            total_keys=summary.live_keys,
+            size_bytes=database.size_bytes,
+            version=database.version,
+            verified=verified,
+        )
+
+
+def snapshot_hash(path: Path, revision: int = 0, progress: Progress | None = None) -> HashResult:
+    """HashKV at a revision (0: the newest), the same as from the member that the snapshot was taken of.
+
+    A snapshot of etcd is converted in the directory for temporary files first, which needs about as much room.
+    Raises CompactedError, FutureRevisionError, DamagedError, SchemaError, OSError.
+    """
+    if not is_of_etcd(path):
+        _verified(path, progress)
+        return _hash(path, revision)
+    with open_database(path) as database, TemporaryDirectory(prefix="raftkv-") as scratch:
+        verify_database(path, progress)
+        converted = Path(scratch, "store")
+        convert(database, converted, progress)
+        return _hash(converted, revision)
+
+
+def _hash(path: Path, revision: int) -> HashResult:
+    with SavedStore(path) as opened:
+        store = Store(opened.tables)
+        store.load(opened.txn)
+        return run_to_end(store.hash_kv(lambda: opened.txn, revision))
+
+
+def _verified(path: Path, progress: Progress | None) -> SnapshotFile:
+    """Check the checksum, or without one whether the whole file can be read."""
+    saved = open_snapshot(path)
+    if saved.digest is None:
+        check_by_reading(path)
+    else:
+        verify_snapshot(saved, progress)
+    return saved
