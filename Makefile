@@ -59,8 +59,8 @@ bytecode: setup
 compatibility: setup ## Test every rule of the etcd API; write docs/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \
 	 mkdir -p build; \
-	 PYTHONPATH=tests $(BIN)/python -m helpers.compatibility_page evidence $(RULES) > build/compatibility.md || exit 1; \
-	 PYTHONPATH=tests $(BIN)/python -m helpers.compatibility_page page $(RULES) > $(RULES).md || exit 1; \
+	 $(BIN)/python -m tests.support.compatibility_page evidence $(RULES) > build/compatibility.md || exit 1; \
+	 $(BIN)/python -m tests.support.compatibility_page page $(RULES) > $(RULES).md || exit 1; \
 	 mv $(RULES).md docs/compatibility.md; exit $$status
 
 lint: setup     ## Check style, types and imports
@@ -83,20 +83,20 @@ kubernetes: setup ## Run a real Kubernetes control plane on three members, and k
 	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench.kubernetes $(KUBERNETES)
 
 kubeadm: setup  ## Run kubeadm, real kubelets and the StatefulSet on the images (needs root on Debian; KUBEADM="--help" for more)
-	@PYTHONPATH=tests:. $(BIN)/python -m kubeadm $(KUBEADM)
+	@$(BIN)/python -m tests.e2e.kubeadm $(KUBEADM)
 
 chaos: setup    ## Break a real three-member cluster for a minute, and check what clients saw (CHAOS="--help" for more)
 	@$(BIN)/python -m chaos $(CHAOS)
 
 sim: setup      ## Look for a seed that breaks a simulated cluster, with 200 seeds (SIM="--help" for more)
-	@PYTHONPATH=tests:. $(BIN)/python -m sim $(SIM)
+	@$(BIN)/python -m tests.sim $(SIM)
 
 differential: setup ## Run random scripts on raftkv and the real etcd, and compare the results (DIFFERENTIAL="--help" for more)
-	@PYTHONPATH=tests/differential:tests:. $(BIN)/python -m differ $(DIFFERENTIAL)
+	@$(BIN)/python -m tests.differential.differ $(DIFFERENTIAL)
 
-release-data: setup ## Store data of this release, for the tests of later ones (tests/releases)
-	@PYTHONPATH=tests/releases:tests:. $(BIN)/python -m make_archive
-	@PYTHONPATH=tests/releases:tests:. $(BIN)/python -m make_backup
+release-data: setup ## Store data of this release, for the tests of later ones (tests/e2e/releases)
+	@$(BIN)/python -m tests.e2e.releases.make_archive
+	@$(BIN)/python -m tests.e2e.releases.make_backup
 
 dist: setup     ## Build the source package, the pure wheel and a compiled manylinux wheel into dist/
 	@$(BIN)/python -m pip install --quiet --group dist
@@ -113,7 +113,7 @@ images:         ## Build the images raftkv:local and raftkv-etcd:local, and save
 	  docker save -o build/images/$$image.tar $$image:local; done'
 
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
-	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
+	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
 
 docs: setup     ## Generate docs/configuration.md, docs/metrics.md and the dashboard
 	@$(BIN)/python -m raftkv.config.docs > docs/configuration.md

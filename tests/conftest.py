@@ -14,9 +14,9 @@ from hypothesis import HealthCheck, settings
 from raftkv.system.compiled import IS_COMPILED
 
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
-    from helpers.processes import Program, Server
+    from tests.support.processes import Program, Server
 
-pytest_plugins = ["helpers.left_stores", "helpers.rule_report", "helpers.slow_tests"]
+pytest_plugins = ["tests.support.left_stores", "tests.support.rule_report", "tests.support.slow_tests"]
 
 
 # A run in the background of a shell, or under nohup: what tests start would inherit that, and could not be interrupted.
@@ -52,7 +52,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.fixture(scope="session")
 def etcd_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
     """The real etcd to compare with."""
-    from helpers import etcd_tools
+    from tests.support import etcd_tools
 
     try:
         return etcd_tools.etcd_program(tmp_path_factory.mktemp("etcd-programs"))
@@ -64,13 +64,13 @@ def etcd_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
 def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
     """The program under test."""
     if subject_kind() == "etcd":
-        from helpers import etcd_tools
+        from tests.support import etcd_tools
 
         try:
             return etcd_tools.older_etcd_program(tmp_path_factory.mktemp("etcd-programs"))
         except etcd_tools.ToolMissingError as error:
             pytest.skip(str(error))
-    from helpers.processes import RAFTKV
+    from tests.support.processes import RAFTKV
 
     return RAFTKV
 
@@ -78,7 +78,7 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
 @pytest.fixture(scope="session")
 def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
     """The first release of raftkv, where the repository's history is at hand."""
-    from helpers.first_release import HistoryMissingError, first_release
+    from tests.support.first_release import HistoryMissingError, first_release
 
     if subject_program.kind != "raftkv":
         pytest.skip("about releases of raftkv")
@@ -91,7 +91,7 @@ def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFac
 @pytest.fixture
 def raftkv_server(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Iterator[Server]":
     """A new member of the program under test, which already serves."""
-    from helpers.processes import Server
+    from tests.support.processes import Server
 
     server = Server(subject_program, tmp_path_factory.mktemp("raftkv"))
     try:
@@ -103,7 +103,7 @@ def raftkv_server(subject_program: "Program", tmp_path_factory: pytest.TempPathF
 @pytest.fixture
 def etcd_server(etcd_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Iterator[Server]":
     """A new member of the real etcd, which already serves."""
-    from helpers.processes import Server
+    from tests.support.processes import Server
 
     server = Server(etcd_program, tmp_path_factory.mktemp("etcd"))
     try:

@@ -5,8 +5,9 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 
 import pytest
-from helpers.cluster import Cluster
-from helpers.processes import Program
+
+from tests.support.cluster import Cluster
+from tests.support.processes import Program
 
 NewCluster = Callable[..., Cluster]
 _clusters = pytest.StashKey[list[Cluster]]()

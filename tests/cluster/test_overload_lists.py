@@ -17,13 +17,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from helpers.member_client import MemberClient
-from helpers.processes import RAFTKV, Server
-from helpers.waiting import wait_until
 
 from bench.harness.procfs import memory
 from bench.load.listing import ListingResult, list_at_once
 from raftkv.pb import rpc_pb2
+from tests.support.member_client import MemberClient
+from tests.support.processes import RAFTKV, Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

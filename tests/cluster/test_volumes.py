@@ -8,11 +8,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from helpers.backup_service import Backup
-from helpers.cluster import Cluster, Member
-from helpers.permissions import AS_ANYBODY
-from helpers.processes import RAFTKV, Program, clean_environment
-from helpers.waiting import wait_until
+
+from tests.support.backup_service import Backup
+from tests.support.cluster import Cluster, Member
+from tests.support.permissions import AS_ANYBODY
+from tests.support.processes import RAFTKV, Program, clean_environment
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -9,12 +9,13 @@ from contextlib import ExitStack, suppress
 
 import grpc
 import pytest
-from contract_auth import CHEAP_HASHES, Guarded
-from contract_gateway import Gateway, Lines
-from contract_support import Client, new_prefix
-from helpers.endpoints import open_channel
-from helpers.grpc_calls import CHANNEL_OPTIONS, connect
-from helpers.processes import Program, Server
+
+from tests.contract.auth import CHEAP_HASHES, Guarded
+from tests.contract.gateway import Gateway, Lines
+from tests.contract.support import Client, new_prefix
+from tests.support.endpoints import open_channel
+from tests.support.grpc_calls import CHANNEL_OPTIONS, connect
+from tests.support.processes import Program, Server
 
 _ETCD = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
 _NATIVE = "native"

@@ -12,11 +12,11 @@ from time import monotonic
 from typing import Final
 
 from chaos.errors import CannotRunError
-from sim import bugs, kept, page
-from sim.record import Record
-from sim.runner import RunAll, hunt, run_all
-from sim.scenario import Scenario
-from sim.story import shrink, tell
+from tests.sim import bugs, kept, page
+from tests.sim.record import Record
+from tests.sim.runner import RunAll, hunt, run_all
+from tests.sim.scenario import Scenario
+from tests.sim.story import shrink, tell
 
 SEEDS: Final = 200
 BUG_SEEDS: Final = 1000

@@ -10,7 +10,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from sim.network import Channel
+    from tests.sim.network import Channel
 
 TOKEN_WITHIN_S: Final = 2.0
 PASSWORD: Final = password_of(ROOT)

@@ -16,7 +16,7 @@ from raftkv.client import Compacted, EtcdError, Op
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient, Event, KeyValue
-    from sim.simulation import Simulation
+    from tests.sim.simulation import Simulation
 
 KEYS: Final = 40
 PREFIX: Final = "crowd/"

@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.space import Space
-from sim.tree import Names, Tree
+from tests.sim.space import Space
+from tests.sim.tree import Names, Tree
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from tests.sim.world import World
 
 SECTOR: Final = 512
 REGION: Final = 128 * SECTOR

@@ -8,8 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from sim.machine import Machine
-    from sim.simulation import Simulation
+    from tests.sim.machine import Machine
+    from tests.sim.simulation import Simulation
 
 FIRST_S: Final = 0.2
 """Even the start of a cluster may be disturbed."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.raft import ConfState
     from raftkv.raft.log import RaftLog
     from raftkv.server import Node
-    from sim.machine import Machine
+    from tests.sim.machine import Machine
 
 
 MOST_BYTES: Final = 1 << 20

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import GreenletExit
 
-from sim.world import Thread
+from tests.sim.world import Thread
 
 if TYPE_CHECKING:
-    from sim.process import Process
-    from sim.world import World
+    from tests.sim.process import Process
+    from tests.sim.world import World
 
 TURN_S: Final = 50e-6
 """How long a turn takes at least."""

@@ -16,18 +16,18 @@ from raftkv.api.services import Services
 from raftkv.config import StartError, load
 from raftkv.rpc.service import build_routes
 from raftkv.server import Node, boot, find_founding
-from sim.disk import Disk
-from sim.loop import settle
-from sim.process import Process
-from sim.scenario import name_of
+from tests.sim.disk import Disk
+from tests.sim.loop import settle
+from tests.sim.process import Process
+from tests.sim.scenario import name_of
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from sim.disk import Copy
-    from sim.laws import Laws
-    from sim.network import Network
-    from sim.promises import Promises
-    from sim.world import World
+    from tests.sim.disk import Copy
+    from tests.sim.laws import Laws
+    from tests.sim.network import Network
+    from tests.sim.promises import Promises
+    from tests.sim.world import World
 
 PEER_PORT: Final = 2380
 CLIENT_PORT: Final = 2379

@@ -20,8 +20,8 @@ from raftkv.server.transport import Link
 if TYPE_CHECKING:
     import asyncio
 
-    from sim.process import Process
-    from sim.world import World
+    from tests.sim.process import Process
+    from tests.sim.world import World
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 OnDone = Callable[[Any, Code, str, bytes], None]

@@ -13,9 +13,9 @@ from raftkv.storage.backend.lmdb_file import parse_metas
 from raftkv.tools.snapshot.restore import Restored, restore
 
 if TYPE_CHECKING:
-    from sim.machine import Machine
+    from tests.sim.machine import Machine
 
-ARCHIVE: Final = Path(__file__).parents[1] / "releases" / "data-1-fa5b51d.tar.xz"
+ARCHIVE: Final = Path(__file__).parents[1] / "e2e" / "releases" / "data-1-fa5b51d.tar.xz"
 _STORE: Final = "data/member/snap/data.mdb"
 _MOST_BYTES: Final = 4 << 20
 """More than the store has. The rest of the file is a hole of 64 GiB."""

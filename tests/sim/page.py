@@ -10,8 +10,8 @@ from typing import Final
 
 from bench.revision import version_of_checkout
 from chaos.report.record import split
-from sim.bugs import Bug
-from sim.record import Record, Run
+from tests.sim.bugs import Bug
+from tests.sim.record import Record, Run
 
 SEEDS: Final = '<!-- recorded, seeds: begin; `make sim SIM="--write PAGE"` replaces what is between these marks -->'
 BUGS: Final = (

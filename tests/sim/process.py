@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from sim.loop import Loop
+from tests.sim.loop import Loop
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sim.disk import Disk
-    from sim.world import Thread, World
+    from tests.sim.disk import Disk
+    from tests.sim.world import Thread, World
 
 close = os.close
 """The real one: see `system`."""

@@ -11,21 +11,20 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from helpers import store_check
-
 from raftkv.raft import Message, MessageType
 from raftkv.server.transport.protocol import unseal
 from raftkv.storage.backend.space.reservation import Room
 from raftkv.storage.wal.reader import LogReader
-from sim.laws import Broken
-from sim.replacement import replaced
+from tests.sim.laws import Broken
+from tests.sim.replacement import replaced
+from tests.support import store_check
 
 if TYPE_CHECKING:
     from raftkv.server import Node
-    from sim.disk import Disk
-    from sim.laws import Laws
-    from sim.process import Process
-    from sim.world import World
+    from tests.sim.disk import Disk
+    from tests.sim.laws import Laws
+    from tests.sim.process import Process
+    from tests.sim.world import World
 
 _TYPE_AT: Final = 5
 """Offset of the type in a sealed message of Raft."""

@@ -11,9 +11,9 @@ from pathlib import Path
 from tokenize import COMMENT, DEDENT, INDENT, NEWLINE, NL, STRING, generate_tokens
 from typing import Final, NamedTuple, Self
 
-from sim.runner import RunAll
-from sim.scenario import Scenario
-from sim.simulation import Outcome
+from tests.sim.runner import RunAll
+from tests.sim.scenario import Scenario
+from tests.sim.simulation import Outcome
 
 ROOT: Final = Path(__file__).parents[2]
 DIRECTORY: Final = ROOT / "build" / "sim"

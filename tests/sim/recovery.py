@@ -14,12 +14,12 @@ from raftkv.client import EtcdError
 from raftkv.tools.snapshot.rebuild import rebuild
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline
-from sim.laws import Broken
+from tests.sim.laws import Broken
 
 if TYPE_CHECKING:
-    from sim.machine import Machine
-    from sim.simulation import Simulation
-    from sim.upkeep import Upkeep
+    from tests.sim.machine import Machine
+    from tests.sim.simulation import Simulation
+    from tests.sim.upkeep import Upkeep
 
 AGAIN_S: Final = 0.05
 MOST_CALLS: Final = 150

@@ -11,9 +11,9 @@ from itertools import islice
 from multiprocessing.connection import Connection, wait
 from typing import Any, Final
 
-from sim import bugs
-from sim.scenario import Scenario
-from sim.simulation import BROKEN_PROMISE, Outcome, directory_of, run
+from tests.sim import bugs
+from tests.sim.scenario import Scenario
+from tests.sim.simulation import BROKEN_PROMISE, Outcome, directory_of, run
 
 LOOK_S: Final = 1.0
 """How often a worker without work looks whether it is still wanted."""

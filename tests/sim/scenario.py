@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass
 from random import Random
 from typing import Final, NamedTuple
 
-from sim import faults
-from sim.faults import Fault
+from tests.sim import faults
+from tests.sim.faults import Fault
 
 LENGTHS_S: Final = (4.0, 4.0, 6.0, 12.0)
 """Until when there are faults, one of these for each seed. Short runs find most bugs as cheaply as long ones; those of

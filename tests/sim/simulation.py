@@ -22,20 +22,20 @@ from chaos.harness.access import VISITOR, make_users, password_of
 from chaos.harness.admin import ROOT, Admin
 from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
-from sim import faults, system
-from sim.bugs import planted
-from sim.clients import PASSWORD, Credentials
-from sim.laws import Broken, Laws
-from sim.machine import CLIENT_PORT, Machine
-from sim.network import Network
-from sim.old_data import restore_old_data
-from sim.process import Process
-from sim.promises import Promises
-from sim.recovery import Recovery
-from sim.scenario import CALM_UPKEEP, Scenario, name_of
-from sim.surroundings import Tell, network_of, small, told
-from sim.upkeep import Upkeep
-from sim.world import World
+from tests.sim import faults, system
+from tests.sim.bugs import planted
+from tests.sim.clients import PASSWORD, Credentials
+from tests.sim.laws import Broken, Laws
+from tests.sim.machine import CLIENT_PORT, Machine
+from tests.sim.network import Network
+from tests.sim.old_data import restore_old_data
+from tests.sim.process import Process
+from tests.sim.promises import Promises
+from tests.sim.recovery import Recovery
+from tests.sim.scenario import CALM_UPKEEP, Scenario, name_of
+from tests.sim.surroundings import Tell, network_of, small, told
+from tests.sim.upkeep import Upkeep
+from tests.sim.world import World
 
 COMPARE_S: Final = 0.5
 """How often the logs of the members are compared."""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from sim.scenario import Scenario
-from sim.simulation import Outcome, run
+from tests.sim.scenario import Scenario
+from tests.sim.simulation import Outcome, run
 
 MOST_RUNS: Final = 300
 

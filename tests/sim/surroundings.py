@@ -20,13 +20,13 @@ from raftkv.state.mvcc import pages, scan, writer
 from raftkv.state.mvcc.watch import catchup
 from raftkv.storage.backend.space import map_size, reservation
 from raftkv.storage.wal import Wal, files, wal
-from sim.network import Channel
-from sim.replacement import replaced
-from sim.system import running
+from tests.sim.network import Channel
+from tests.sim.replacement import replaced
+from tests.sim.system import running
 
 if TYPE_CHECKING:
-    from sim.network import Network
-    from sim.world import World
+    from tests.sim.network import Network
+    from tests.sim.world import World
 
 MAP_BYTES: Final = 16 << 20
 """LMDB makes its file that long for a moment when it opens it."""

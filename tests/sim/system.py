@@ -31,11 +31,11 @@ from greenlet import GreenletExit
 from raftkv.storage.backend.snapshot import child_process
 from raftkv.storage.wal import KernelSync
 from raftkv.system.compiled import IS_COMPILED
-from sim.replacement import Replacement, replaced
-from sim.world import Thread
+from tests.sim.replacement import Replacement, replaced
+from tests.sim.world import Thread
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from tests.sim.world import World
 
 # The real functions: see `_in_modules`.
 _monotonic, _perf_counter = time.monotonic, time.perf_counter

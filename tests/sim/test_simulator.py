@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 
 from raftkv.system.compiled import IS_COMPILED
-from sim import bugs, kept, page
-from sim.disk import Disk
-from sim.machine import Machine
-from sim.record import Record, code_of
-from sim.runner import hunt, run_all
-from sim.scenario import Scenario, draw
-from sim.simulation import Outcome, run
-from sim.story import shrink
-from sim.upkeep import Upkeep
-from sim.world import World
+from tests.sim import bugs, kept, page
+from tests.sim.disk import Disk
+from tests.sim.machine import Machine
+from tests.sim.record import Record, code_of
+from tests.sim.runner import hunt, run_all
+from tests.sim.scenario import Scenario, draw
+from tests.sim.simulation import Outcome, run
+from tests.sim.story import shrink
+from tests.sim.upkeep import Upkeep
+from tests.sim.world import World
 
 ROOT = Path(__file__).parents[2]
 SEEDS = range(16, 56)
@@ -54,8 +54,8 @@ RARE_BUGS = {
 
 def trace_of(seed: int, hash_seed: str) -> str:
     """The last line of a run in a process of its own."""
-    command = [sys.executable, "-m", "sim", "--seed", str(seed)]
-    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": f"{ROOT / 'tests'}:{ROOT}"}
+    command = [sys.executable, "-m", "tests.sim", "--seed", str(seed)]
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True)
     return done.stdout.splitlines()[-1]
 
@@ -216,15 +216,15 @@ def test_a_run_loads_nothing_that_may_change_without_ending_a_hunt() -> None:
     program = """
 import sys
 from dataclasses import replace
-from sim.record import _NEVER_RUN
-from sim.scenario import RECOVERIES, draw
-from sim.simulation import run
+from tests.sim.record import _NEVER_RUN
+from tests.sim.scenario import RECOVERIES, draw
+from tests.sim.simulation import run
 
 for recovery in RECOVERIES:
     assert not run(replace(draw(1), recovery=recovery)).failure
 print([name for name in sys.modules if f"{name.replace('.', '/')}/".startswith(_NEVER_RUN)])
 """
-    environment = {**os.environ, "PYTHONPATH": f"{ROOT / 'tests'}:{ROOT}"}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
 

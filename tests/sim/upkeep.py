@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Final
 from chaos.harness.admin import ROOT
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import RpcError
-from sim.clients import PASSWORD
-from sim.crowd import Crowd
-from sim.network import Channel
+from tests.sim.clients import PASSWORD
+from tests.sim.crowd import Crowd
+from tests.sim.network import Channel
 
 if TYPE_CHECKING:
-    from sim.machine import Machine
-    from sim.simulation import Simulation
+    from tests.sim.machine import Machine
+    from tests.sim.simulation import Simulation
 
 TIMEOUT_S: Final = 4.0
 AGAIN_S: Final = 0.3

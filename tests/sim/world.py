@@ -21,8 +21,8 @@ from greenlet import GreenletExit, getcurrent, greenlet
 if TYPE_CHECKING:
     from asyncio import Task
 
-    from sim.loop import Loop
-    from sim.process import Process
+    from tests.sim.loop import Loop
+    from tests.sim.process import Process
 
 MOST_EVENTS: Final = 200_000
 """A run has some 5,000. With so many more, members answer each other without a pause."""

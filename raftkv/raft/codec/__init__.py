@@ -4,6 +4,7 @@ Decoding raises WireError for all bytes that `encode_*` could not have written. 
 are up to the code that stores or sends the bytes.
 """
 
+from .message import decode_message, encode_message, message_parts
 from .records import (
     FORMAT_VERSION,
     MAX_ENTRY_SIZE_BYTES,
@@ -18,7 +19,6 @@ from .records import (
     encode_snapshot,
     entries_parts,
 )
-from .message import decode_message, encode_message, message_parts
 
 __all__ = [
     "FORMAT_VERSION",

@@ -1,7 +1,7 @@
-"""`python -m differ`; see `cli`."""
+"""`python -m tests.differential.differ`; see `cli`."""
 
-from differ.campaign import interrupt_on_sigterm
-from differ.cli import main
+from tests.differential.differ.campaign import interrupt_on_sigterm
+from tests.differential.differ.cli import main
 
 if __name__ == "__main__":
     interrupt_on_sigterm()

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 import uvloop
 
-from differ.ops import Script, describe
-from differ.pair import Pair, PairOptions
-from differ.shrink import MAX_S, shrink
-from differ.strategies.script import Family, chosen, script_of
+from tests.differential.differ.ops import Script, describe
+from tests.differential.differ.pair import Pair, PairOptions
+from tests.differential.differ.shrink import MAX_S, shrink
+from tests.differential.differ.strategies.script import Family, chosen, script_of
 
 SCRIPTS_PER_PAIR: Final = 400
 """Then fresh servers: some things are only so on an empty store, and memory is not for ever."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from differ.client import OK
-from differ.ops import Call, Fields, GrantedLease, Rev
+from tests.differential.differ.client import OK
+from tests.differential.differ.ops import Call, Fields, GrantedLease, Rev
 
 if TYPE_CHECKING:
-    from differ.runner import Runner
+    from tests.differential.differ.runner import Runner
 
 _SAME_HASHES: Final = 6
 """etcd's hash is final when it was the same so many times."""

@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import Final
 
 import uvloop
-from helpers.etcd_tools import ToolMissingError, etcd_program
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
-from differ import known
-from differ.campaign import Options, Played, Player, Tally, minimise, play_many
-from differ.ops import describe
-from differ.pair import PairOptions
-from differ.strategies.script import FAMILIES, UnknownFamilyError, chosen, script_of
+from tests.differential.differ import known
+from tests.differential.differ.campaign import Options, Played, Player, Tally, minimise, play_many
+from tests.differential.differ.ops import describe
+from tests.differential.differ.pair import PairOptions
+from tests.differential.differ.strategies.script import FAMILIES, UnknownFamilyError, chosen, script_of
+from tests.support.etcd_tools import ToolMissingError, etcd_program
 
 EXIT_SAME: Final = 0
 EXIT_DIFFERENT: Final = 1

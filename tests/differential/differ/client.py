@@ -13,7 +13,8 @@ import grpc
 import grpc.aio
 from google.protobuf import message_factory
 
-from differ.ops import (
+from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
+from tests.differential.differ.ops import (
     AddedMember,
     Blob,
     ClusterVersion,
@@ -25,7 +26,6 @@ from differ.ops import (
     PeerUrl,
     Rev,
 )
-from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 
 TIMEOUT_S: Final = 20.0
 NO_SUCH_LEASE: Final = 0x7777

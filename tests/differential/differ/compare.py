@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from differ import normalise
-from differ.client import OK, Answer, Side
-from differ.normalise import Flat
-from differ.ops import Op, describe
+from tests.differential.differ import normalise
+from tests.differential.differ.client import OK, Answer, Side
+from tests.differential.differ.normalise import Flat
+from tests.differential.differ.ops import Op, describe
 
 ABSENT: Final = "(absent)"
 _MAX_SHOWN: Final = 400

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from differ import known_matches as matches
-from differ.client import Moment
-from differ.compare import Difference, Finding
-from differ.ops import Op
+from tests.differential.differ import known_matches as matches
+from tests.differential.differ.client import Moment
+from tests.differential.differ.compare import Difference, Finding
+from tests.differential.differ.ops import Op
 
 Version = tuple[int, ...]
 Matches = Callable[[Finding, Difference], bool]

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from differ.client import Moment
-from differ.compare import ABSENT, Difference, Finding
-from differ.ops import Call, Fields, Op, Rev, WatchCreate
 from raftkv.pb import rpc_pb2
+from tests.differential.differ.client import Moment
+from tests.differential.differ.compare import ABSENT, Difference, Finding
+from tests.differential.differ.ops import Call, Fields, Op, Rev, WatchCreate
 
 
 def _request(finding: Finding) -> Any:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, Final
 
-from differ.client import Side
+from tests.differential.differ.client import Side
 
 Flat = dict[str, Any]
 """Path of a field ("responses[0].response_put.header.revision") -> its value. Fields that are not set are not there."""

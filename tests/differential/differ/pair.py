@@ -14,13 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from helpers.cluster import Cluster
-from helpers.etcd_tools import ToolMissingError, etcd_program
-from helpers.processes import RAFTKV, Program, ServerNotServingError
-
-from differ.client import METHODS, Side
-from differ.ops import Script
-from differ.runner import Outcome, Runner
+from tests.differential.differ.client import METHODS, Side
+from tests.differential.differ.ops import Script
+from tests.differential.differ.runner import Outcome, Runner
+from tests.support.cluster import Cluster
+from tests.support.etcd_tools import ToolMissingError, etcd_program
+from tests.support.processes import RAFTKV, Program, ServerNotServingError
 
 _MEMORY: Final = Path("/dev/shm")
 """Where data is kept if there is such a place: nothing is compared after a power cut, and disks are slow."""

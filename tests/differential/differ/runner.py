@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from differ import checks, known, streams
-from differ.client import METHODS, Answer, Moment, Side
-from differ.compare import Finding, answer_text, compare_answers
-from differ.ops import (
+from tests.differential.differ import checks, known, streams
+from tests.differential.differ.client import METHODS, Answer, Moment, Side
+from tests.differential.differ.compare import Finding, answer_text, compare_answers
+from tests.differential.differ.ops import (
     AddedMember,
     Call,
     Claim,
@@ -38,8 +38,8 @@ from differ.ops import (
     WatchProgress,
     describe,
 )
-from differ.strategies.auth import ROOT, ROOT_PASSWORD
-from differ.watchplay import WatchPlay
+from tests.differential.differ.strategies.auth import ROOT, ROOT_PASSWORD
+from tests.differential.differ.watchplay import WatchPlay
 
 _RECENT: Final = 8
 TESTER: Final = "(the tester)"

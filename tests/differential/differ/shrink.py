@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from differ.ops import Call, Op, Script, WatchCreate
+from tests.differential.differ.ops import Call, Op, Script, WatchCreate
 
 Fails = Callable[[Script], Awaitable[bool]]
 

@@ -9,14 +9,24 @@ from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 
-from differ.client import OK, Answer, Side
-from differ.compare import Difference, compare_lists
-from differ.normalise import tidy_header
-from differ.ops import Call, Claim, Expire, KeepAlive, LeaseKey, MemberId, MoveLeader, Observe, Snapshot
 from raftkv.pb import election_pb2, rpc_pb2
+from tests.differential.differ.client import OK, Answer, Side
+from tests.differential.differ.compare import Difference, compare_lists
+from tests.differential.differ.normalise import tidy_header
+from tests.differential.differ.ops import (
+    Call,
+    Claim,
+    Expire,
+    KeepAlive,
+    LeaseKey,
+    MemberId,
+    MoveLeader,
+    Observe,
+    Snapshot,
+)
 
 if TYPE_CHECKING:
-    from differ.runner import Runner
+    from tests.differential.differ.runner import Runner
 
 _TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.1

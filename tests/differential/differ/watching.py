@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import grpc.aio
 
-from differ.client import Side
 from raftkv.pb import rpc_pb2
+from tests.differential.differ.client import Side
 
 NO_WATCH_ID: Final = -1
 FRAGMENT_BYTES: Final = 1_572_864 + 524_288

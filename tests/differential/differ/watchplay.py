@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from differ import normalise
-from differ.client import OK
-from differ.compare import ABSENT, Difference, compare_lists
-from differ.ops import Call, Settle, WatchCancel, WatchCreate, WatchEmpty, WatchOpen, WatchProgress
-from differ.watching import StreamHalf, Told
 from raftkv.pb import rpc_pb2
+from tests.differential.differ import normalise
+from tests.differential.differ.client import OK
+from tests.differential.differ.compare import ABSENT, Difference, compare_lists
+from tests.differential.differ.ops import Call, Settle, WatchCancel, WatchCreate, WatchEmpty, WatchOpen, WatchProgress
+from tests.differential.differ.watching import StreamHalf, Told
 
 if TYPE_CHECKING:
-    from differ.runner import Runner
+    from tests.differential.differ.runner import Runner
 
 NOPUT, NODELETE = 0, 1
 _PATIENCE_S: Final = 15.0

@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager
 from importlib import import_module
 from typing import Final, NamedTuple
 
-from sim.replacement import Replacement, replaced
-from sim.scenario import Focus, Scenario, draw
+from tests.sim.replacement import Replacement, replaced
+from tests.sim.scenario import Focus, Scenario, draw
 
 _MODULES: Final = ("consensus", "durability", "leases", "requests", "watches")
 
@@ -46,7 +46,7 @@ def bug(about: str, *, work: str = "", upkeep: str = "", faults: str = "") -> Ca
 def load() -> dict[str, Bug]:
     """All bugs, by name."""
     for name in _MODULES:
-        import_module(f"sim.bugs.{name}")
+        import_module(f"{__name__}.{name}")
     return BUGS
 
 

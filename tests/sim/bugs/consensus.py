@@ -15,7 +15,7 @@ from raftkv.server.bootstrap import data_dir, initial_cluster
 from raftkv.server.cluster.inbox import Inbox
 from raftkv.server.transport import KnownDirectories
 from raftkv.storage.wal import Wal
-from sim.bugs import Replacement, bug
+from tests.sim.bugs import Replacement, bug
 
 
 @bug("a voter forgets in a restart for which candidate it voted", work="register", faults="crash_in_election partition")

@@ -19,7 +19,7 @@ from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.space import reservation
 from raftkv.storage.wal import Wal, files, reader, wal
-from sim.bugs import Replacement, bug
+from tests.sim.bugs import Replacement, bug
 
 
 @bug("the log reports a flush as done without a sync", faults="cut_all_power cut_power")

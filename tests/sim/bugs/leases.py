@@ -9,7 +9,7 @@ from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.state.apply import handlers
 from raftkv.state.lease.expiry import ExpiryClock
-from sim.bugs import Replacement, bug
+from tests.sim.bugs import Replacement, bug
 
 
 @bug("a renewal is answered and forgotten", work="lease")

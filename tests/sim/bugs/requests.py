@@ -12,7 +12,7 @@ from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
 from raftkv.state.auth import AuthStore, Identity, PermissionDenied
-from sim.bugs import Replacement, bug
+from tests.sim.bugs import Replacement, bug
 
 
 @bug("a leader answers reads without asking whether it still leads", work="register", faults="partition freeze suspend")

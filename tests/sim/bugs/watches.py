@@ -11,7 +11,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc import compaction
 from raftkv.state.mvcc.records import LAST_SUB
 from raftkv.state.mvcc.watch import WatchHub, catchup
-from sim.bugs import Replacement, bug
+from tests.sim.bugs import Replacement, bug
 
 
 @bug("live watchers miss one revision in fifty", work="watch")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from sim.scenario import Scenario
+from tests.sim.scenario import Scenario
 
 _HERE: Final = Path(__file__).parent
 

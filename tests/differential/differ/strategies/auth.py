@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from differ.ops import Call, KeepAlive, Op, Snapshot, WatchOpen
-from differ.strategies import common
-from differ.strategies.common import Draw, chance
+from tests.differential.differ.ops import Call, KeepAlive, Op, Snapshot, WatchOpen
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import Draw, chance
 
 ROOT: Final = "root"
 ROOT_PASSWORD: Final = "rootpw"

@@ -6,9 +6,9 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from differ.ops import AddedMember, Call, Fields, MemberId, Op, PeerUrl
-from differ.strategies import common
-from differ.strategies.common import Draw, chance
+from tests.differential.differ.ops import AddedMember, Call, Fields, MemberId, Op, PeerUrl
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import Draw, chance
 
 _ids = st.sampled_from((MemberId(0), MemberId(1), MemberId(9), 0, 0x77))
 _ports = st.integers(1, 1999)

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 from hypothesis import strategies as st
 
-from differ.ops import GrantedLease, Rev
+from tests.differential.differ.ops import GrantedLease, Rev
 
 T = TypeVar("T")
 Draw = Callable[[st.SearchStrategy[T]], T]

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from differ.ops import Blob, Call, Fields, Op, Rev
-from differ.strategies import common
-from differ.strategies.common import BIG, Draw, chance
+from tests.differential.differ.ops import Blob, Call, Fields, Op, Rev
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import BIG, Draw, chance
 
 _FILTERS: Final = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 _filter_sets = st.lists(st.sampled_from(_FILTERS), min_size=1, max_size=2, unique=True)

@@ -6,9 +6,9 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from differ.ops import Call, Expire, KeepAlive, Op
-from differ.strategies import common
-from differ.strategies.common import LEASES, Draw, chance
+from tests.differential.differ.ops import Call, Expire, KeepAlive, Op
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import LEASES, Draw, chance
 
 _ttls = st.sampled_from((60, 61, 100, 3600, 86_400, 9_000_000_000, 9_000_000_001, 2**62, 1_000_000_000))
 _short_ttls = st.sampled_from((0, -1, 1, 2, 3, -(2**62)))

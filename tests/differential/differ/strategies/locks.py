@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from differ.ops import Call, Claim, LeaderRev, LeaseKey, Observe, Op
-from differ.strategies import common
-from differ.strategies.common import LEASES, Draw, chance
+from tests.differential.differ.ops import Call, Claim, LeaderRev, LeaseKey, Observe, Op
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import LEASES, Draw, chance
 
 _lock_names = st.sampled_from((b"lock", b"lock", b"other", b"lo\xff"))
 _election_names = st.sampled_from((b"vote", b"vote", b"other"))

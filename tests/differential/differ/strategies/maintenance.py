@@ -6,9 +6,9 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from differ.ops import Call, ClusterVersion, MemberId, MoveLeader, Op, Snapshot
-from differ.strategies import common, kv, lease
-from differ.strategies.common import Draw, chance
+from tests.differential.differ.ops import Call, ClusterVersion, MemberId, MoveLeader, Op, Snapshot
+from tests.differential.differ.strategies import common, kv, lease
+from tests.differential.differ.strategies.common import Draw, chance
 
 _look = st.sampled_from(("Maintenance.Status", "Maintenance.Status", "Maintenance.HashKV", "Maintenance.Alarm"))
 _alarm_members = st.sampled_from((0, MemberId(0), MemberId(1), MemberId(9), 0x77))

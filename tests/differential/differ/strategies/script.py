@@ -13,9 +13,9 @@ from typing import Any, Final
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from differ.ops import Call, Op, Script
-from differ.strategies import auth, cluster, kv, lease, locks, maintenance, watch
-from differ.strategies.common import Draw, chance
+from tests.differential.differ.ops import Call, Op, Script
+from tests.differential.differ.strategies import auth, cluster, kv, lease, locks, maintenance, watch
+from tests.differential.differ.strategies.common import Draw, chance
 
 Maker = Callable[[Draw[Any]], list[Op]]
 

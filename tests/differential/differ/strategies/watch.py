@@ -6,9 +6,19 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from differ.ops import Blob, Call, Op, Settle, WatchCancel, WatchCreate, WatchEmpty, WatchOpen, WatchProgress
-from differ.strategies import common
-from differ.strategies.common import Draw, chance
+from tests.differential.differ.ops import (
+    Blob,
+    Call,
+    Op,
+    Settle,
+    WatchCancel,
+    WatchCreate,
+    WatchEmpty,
+    WatchOpen,
+    WatchProgress,
+)
+from tests.differential.differ.strategies import common
+from tests.differential.differ.strategies.common import Draw, chance
 
 _slots = st.integers(0, 1)
 _ids = st.sampled_from((0, 1, 2, 3, 5, 7, 2**40))

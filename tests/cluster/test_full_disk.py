@@ -1,0 +1,206 @@
+"""One member's disk is full: the others go on, and nothing is lost or invented (AL-20 to AL-28, RF-73).
+
+The full member lags behind, serves what it can, and catches up when there is room. One of the real etcd ends.
+"""
+
+import os
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from tests.support.cluster import Cluster, Member
+from tests.support.load import value_of
+from tests.support.member_client import NO_SPACE, outcome
+from tests.support.small_disk import small_file_system
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.crash
+
+NewCluster = Callable[..., Cluster]
+
+_DISK_MIB = 320
+_LARGER_DISK_MIB = 1536
+_VALUE_REPEATS = 512
+"""Values of some hundred KiB: the disk must be full within seconds."""
+_MOST_PUTS = 3000
+_FURTHER_PUTS = 120
+"""More than the log of a full member has room for."""
+_PATIENCE_S = 120
+"""For what takes many seconds on a quiet machine."""
+
+
+def _value(key: bytes) -> bytes:
+    """Always the same for a key, and not to be compressed."""
+    return Random(key).randbytes(_VALUE_REPEATS * len(value_of(key)))
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """A file system of its own with few blocks."""
+    with small_file_system(tmp_path, _DISK_MIB):
+        yield tmp_path
+
+
+def _is_left_behind(member: Member) -> bool:
+    return not member.is_running() or any("disk" in error for error in member.client.status().errors)
+
+
+class _Writer:
+    """Puts large values through two members in turn, and remembers which were acknowledged."""
+
+    def __init__(self, members: Sequence[Member]) -> None:
+        self._members = members
+        self._count = 0
+        self.acknowledged: dict[bytes, int] = {}
+        """Key -> revision."""
+
+    def put(self) -> None:
+        """One more. It may fail while the members change their leader."""
+        key = b"fill/%06d" % self._count
+        client = self._members[self._count % 2].client
+        self._count += 1
+        assert self._count < _MOST_PUTS, "the disk never got full"
+        answer = outcome(lambda: client.put(key, _value(key)))
+        if isinstance(answer, rpc_pb2.PutResponse):
+            self.acknowledged[key] = answer.header.revision
+        elif answer == NO_SPACE:
+            # A leader that finds no successor for ten seconds stops all writes. On a busy machine that happens.
+            wait_until("the others take writes again", lambda: client.put(b"again"))
+
+    def fill(self, victim: Member) -> None:
+        """Put until the victim's disk is full, and then more than its log has room for."""
+        while self._count % 10 or not _is_left_behind(victim):
+            self.put()
+        for _ in range(_FURTHER_PUTS):
+            self.put()
+
+
+def _wait_refused(writer: _Writer, victim: Member) -> None:
+    """A checkpoint of the full member may free what its log took: then that is filled, too."""
+
+    def is_refused() -> bool:
+        if outcome(lambda: victim.client.put(b"through the full one")) == NO_SPACE:
+            return True
+        writer.fill(victim)
+        return False
+
+    wait_until("the full member refuses writes", is_refused, _PATIENCE_S)
+
+
+def _check_all_there(member: Member, acknowledged: dict[bytes, int]) -> None:
+    """One linearizable read per key: a whole range would be as large as the disk."""
+    for key, revision in acknowledged.items():
+        (kv,) = member.client.range(key).kvs
+        assert (kv.value, kv.mod_revision) == (_value(key), revision)
+
+
+@pytest.fixture
+def small_cluster(new_cluster: NewCluster, small_disk: Path) -> Cluster:
+    """Three serving members, the last of them on the small disk."""
+    cluster = new_cluster(3)
+    cluster.members[2].data_dir = small_disk / "data"
+    return cluster.start()
+
+
+@pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
+def test_a_full_disk_of_one_member_does_not_stop_the_others(
+    small_cluster: Cluster, small_disk: Path, leads: bool
+) -> None:
+    """RF-73: they go on taking writes. The full member catches up by itself as soon as its disk has room."""
+    cluster, victim = small_cluster, small_cluster.members[2]
+    victim_id = victim.id
+    cluster.let_lead(victim if leads else cluster.members[0])
+    writer = _Writer(cluster.others(victim))
+    writer.fill(victim)
+    assert len(writer.acknowledged) > 20, "it was full before it was used"
+    wait_until("another one leads", lambda: cluster.leader_now() not in {None, victim})
+    wait_until("there is no alarm", lambda: not cluster.leader().client.alarms())
+    if cluster.program.kind == "raftkv":
+        assert victim.client.value(b"fill/000000", serializable=True) == _value(b"fill/000000")
+        _wait_refused(writer, victim)
+    for member in cluster.others(victim):
+        _check_all_there(member, writer.acknowledged)
+
+    _enlarge(small_disk)
+    if cluster.program.kind == "etcd":
+        cluster.start()
+    cluster.others(victim)[0].client.put(b"after", b"m2")
+    wait_until("the member has caught up", lambda: victim.client.value(b"after", serializable=True) == b"m2")
+    assert victim.client.status().header.member_id == victim_id
+    wait_until("it takes writes", lambda: victim.client.put(b"through it again"))
+    if cluster.program.kind == "raftkv":  # etcd 3.5.1 that has crashed may lack what it had applied
+        _check_all_there(victim, writer.acknowledged)
+        cluster.wait_same_hash()
+
+
+@pytest.mark.beyond_etcd("a member of etcd 3.5.1 that has crashed may lack what it had applied (pull request 13908)")
+def test_a_member_is_started_again_on_its_full_disk(small_cluster: Cluster, small_disk: Path) -> None:
+    """RF-73: it serves what it had, and the others never notice."""
+    cluster, victim = small_cluster, small_cluster.members[2]
+    cluster.let_lead(cluster.members[0])
+    writer = _Writer(cluster.others(victim))
+    writer.fill(victim)
+    term = cluster.leader().client.status().raftTerm
+    for _start in range(2):
+        victim.kill9()
+        victim.spawn()
+        victim.wait_serving()  # first it waits in vain for the others to hear of it
+        wait_until("it says that its disk is full", lambda: _is_left_behind(victim))
+        assert victim.client.value(b"fill/000000", serializable=True) == _value(b"fill/000000")
+        cluster.members[0].client.put(b"meanwhile")
+    assert cluster.leader().client.status().raftTerm == term
+    _check_all_there(cluster.members[0], writer.acknowledged)
+    _enlarge(small_disk)
+    wait_until("it has caught up", lambda: victim.client.value(b"meanwhile"))
+    _check_all_there(victim, writer.acknowledged)
+    cluster.wait_same_hash()
+
+
+def _take_all(file: Path) -> None:
+    """Fill the disk to its last block, as other programs may."""
+    size = 0
+    with file.open("wb") as filler:
+        for step in (1 << 20, 4096):
+            with suppress(OSError):
+                while True:
+                    os.posix_fallocate(filler.fileno(), size, step)
+                    size += step
+
+
+@pytest.mark.beyond_etcd("a member of the real etcd ends when its disk is full")
+def test_a_disk_that_is_filled_and_freed_again_and_again(small_cluster: Cluster, small_disk: Path) -> None:
+    """The others go on taking writes, whichever member leads. In the end no alarm is left to disarm."""
+    cluster, victim = small_cluster, small_cluster.members[2]
+    others = cluster.others(victim)
+    writer = _Writer(others)
+    _enlarge(small_disk)
+
+    def is_there(value: bytes) -> bool:
+        return victim.client.value(b"round") == value
+
+    def compact() -> object:
+        return others[0].client.compact(others[0].client.put(b"compacted").header.revision)
+
+    for value, leader in ((b"1", others[0]), (b"2", victim), (b"3", others[1])):
+        cluster.let_lead(leader)
+        _take_all(small_disk / "filler")
+        while not _is_left_behind(victim):
+            writer.put()
+        wait_until("the others take a write", partial(others[1].client.put, b"round", value))
+        (small_disk / "filler").unlink()
+        wait_until("it has caught up", partial(is_there, value))
+        # A leader whose disk was full may still be transferring its leadership, which fails requests in flight.
+        wait_until("the history is compacted", compact)
+    wait_until("there is no alarm", lambda: not cluster.leader().client.alarms())
+    wait_until("it takes writes", lambda: victim.client.put(b"through it"))
+    cluster.wait_same_hash()
+
+
+def _enlarge(disk: Path) -> None:
+    subprocess.run(["mount", "-o", f"remount,size={_LARGER_DISK_MIB}m", str(disk)], check=True)

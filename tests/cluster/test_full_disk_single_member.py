@@ -1,0 +1,169 @@
+"""No room left, by quota or by disk (AL-20 to AL-28).
+
+Writes are refused with NOSPACE, reads go on, nothing acknowledged is lost.
+"""
+
+import subprocess
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Final
+
+import grpc
+import pytest
+
+from raftkv.pb import rpc_pb2
+from tests.support.grpc_calls import Calls, connect
+from tests.support.load import value_of
+from tests.support.member_client import NO_SPACE, outcome, refusal_of
+from tests.support.processes import Program, Server
+from tests.support.small_disk import small_file_system
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.crash, pytest.mark.slow]
+
+_REPEATS: Final = 512
+_DISK_MIB: Final = 384
+_LARGER_DISK_MIB: Final = 1024
+_QUOTA_BYTES: Final = 32 << 20
+_TIMEOUT_S: Final = 30
+_FULL_S: Final = 120
+"""Enough to fill the disk a second time."""
+
+
+def _value(key: bytes) -> bytes:
+    """Always the same for a key, and not to be compressed."""
+    return Random(key).randbytes(_REPEATS * len(value_of(key)))
+
+
+def _fill(calls: Calls, acknowledged: dict[bytes, int]) -> None:
+    """Put large values until one is refused for want of room. Adds the acknowledged ones: key -> revision."""
+    for number in range(len(acknowledged), 100_000):
+        key = b"fill/%06d" % number
+        try:
+            response = calls.KV.Put(rpc_pb2.PutRequest(key=key, value=_value(key)), timeout=_TIMEOUT_S)
+        except grpc.RpcError as error:
+            if refusal_of(error) != NO_SPACE:
+                raise
+            return
+        acknowledged[key] = response.header.revision
+    raise AssertionError("the room never ended")
+
+
+def _check_all_there(calls: Calls, acknowledged: dict[bytes, int]) -> None:
+    for key, revision in acknowledged.items():
+        (kv,) = calls.KV.Range(rpc_pb2.RangeRequest(key=key), timeout=_TIMEOUT_S).kvs
+        assert (_value(key), revision) == (kv.value, kv.mod_revision)
+
+
+def _check_refuses_writes(calls: Calls, acknowledged: dict[bytes, int]) -> None:
+    """Each kind of write is refused, and an alarm says so.
+
+    The first refusal comes before the alarm, and a checkpoint may free what the log took. So what is accepted is no
+    fault: the room is filled once more.
+    """
+    put = rpc_pb2.PutRequest(key=b"small", value=b"v")
+    for call, request in (
+        (calls.KV.Put, put),
+        (calls.KV.Txn, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])),
+        (calls.Lease.LeaseGrant, rpc_pb2.LeaseGrantRequest(TTL=60)),
+    ):
+        _wait_refused(partial(call, request, timeout=_TIMEOUT_S), calls, acknowledged)
+    wait_until("the alarm is raised", lambda: _alarms(calls) == [rpc_pb2.NOSPACE])
+
+
+def _wait_refused(write: Callable[[], object], calls: Calls, acknowledged: dict[bytes, int]) -> None:
+    def is_refused() -> bool:
+        if outcome(write) == NO_SPACE:
+            return True
+        _fill(calls, acknowledged)
+        return False
+
+    wait_until("the write is refused", is_refused, _FULL_S)
+
+
+def _alarms(calls: Calls) -> list[int]:
+    return [each.alarm for each in calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms]
+
+
+def _end_alarm(calls: Calls, program: Program) -> None:
+    """There is room again: the alarm of etcd has to be disarmed, that of raftkv ends by itself."""
+    if program.kind == "etcd":
+        (alarm,) = calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms
+        disarm = rpc_pb2.AlarmRequest(
+            action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm
+        )
+        calls.Maintenance.Alarm(disarm, timeout=_TIMEOUT_S)
+    else:
+        wait_until("the alarm ends", lambda: not _alarms(calls))
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """A file system of its own with few blocks."""
+    with small_file_system(tmp_path, _DISK_MIB):
+        yield tmp_path
+
+
+def test_full_disk_refuses_writes_and_loses_nothing(
+    subject_program: Program, small_disk: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    if subject_program.kind == "etcd":
+        pytest.skip("the real etcd stops when the disk is full")
+    server = Server(subject_program, tmp_path_factory.mktemp("full-disk"), data_dir=small_disk / "data")
+    acknowledged: dict[bytes, int] = {}
+    try:
+        server.start()
+        with connect(server.endpoint) as channel:
+            calls = Calls(channel)
+            _fill(calls, acknowledged)
+            _check_refuses_writes(calls, acknowledged)
+            _check_all_there(calls, acknowledged)
+        server.kill9()
+        server.start()
+        with connect(server.endpoint) as channel:
+            calls = Calls(channel)
+            _check_refuses_writes(calls, acknowledged)
+            _check_all_there(calls, acknowledged)
+        server.terminate()
+        subprocess.run(["mount", "-o", f"remount,size={_LARGER_DISK_MIB}m", str(small_disk)], check=True)
+        server.start()
+        with connect(server.endpoint) as channel:
+            calls = Calls(channel)
+            _end_alarm(calls, subject_program)
+            calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
+            _check_all_there(calls, acknowledged)
+    finally:
+        server.stop()
+
+
+def test_quota_refuses_writes_until_room_is_made(
+    subject_program: Program, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    flags = (f"--quota-backend-bytes={_QUOTA_BYTES}",)
+    server = Server(subject_program, tmp_path_factory.mktemp("quota"), flags)
+    acknowledged: dict[bytes, int] = {}
+    try:
+        server.start()
+        with connect(server.endpoint) as channel:
+            calls = Calls(channel)
+            _fill(calls, acknowledged)
+            _check_refuses_writes(calls, acknowledged)
+            _check_all_there(calls, acknowledged)
+        server.kill9()
+        server.start()
+        with connect(server.endpoint) as channel:
+            calls = Calls(channel)
+            _check_refuses_writes(calls, acknowledged)
+            _check_all_there(calls, acknowledged)
+            # The recipe of AL-27; deletes are allowed all the time (AL-26).
+            everything = rpc_pb2.DeleteRangeRequest(key=b"fill/", range_end=b"fill0")
+            revision = calls.KV.DeleteRange(everything, timeout=_TIMEOUT_S).header.revision
+            calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=_TIMEOUT_S)
+            if subject_program.kind == "etcd":
+                calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_TIMEOUT_S)
+            _end_alarm(calls, subject_program)
+            calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
+    finally:
+        server.stop()

@@ -1,0 +1,83 @@
+"""A request with a huge response costs only the member that serves it, and members of all releases still agree."""
+
+from urllib.request import urlopen
+
+import grpc
+import pytest
+
+from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from tests.support.first_release import SECOND_COMMIT, HistoryMissingError, first_release
+from tests.support.processes import RAFTKV
+from tests.support.waiting import wait_until
+
+MIB = 1 << 20
+LIST = RequestOp(request_range=RangeRequest(key=b"app/", range_end=b"app0"))
+WRITE = RequestOp(request_put=PutRequest(key=b"written", value=b"yes", prev_kv=True))
+
+
+def peak_mib(member):
+    with open(f"/proc/{member.pid}/status") as status:
+        return next(int(line.split()[1]) for line in status if line.startswith("VmHWM")) // 1024
+
+
+def test_a_huge_response_is_rejected_and_no_member_holds_it_even_in_a_replay(new_cluster):
+    cluster = new_cluster(3, f"--max-list-bytes-in-flight={64 * MIB}").start()
+    asked = cluster.followers()[0]
+    for number in range(4):
+        asked.client.put(b"app/%d" % number, bytes(MIB))
+    lists = [LIST] * 120  # 480 MiB
+    for operations, text in (
+        (lists, "the response of this txn would exceed"),
+        ([RequestOp(request_txn=TxnRequest(success=lists))], "was applied at revision 5, but its response"),
+        ([*lists, WRITE], "was applied at revision 6, but its response"),
+    ):
+        with pytest.raises(grpc.RpcError) as error:
+            asked.client.txn(TxnRequest(success=operations))
+        assert error.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert text in error.value.details()
+    cluster.wait_same_hash()
+    assert max(map(peak_mib, cluster.members)) < 200
+    for member in cluster.members:
+        member.kill9()
+        cluster.restart(member)
+        assert member.client.value(b"written") == b"yes"
+        assert peak_mib(member) < 200
+    cluster.wait_same_hash()
+
+
+def test_members_agree_before_during_and_after_the_upgrade_that_makes_responses_local(new_cluster, tmp_path):
+    try:
+        old = first_release(tmp_path / "old", SECOND_COMMIT)
+    except HistoryMissingError as reason:
+        pytest.skip(f"that release is not in this repository's history: {reason}")
+    cluster = new_cluster(3, program=old).start()
+    cluster.leader().client.put(b"app/1", b"value")
+
+    def ask_every_member():
+        for member in cluster.members:
+            listed, _ = member.client.txn(TxnRequest(success=[LIST, WRITE])).responses
+            assert [kv.value for kv in listed.response_range.kvs] == [b"value"]
+        cluster.wait_same_hash()
+        assert len(cluster.serving()) == 3, cluster.logs()
+
+    def builds_no_responses_of_others(member):
+        other = cluster.others(member)[0]
+        before = ranges(member)
+        revision = other.client.txn(TxnRequest(success=[LIST, WRITE])).header.revision
+        wait_until("it has applied the txn", lambda: member.client.status().header.revision >= revision)
+        return ranges(member) == before
+
+    for member in cluster.members:
+        ask_every_member()
+        assert member.terminate() == 0, member.tail()
+        member.program = RAFTKV
+        cluster.restart(member)
+        cluster.let_lead(member)
+    wait_until("responses are local", lambda: builds_no_responses_of_others(cluster.leader()))
+    ask_every_member()
+    assert {member.client.status().storageVersion for member in cluster.members} == {"3.7.0"}
+
+
+def ranges(member):
+    with urlopen(f"http://{member.endpoint}/metrics", timeout=20) as page:
+        return next(line for line in page.read().splitlines() if line.startswith(b"etcd_mvcc_range_total "))

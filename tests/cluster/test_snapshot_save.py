@@ -1,0 +1,38 @@
+"""`snapshot save` while a cluster has a learner, an alarm, and finally no majority."""
+
+import json
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.pb import rpc_pb2
+from tests.support.etcd_names import EtcdNames
+
+pytestmark = pytest.mark.slow
+
+
+def test_current_or_stale_with_a_warning(cluster, tmp_path):
+    names = EtcdNames(tmp_path)
+    leader = cluster.leader()
+    learner, _ = cluster.add("learner", leader, learner=True)
+    learner.spawn()
+    learner.wait_serving()
+    with Client(leader.endpoint, timeout=60) as client:
+        revision = client.put("k", "v").header.revision
+        for kind in ("NOSPACE", "CORRUPT"):
+            alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=leader.id, alarm=kind)
+            client.call("etcdserverpb.Maintenance/Alarm", alarm, rpc_pb2.AlarmResponse)
+
+    def saved_revision(command):
+        done = names.run(f"{command} | raftkv snapshot status - -w json")
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)["revision"], "warning" in done.stderr
+
+    both = f"--endpoints={learner.endpoint},{leader.endpoint}"
+    assert saved_revision(f"raftkv snapshot save - {both} --command-timeout=1m") == (revision, False)
+    cluster.kill9(*cluster.others(leader, learner))
+    failed = names.run(f"raftkv snapshot save s.db --endpoints={leader.endpoint} --command-timeout=2s")
+    assert failed.returncode == 1
+    assert "add --allow-stale" in failed.stderr
+    assert not (tmp_path / "s.db").exists()
+    assert saved_revision(f"etcdctl snapshot save - {both}") == (revision, True)

@@ -1,0 +1,185 @@
+"""From the first release to this one, member by member: nothing acknowledged is lost, and clients go on."""
+
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import grpc
+import pytest
+
+from raftkv.pb import rpc_pb2
+from tests.support.cluster import Cluster, Member
+from tests.support.cluster_load import ClusterLoad, check_all_members_have
+from tests.support.endpoints import client_of
+from tests.support.load import History, value_of
+from tests.support.processes import RAFTKV, START_S, Program, clean_environment
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.crash
+
+NewCluster = Callable[..., Cluster]
+
+_SHORT_LOGS = "--snapshot-catchup-entries=50"
+_MISSED_ENTRIES = 300
+_WITH_A_NEWER_STORE = Program("raftkv", (sys.executable, str(Path(__file__).with_name("newer_raftkv.py")), "serve"))
+_TOLD = "upgrade this member first"
+_CATCH_UP_S = 60.0
+
+
+def _upgrade(cluster: Cluster, member: Member, program: Program = RAFTKV) -> None:
+    if member.is_running():
+        assert member.terminate() == 0, member.tail()
+    member.program = program
+    cluster.restart(member)
+
+
+def _miss_entries(cluster: Cluster, name: str) -> dict[bytes, int]:
+    """More than a leader with short logs keeps, each with a log entry of its own: key -> revision."""
+    client = cluster.leader().client
+    keys = [b"%s/%05d" % (name.encode(), number) for number in range(_MISSED_ENTRIES)]
+    return {key: client.put(key, value_of(key)).header.revision for key in keys}
+
+
+def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
+    """In its own store, once it has caught up."""
+    last = max(revisions.values())
+    wait_until(
+        f"{member.name} has revision {last}", lambda: member.client.status().header.revision >= last, _CATCH_UP_S
+    )
+    stored = member.client.range(min(revisions), max(revisions) + b"\0", serializable=True).kvs
+    assert {kv.key: kv.mod_revision for kv in stored} == revisions
+    assert all(kv.value == value_of(kv.key) for kv in stored)
+
+
+def test_a_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_program: Program) -> None:
+    """Followers first, as docs/upgrading.md says. Between them one member of each release is killed."""
+    cluster, history = new_cluster(3, program=old_program).start(), History()
+    first, second = cluster.followers()
+    last = cluster.leader()
+    with ClusterLoad(cluster.members, "upgrade", history=history) as load:
+        load.wait_more(100)
+        _upgrade(cluster, first)
+        load.wait_more(100)
+        for member in (first, last):
+            member.kill9()
+            load.wait_more(50)
+            cluster.restart(member)
+        load.wait_more(50)
+        _upgrade(cluster, second)
+        load.wait_more(100)
+        _upgrade(cluster, last)
+        load.wait_more(100)
+    check_all_members_have(cluster, history)
+
+
+def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, old_program: Program) -> None:
+    """An upgrade may stop half-way for days. A member that found another state would end."""
+    cluster, history = new_cluster(3, program=old_program).start(), History()
+    new = cluster.followers()[0]
+    _upgrade(cluster, new)
+    for leader in (new, *cluster.others(new)):
+        cluster.let_lead(leader)
+        with ClusterLoad(cluster.members, leader.name, history=history) as load:
+            load.wait_more(50)
+        overwritten = leader.client.put(b"overwritten", value_of(leader.name.encode()) * 20).header.revision
+        leader.client.put(b"deleted")
+        leader.client.delete(b"deleted")
+        leader.client.compact(overwritten)
+        _ask_what_releases_answer_differently(leader)
+        cluster.wait_same_hash()
+    assert len(cluster.serving()) == 3, cluster.logs()
+    assert not _time_of_a_write(new), "times begin when all members store them"
+    for old in cluster.others(new):
+        assert _cluster_version(old) == "3.6", "the version is that of the lowest member"
+        _upgrade(cluster, old)
+    wait_until("the cluster follows 3.7", lambda: {*map(_cluster_version, cluster.members)} == {"3.7"})
+    _ask_what_releases_answer_differently(cluster.leader())
+    wait_until("times have begun", lambda: _time_of_a_write(new))
+    cluster.wait_same_hash()
+    assert len(cluster.serving()) == 3, cluster.logs()
+
+
+def _time_of_a_write(member: Member) -> object:
+    with client_of([member.endpoint], 30) as client:
+        return client.time_of(client.put("timed", "").revision)
+
+
+def _ask_what_releases_answer_differently(member: Member) -> None:
+    """In entries of the log: members compare the results."""
+    client = member.client
+    client.put(b"leased", lease=client.grant(600))
+    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"written"))
+    look = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"leased", keys_only=True))
+    wrong = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"missing", lease=4711, ignore_value=True))
+    follows_36 = _cluster_version(member) == "3.6"
+    answer = client.txn(rpc_pb2.TxnRequest(success=[write, look]))
+    assert bool(answer.responses[1].response_range.kvs[0].lease) is follows_36
+    with pytest.raises(grpc.RpcError, match="key not found" if follows_36 else "lease not found"):
+        client.txn(rpc_pb2.TxnRequest(success=[wrong]))
+
+
+def _cluster_version(member: Member) -> str:
+    """What a member answers that has no downgrade to cancel."""
+    return member.client.calls.Maintenance.Downgrade(
+        rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL), timeout=10
+    ).version
+
+
+def test_an_upgraded_member_takes_a_copy_from_an_old_leader(new_cluster: NewCluster, old_program: Program) -> None:
+    cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
+    away = cluster.followers()[0]
+    away.kill9()
+    missed = _miss_entries(cluster, "missed")
+    _upgrade(cluster, away)
+    _check_has(away, missed)
+    assert "the store was replaced by a copy" in away.log_text(), "it was filled by the log: the test tests nothing"
+    cluster.wait_same_hash()
+
+
+def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: NewCluster, old_program: Program) -> None:
+    """It cannot read what it would be given. It goes on with what it has."""
+    cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
+    away = cluster.followers()[0]
+    away.client.put(b"before")
+    away.pause()
+    for member in cluster.serving():
+        _upgrade(cluster, member, _WITH_A_NEWER_STORE)
+    missed = _miss_entries(cluster, "missed")
+    away.resume()
+    wait_until("the old member is told", lambda: _TOLD in away.log_text())
+    assert "upgrade it" in cluster.leader().log_text()
+
+    missed |= _miss_entries(cluster, "missed more")
+    assert away.client.value(b"before", serializable=True) == b"v"
+    assert away.log_text().count(_TOLD) == 1, "once is enough"
+
+    _upgrade(cluster, away, _WITH_A_NEWER_STORE)
+    _check_has(away, missed)
+    assert "the store was replaced by a copy" in away.log_text()
+    cluster.wait_same_hash()
+
+
+def test_an_upgraded_member_goes_back_without_loss(new_cluster: NewCluster, old_program: Program) -> None:
+    """The way that docs/upgrading.md describes, while a member of the first release still runs."""
+    cluster = new_cluster(3, program=old_program).start()
+    member = cluster.followers()[0]
+    _upgrade(cluster, member)
+    written = {b"meanwhile": cluster.leader().client.put(b"meanwhile", value_of(b"meanwhile")).header.revision}
+    _check_has(member, written)
+    assert member.terminate() == 0, member.tail()
+
+    member.program = old_program
+    member.spawn()
+    assert member.wait_exit(START_S) != 0, "it cannot read the newer store"
+    assert "start the raftkv version that wrote it" in member.log_text()
+    *python, serve = old_program.command
+    assert serve == "serve"
+    command = [*python, "rebuild", f"--data-dir={member.data_dir}", f"--from={cluster.leader().peer_url}"]
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=START_S, check=False, env=clean_environment()
+    )
+    assert done.returncode == 0, done.stderr
+    cluster.restart(member)
+    _check_has(member, written)
+    cluster.wait_same_hash()

@@ -1,0 +1,42 @@
+"""One member names the clients that changed a key, also those that other members served."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from tests.support.cluster import Cluster
+from tests.support.forked_cli import ForkedCli
+from tests.support.processes import RAFTKV
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(RAFTKV, tmp_path, flags=("--audit-log=audit.log",))  # each in a directory of its own
+    try:
+        yield cluster.start()
+    finally:
+        cluster.discard()
+
+
+@pytest.mark.slow
+def test_all_members_are_asked(cluster: Cluster) -> None:
+    first, second, third = cluster.members
+    with Client(second.endpoint) as client:
+        client.put("k", "1")
+    with Client(third.endpoint) as client:
+        deleted = client.delete("k").revision
+    log = third.log_path.parent / "audit.log"
+    wait_until("the deletion is logged", lambda: f'"revision":{deleted}' in log.read_text())
+    with ForkedCli() as cli:
+        argv = ("history", "k", f"--endpoints={first.endpoint}")
+        methods = [line.rpartition(" ")[2] for line in cli.run(argv).stdout.decode().splitlines()]
+        assert methods == ["Put", "DeleteRange"]
+        cluster.kill9(third)
+        less = cli.run(argv)
+        assert [line.rpartition(" ")[2] for line in less.stdout.decode().splitlines()] == ["Put", "-"]
+        assert b"the audit log of a member is missing here. m2: " in less.stderr

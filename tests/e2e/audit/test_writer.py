@@ -1,0 +1,258 @@
+"""Lines of the audit log, and the limits of what waits for them. Without a member."""
+
+import asyncio
+import json
+from math import nan
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import Message
+
+from raftkv.api.admission import RefusedStream
+from raftkv.api.audit import recorder
+from raftkv.api.audit.calls import AuditedCall, Subject, audited
+from raftkv.api.audit.recorder import AuditRecorder
+from raftkv.api.audit.requests import asked, written
+from raftkv.api.audit.writer import LOST, RECORDS, Lines, Writer
+from raftkv.api.methods import method_rows
+from raftkv.config.model import AuditConfig, LogRotation
+from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
+from raftkv.rpc.service import Method, MethodKind
+from tests.support.async_waiting import until
+
+HEADER = rpc_pb2.ResponseHeader(cluster_id=(1 << 64) - 1, member_id=5, revision=1 << 40, raft_term=3)
+ANSWER = rpc_pb2.PutResponse(header=HEADER).SerializeToString()
+
+
+def record(**changes: Any) -> Any:
+    fields = {
+        "at": 1766332800.25,
+        "method": "etcdserverpb.KV/Put",
+        "address": "10.0.0.7:5000",
+        "certificate": None,
+        "user": "",
+        "code": 0,
+        "error": "",
+        "answer": ANSWER,
+        "about": b"a",
+    }
+    return tuple({**fields, **changes}.values())
+
+
+def test_a_line_has_all_that_is_known() -> None:
+    line = Lines().line(record(certificate='api"1', user="änn", about={"keys": [b'"', (b"a", b"b")]}))
+    assert json.loads(line) == {
+        "time": "2025-12-21T16:00:00.250Z",
+        "method": "etcdserverpb.KV/Put",
+        "user": "änn",
+        "certificate": 'api"1',
+        "address": "10.0.0.7:5000",
+        "keys": ['"', {"start": "a", "end": "b"}],
+        "revision": 1 << 40,
+        "result": "OK",
+    }
+
+
+@pytest.mark.parametrize("revision", [0, 1, 127, 128, (1 << 63) - 1])
+@pytest.mark.parametrize("member_id", [1, 0x18, (1 << 64) - 1])
+def test_the_revision_is_that_of_the_answer(revision: int, member_id: int) -> None:
+    lines = Lines()
+    for cluster_id in (1, 0x18):
+        header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, revision=revision, raft_term=2)
+        answer = rpc_pb2.PutResponse(header=header).SerializeToString()
+        assert json.loads(lines.line(record(answer=answer))).get("revision", 0) == revision
+
+
+ODD: dict[int, Any] = {
+    FieldDescriptor.TYPE_BYTES: b"\xff",
+    FieldDescriptor.TYPE_STRING: "a\n",
+    FieldDescriptor.TYPE_DOUBLE: nan,
+    FieldDescriptor.TYPE_BOOL: True,
+}
+"""By the type of a field. All others are numbers or choices."""
+
+
+def with_odd_fields(message: Message, depth: int = 0) -> Message:
+    for field in message.DESCRIPTOR.fields:
+        value = getattr(message, field.name)
+        is_list = hasattr(value, "extend")
+        if field.message_type is not None:
+            if depth < 4:
+                with_odd_fields(value.add() if is_list else value, depth + 1)
+            continue
+        odd = ODD.get(field.type, 99)
+        if is_list:
+            value.append(odd)
+        else:
+            setattr(message, field.name, odd)
+    return message
+
+
+@pytest.mark.parametrize("name", method_rows(128))
+def test_every_request_can_be_a_line(name: str) -> None:
+    """The member that answers it makes the record. An error there would stop it."""
+    kind = method_rows(128)[name].request
+    message = with_odd_fields(kind()).SerializeToString()
+    for about in (asked(kind, message), written(kind, message, ANSWER)):
+        if about is not None:
+            json.loads(Lines().line(record(method=name, about=about)), parse_constant=pytest.fail)
+
+
+PUT = rpc_pb2.PutRequest(key=b"a", value=b"v").SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("message", "key"),
+    [
+        (PUT, b"a"),
+        (rpc_pb2.PutRequest(key=b"a").SerializeToString(), b"a"),
+        (rpc_pb2.PutRequest(key=b"a" * 200, value=b"v" * 200).SerializeToString(), b"a" * 200),
+        (PUT + rpc_pb2.PutRequest(key=b"b").SerializeToString(), b"b"),
+        (rpc_pb2.PutRequest(key=b"a").SerializeToString() + rpc_pb2.PutRequest(key=b"b").SerializeToString(), b"b"),
+    ],
+    ids=["plain", "without a value", "long", "another key behind", "two keys"],
+)
+def test_the_key_of_a_put_is_the_one_that_is_written(message: bytes, key: bytes) -> None:
+    """To protobuf a field may come twice, and the last one counts."""
+    records: list[Any] = []
+    kept: Any = SimpleNamespace(add=records.append)
+    call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply=lambda _: None)
+    AuditedCall(Subject("etcdserverpb.KV/Put", rpc_pb2.PutRequest, kept), call, message).reply(ANSWER)
+    assert [record[-1] for record in records] == [key]
+
+
+@pytest.mark.parametrize(("succeeded", "keys"), [(True, [b"a"]), (False, [b"b"])])
+def test_a_large_answer_tells_what_a_transaction_has_written(succeeded: bool, keys: list[bytes]) -> None:
+    """It comes in parts, of which the first is only the header."""
+    records: list[Any] = []
+    kept: Any = SimpleNamespace(add=records.append)
+    call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply_in_parts=lambda *_: None)
+    first, second = (rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"a", b"b"))
+    request = rpc_pb2.TxnRequest(success=[first], failure=[second]).SerializeToString()
+    rest = rpc_pb2.TxnResponse(succeeded=succeeded, responses=[rpc_pb2.ResponseOp()] * 100).SerializeToString()
+    subject = Subject("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest, kept)
+    AuditedCall(subject, call, request).reply_in_parts([ANSWER, rest], lambda _: None)
+    assert [record[-1] for record in records] == [{"keys": keys}]
+
+
+def test_a_snapshot_is_there_although_its_client_left_before_the_end() -> None:
+    """It has most of the data then."""
+    records: list[Any] = []
+    kept: Any = SimpleNamespace(add=records.append)
+
+    def send_some(call: Any) -> RefusedStream:
+        for _ in range(3):
+            call.send(b"data")
+        return RefusedStream()
+
+    method = Method("/etcdserverpb.Maintenance/Snapshot", MethodKind.SERVER_STREAM, send_some)
+    [made] = audited({b"": method}, method_rows(128), kept).values()
+    call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, send=lambda _: True)
+    made.handler(call)  # type: ignore[call-arg]  # of a stream
+    assert [record[1] for record in records] == ["etcdserverpb.Maintenance/Snapshot"]
+
+
+LEADER = election_pb2.LeaderKey(name=b"n", key=b"n/5", lease=5)
+
+
+@pytest.mark.parametrize(
+    ("request_", "answer"),
+    [
+        (lock_pb2.LockRequest(name=b"n", lease=5), lock_pb2.LockResponse(header=HEADER, key=b"n/5")),
+        (lock_pb2.UnlockRequest(key=b"n/5"), lock_pb2.UnlockResponse(header=HEADER)),
+        (election_pb2.CampaignRequest(name=b"n"), election_pb2.CampaignResponse(header=HEADER, leader=LEADER)),
+        (election_pb2.ProclaimRequest(leader=LEADER), election_pb2.ProclaimResponse(header=HEADER)),
+        (election_pb2.ResignRequest(leader=LEADER), election_pb2.ResignResponse(header=HEADER)),
+    ],
+    ids=lambda message: type(message).__name__,
+)
+def test_the_key_of_a_lock_is_known(request_: Message, answer: Message) -> None:
+    """So `raftkv history` can say who made or deleted it."""
+    about = written(type(request_), request_.SerializeToString(), answer.SerializeToString())
+    assert about is not None
+    assert about["keys"] == [b"n/5"]
+    assert about["request"]
+
+
+def test_no_value_is_in_the_log() -> None:
+    """Not that of a leader either, which is stored like the value of a put."""
+    request = election_pb2.CampaignRequest(name=b"n", value=b"secret")
+    assert asked(election_pb2.CampaignRequest, request.SerializeToString()) == {"request": {"name": b"n"}}
+
+
+class FullDisk:
+    def __init__(self) -> None:
+        self.is_full = True
+        self.text = ""
+
+    def write(self, line: bytes) -> None:
+        if self.is_full:
+            raise OSError(28, "No space left on device")
+        self.text += line.decode()
+
+    def close(self) -> None: ...
+
+    def abandon(self) -> None: ...
+
+
+def test_lines_that_a_full_disk_did_not_take_are_counted() -> None:
+    disk = FullDisk()
+    told: list[int] = []
+    log = Writer(disk, told.append)
+    log.write([(RECORDS, 0, [record(), record()]), (RECORDS, 0, [record()])])
+    disk.is_full = False
+    log.write([(RECORDS, 0, [record()]), (LOST, 7, None)])
+    assert told == [3]
+    assert [json.loads(line).get("lost") for line in disk.text.splitlines()] == [3, None, 7]
+
+
+ROTATION = LogRotation(1 << 20, 0, 0, local_time=False, compress=False)
+
+
+def test_the_log_goes_on_although_its_process_could_not_start(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(recorder, "RESTART_S", 0.01)
+    start, refused = recorder.subprocess.Popen, []
+
+    def refuse_once(*arguments: Any, **options: Any) -> Any:
+        if not refused:
+            refused.append(arguments)
+            raise OSError(11, "Resource temporarily unavailable")
+        return start(*arguments, **options)
+
+    async def use() -> None:
+        audit = AuditRecorder(asyncio.get_running_loop(), AuditConfig(str(tmp_path / "log"), ROTATION))
+        monkeypatch.setattr(recorder.subprocess, "Popen", refuse_once)
+        assert audit._process is not None
+        audit._process.kill()
+        await until(lambda: bool(refused))
+        audit.add(record())
+        await until(lambda: audit._link)
+        await audit.close()
+
+    asyncio.run(use())
+    assert len((tmp_path / "log").read_text().splitlines()) == 1
+
+
+def test_records_that_find_no_room_are_dropped_and_counted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(recorder, "MOST_WAITING", 1000)
+
+    async def use() -> tuple[int, int]:
+        """While there is no process that writes, or it hangs."""
+        config = AuditConfig(str(tmp_path / "log"), ROTATION)
+        audit = AuditRecorder(asyncio.get_running_loop(), config)
+        link, audit._link = audit._link, None
+        for _ in range(50):
+            for _ in range(100):
+                audit.add(record())
+            await asyncio.sleep(0)
+        counts = audit.records, audit.lost
+        audit._link = link
+        await audit.close()
+        return counts
+
+    assert asyncio.run(use()) == (5000, 4000)
+    lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
+    assert (len(lines), lines[-1]["lost"]) == (1001, 4000)

@@ -1,0 +1,150 @@
+"""Whatever `backup list` offers and `verify` accepts restores to the right state, whatever happened before.
+
+A seed fixes the order and the sizes of the events. RAFTKV_BACKUP_SEEDS=1,2,3 runs others.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from raftkv.tools.backup.errors import BackupError
+from tests.e2e.backup.histories_support import HOUR_S, Lives, LocalBackup
+from tests.support.waiting import wait_until
+
+SEEDS = [int(each) for each in os.environ.get("RAFTKV_BACKUP_SEEDS", "1,2").split(",")]
+SHORT_KEEP_S = 1
+
+
+class Story:
+    def __init__(self, seed: int, lives: Lives, backup: LocalBackup) -> None:
+        self.random, self.lives, self.backup = random.Random(seed), lives, backup
+        self.promises: list[tuple[float, int, int]] = []
+        """(time, revision, HashKV): the backup had this state, and it was still the cluster's at that time."""
+        self.kept_since = 0.0
+        """Retention was allowed to delete what is older."""
+
+    def play(self) -> None:
+        events = [self.write, self.idle, self.kill_service, self.recreate, self.restore, self.force_new_cluster]
+        events += [self.recreate_unseen, self.kill_service]
+        self.random.shuffle(events)
+        self.write()
+        for event in events:
+            print(event.__name__)
+            event()
+            self.check()
+
+    def catch_up(self) -> None:
+        if not self.backup.is_running:
+            self.backup.start(base_every_s=self.random.choice((0.5, HOUR_S)))
+        began_s, state = time.time(), (self.lives.revision, self.lives.hashes[-1][self.lives.revision])
+        # Not health.revision, which waits for a confirmation: `list` must know the newest revision without one.
+        wait_until("list has the newest revision", lambda: self._newest() == state, 60)
+        self.promises.append((began_s, *state))
+
+    def _newest(self) -> tuple[int, int] | None:
+        rows = self.backup.listed()
+        return self.backup.restored() if rows and rows[-1]["to_revision"] == self.lives.revision else None
+
+    def write(self) -> None:
+        for _ in range(self.random.randint(2, 4)):
+            self.lives.write(self.random.randint(1, 4))
+            self.catch_up()
+
+    def idle(self) -> None:
+        """With a short window: old histories expire, and so must snapshots of an unchanged store."""
+        self.catch_up()
+        self.backup.kill()
+        began_s = time.time()
+        self.backup.start(base_every_s=0.5, keep_s=SHORT_KEEP_S)
+
+        def has_expired() -> bool:
+            return min(row["from_time"] for row in self.backup.listed()) > began_s + 1
+
+        wait_until("snapshots of the idle cluster expire", has_expired, 60)
+        self.backup.kill()
+        self.kept_since = time.time() - SHORT_KEEP_S
+        assert self.backup.listed()[0]["from_time"] <= self.kept_since, "the window is whole"
+
+    def kill_service(self) -> None:
+        self.lives.write(self.random.randint(1, 4))
+        self.backup.start(base_every_s=0.1)
+        self.lives.write(self.random.randint(1, 9))
+        self.backup.kill(after_changes=self.random.randint(1, 6))
+
+    def recreate(self) -> None:
+        self.catch_up()
+        self.lives.recreate()
+        self.write()
+
+    def recreate_unseen(self) -> None:
+        """The clusters have the same terms, and each is further than the last when the service returns. The backup
+        ends with a snapshot the first time, and with a log file the second time."""
+        for at in range(3):
+            self.backup.kill()
+            self.lives.recreate()
+            self.lives.write(12 * at + self.random.randint(1, 4))
+            self.catch_up()
+            if at:
+                self.lives.write(1)
+                self.catch_up()
+
+    def restore(self) -> None:
+        row = self.random.choice(self.backup.listed())
+        to = self.random.randint(row["from_revision"], row["to_revision"])
+        revision, hash_ = self.backup.restored(f"--history={row['history']}", f"--to={to}")
+        life = next(each for each in self.lives.hashes if each.get(revision) == hash_)
+        if self.random.random() < 0.5:
+            self.catch_up()
+            self.backup.restored(f"--history={row['history']}", f"--to={to}")
+        self.lives.recreate(self.backup.snapshot, life)
+        self.write()
+
+    def force_new_cluster(self) -> None:
+        self.catch_up()
+        self.lives.force_new_cluster()
+        self.write()
+
+    def check(self) -> None:
+        self.backup.kill()
+        self.backup.command("verify")
+        rows = self.backup.listed()
+        for row in rows:
+            self._check_row(row)
+        assert self.backup.restored()[0] == rows[-1]["to_revision"], "list names the newest revision"
+        self._check_without_history(rows, self.random.randint(1, rows[-1]["to_revision"]))
+        for time_s, revision, hash_ in self.random.sample(self.promises, 2):
+            if time_s >= self.kept_since:
+                assert (revision, hash_) in self._states(rows, revision), "nothing in the window is lost"
+        self.backup.command("verify", "--full")
+
+    def _check_row(self, row: dict) -> None:
+        first, last, history = row["from_revision"], row["to_revision"], f"--history={row['history']}"
+        revisions = sorted({first, self.random.randint(first, last), last})
+        states = [self.backup.restored(history, f"--to={each}") for each in revisions]
+        assert [revision for revision, _ in states] == revisions
+        times = {datetime.fromtimestamp(row[each], UTC).isoformat() for each in ("from_time", "to_time")}
+        states += [self.backup.restored(history, f"--to={each}") for each in times]
+        assert any(set(states) <= life.items() for life in self.lives.hashes), "all are states of one cluster"
+
+    def _check_without_history(self, rows: list[dict], revision: int) -> None:
+        states = self._states(rows, revision)
+        if len(states) == 1:
+            assert {self.backup.restored(f"--to={revision}")} == states
+        else:
+            with pytest.raises(BackupError, match="several histories" if states else "the backup"):
+                self.backup.restored(f"--to={revision}")
+
+    def _states(self, rows: list[dict], revision: int) -> set[tuple[int, int]]:
+        offering = [row for row in rows if row["from_revision"] <= revision <= row["to_revision"]]
+        return {self.backup.restored(f"--history={row['history']}", f"--to={revision}") for row in offering}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+def test_whatever_is_listed_and_verified_restores_to_the_right_state(raftkv_server, local_backup, seed):
+    Story(seed, Lives(raftkv_server), local_backup).play()

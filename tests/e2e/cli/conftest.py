@@ -1,0 +1,33 @@
+"""A member to call, and a fast way to call it."""
+
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.forked_cli import ForkedCli, Run
+from tests.support.processes import RAFTKV, Server
+
+
+@pytest.fixture(scope="session")
+def cli() -> Iterator[ForkedCli]:
+    with ForkedCli() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    server = Server(RAFTKV, tmp_path_factory.mktemp("member"), ("--bcrypt-cost=4",))
+    server.start()
+    try:
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+def run(cli: ForkedCli, member: Server) -> Run:
+    def call(*argv: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+        return cli.run(argv, stdin, environ={"ETCDCTL_ENDPOINTS": member.endpoint})
+
+    return call

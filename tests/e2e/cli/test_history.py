@@ -1,0 +1,279 @@
+"""`raftkv history`, `raftkv diff` and `raftkv get --at` on a real member, and who did it according to audit logs."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from raftkv.cli.base.failures import VerbError
+from raftkv.cli.commands import undelete
+from raftkv.cli.commands.authors import in_files
+from raftkv.cli.main import run as run_command
+from raftkv.client import Client, Compacted, EtcdError, OutcomeUnknown
+from tests.support.etcd_tools import ToolMissingError, older_etcd_program
+from tests.support.forked_cli import ForkedCli, Run
+from tests.support.processes import RAFTKV, Server
+from tests.support.waiting import wait_until
+
+
+def changes(run: Run, *argv: str) -> list[tuple[int, str, int]]:
+    """Revision, kind and version."""
+    found = json.loads(run("history", *argv, "-o", "json").stdout)["changes"]
+    return [(each["revision"], each["kind"], each["version"]) for each in found]
+
+
+def write_four(endpoint: str, key: str) -> int:
+    """Put, put, delete, put, with changes of another key between them. The revision of the first."""
+    with Client(endpoint) as client:
+        first = client.put(key, "1").header.revision
+        client.put(f"{key}-other", "x")
+        client.put(key, "22")
+        client.delete(key)
+        client.put(key, "4")
+    return first
+
+
+def test_every_change_of_a_key(run: Run, member: Server) -> None:
+    first = write_four(member.endpoint, "h")
+    every = [(first, "put", 1), (first + 2, "put", 2), (first + 3, "delete", 0), (first + 4, "put", 1)]
+    assert changes(run, "h") == every
+    assert changes(run, "h", "--limit=1") == every[-1:]
+    with Client(member.endpoint) as client:
+        client.delete("h")
+    assert changes(run, "h") == [*every, (first + 5, "delete", 0)]
+    lines = run("history", "h").stdout.decode().splitlines()
+    assert lines[1].startswith(f"{first + 2}, 20")
+    assert lines[1].endswith(" +00:00, put, 2, 2, -, -")
+
+
+def test_what_a_compaction_leaves(run: Run, member: Server) -> None:
+    first = write_four(member.endpoint, "c")
+    with Client(member.endpoint) as client:
+        client.compact(first + 2)
+        assert changes(run, "c") == [(first + 2, "put", 2), (first + 3, "delete", 0), (first + 4, "put", 1)]
+        client.compact(first + 3)
+        assert changes(run, "c") == [(first + 4, "put", 1)]
+        client.put("later", "x")
+        client.compact(client.put("later", "y").header.revision)
+    assert changes(run, "c") == [(first + 4, "put", 1)]
+
+
+def test_a_key_that_never_was(run: Run) -> None:
+    done = run("history", "never")
+    assert (done.returncode, done.stdout) == (0, b"")
+    assert done.stderr == b"There is no such key, and no revision of it is left.\n"
+
+
+def test_what_has_changed(run: Run, member: Server) -> None:
+    first = write_four(member.endpoint, "d")
+    lines = run("diff", "d", f"{first}..{first + 2}").stdout.decode().splitlines()
+    assert lines[0] == f"--- revision {first}: version 1, written at revision {first}"
+    assert lines[-2:] == ["-1", "+22"]
+    assert run("diff", "d").stdout.decode().splitlines()[0] == f"--- revision {first + 3}: no such key"
+    assert run("diff", "d", f"{first + 4}..").stdout == b""
+
+
+@pytest.mark.parametrize(
+    ("argv", "code", "message"),
+    [
+        ("history", 128, "one argument is needed: the key"),
+        ("history a --limit=-1", 4, "--limit=-1 is less than 0"),
+        ("history a --audit-log=/nowhere", 128, "--audit-log: cannot read /nowhere: No such file or directory"),
+        ("diff", 128, "diff needs a key"),
+        ("diff a 5", 4, "'5' are not two revisions"),
+        ("diff a 0..5", 4, "'0..5' are not two revisions"),
+        ("diff a 1..99999999999999999999", 4, "'1..99999999999999999999' are not two revisions"),
+        ("diff a 1..999999999", 1, "etcdserver: mvcc: required revision"),
+        ("diff never-was", 1, "there is no such key, and no revision of it is left"),
+    ],
+)
+def test_what_is_refused(run: Run, argv: str, code: int, message: str) -> None:
+    done = run(*argv.split())
+    assert (done.returncode, done.stdout) == (code, b"")
+    assert done.stderr.decode().startswith(f"raftkv: {message}")
+
+
+def test_get_at_a_time(run: Run, member: Server) -> None:
+    with Client(member.endpoint) as client:
+        revision = client.put("at", "old").revision
+        written = client.time_of(revision)
+        assert written is not None
+        wait_until("a second passes", lambda: datetime.now(UTC).second != written.second)
+        client.put("at", "new")
+    found = run("get", "at", "--at", written.isoformat())
+    assert found.stdout == b"at\nold\n"
+    assert f"the newest revision was {revision}" in found.stderr.decode()
+    assert run("get", "at", "--at=now").stdout == b"at\nnew\n"
+    assert run("get", "at", "--at=now", "--rev=2").returncode == 128
+    assert run("get", "at", "--at=soon").returncode == 4
+
+
+def test_the_history_of_a_key_in_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+    first = write_four(etcd_server.endpoint, "e")
+    with Client(etcd_server.endpoint) as client:
+        client.delete("e")
+    done = cli.run(("history", "e", f"--endpoints={etcd_server.endpoint}"))
+    assert done.stdout.decode().splitlines()[0] == f"{first}, -, put, 1, 1, -, -"
+    assert len(done.stdout.splitlines()) == 5
+    assert done.stderr.startswith(b"Only raftkv knows when revisions were written")
+    done = cli.run(("get", "e", "--at=now", f"--endpoints={etcd_server.endpoint}"))
+    assert done.returncode == 1
+    assert b"do not know when revisions were written" in done.stderr
+
+
+def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path: Path) -> None:
+    """It may say that it has sent all changes before it has sent the first one."""
+    try:
+        program = older_etcd_program(tmp_path)
+    except ToolMissingError as reason:
+        pytest.skip(str(reason))
+    server = Server(program, tmp_path / "etcd")
+    try:
+        first = write_four(server.start().endpoint, "e")
+        with Client(server.endpoint) as client:
+            client.delete("e")
+        lines = cli.run(("history", "e", f"--endpoints={server.endpoint}")).stdout.decode().splitlines()
+        assert lines[0] == f"{first}, -, put, 1, 1, -, -"
+        assert len(lines) == 5
+    finally:
+        server.stop()
+
+
+# --- who did it -------------------------------------------------------------------------------------------------------
+
+
+def test_who_deleted_a_key(cli: ForkedCli, tmp_path: Path) -> None:
+    log = tmp_path / "audit.log"
+    server = Server(RAFTKV, tmp_path, (f"--audit-log={log}",))
+    server.start()
+    try:
+        first = write_four(server.endpoint, "k")
+        wait_until("the audit log has the last write", lambda: f'"revision":{first + 4}' in log.read_text())
+        for flags in ((f"--audit-log={log}",), ()):  # the member also reads its own log
+            done = cli.run(("history", "k", *flags, f"--endpoints={server.endpoint}"))
+            methods = [line.rpartition(" ")[2] for line in done.stdout.decode().splitlines()]
+            assert methods == ["Put", "Put", "DeleteRange", "Put"]
+    finally:
+        server.stop()
+
+
+def test_records_of_an_audit_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def record(revision: int, keys: object, method: str = "etcdserverpb.KV/Put", result: str = "OK") -> str:
+        fields = {"time": "t", "method": method, "user": f"u{revision}", "keys": keys, "address": "a:1"}
+        return json.dumps(fields | {"revision": revision, "result": result}, separators=(",", ":"))
+
+    lines = [
+        record(1, ["k"]),
+        record(2, ["other"]),  # a call that changed nothing has the revision of the change before it
+        record(3, [{"start": "a", "end": "l"}]),
+        record(4, [{"start": "a", "end": None}]),
+        record(5, [{"base64": "aw=="}]),
+        record(6, None, "etcdserverpb.Lease/LeaseRevoke"),
+        record(7, ["k"], result="PERMISSION_DENIED"),
+        record(8, [{"start": "l", "end": "z"}]),
+        '{"time":"t","lost":3}',
+        '{"revision":1, this is no record',
+    ]
+    plain, packed = tmp_path / "plain", tmp_path / "packed"
+    plain.write_text("\n".join(lines[:4]))
+    packed.write_bytes(gzip.compress("\n".join(lines[4:]).encode()))
+    found = in_files([str(plain), str(packed)], b"k", {revision: revision == 6 for revision in range(1, 9)})
+    assert [found[each].user for each in sorted(found)] == ["u1", "u3", "u4", "u5", "u6"]
+    assert str(found[1]) == "u1 (a:1) Put"
+    assert capsys.readouterr().err == f"raftkv: {packed} has 1 lines that are no records of an audit log\n"
+    packed.write_bytes(packed.read_bytes()[:-9])
+    with pytest.raises(VerbError, match="cannot read"):
+        in_files([str(packed)], b"k", {1: False})
+
+
+def test_a_call_that_changed_nothing_has_no_author(tmp_path: Path) -> None:
+    """Such a call has the revision of the change before it, and may be in the log of another member."""
+
+    def log(name: str, *calls: tuple[str, str, str]) -> str:
+        records = [
+            {"time": time, "method": method, "user": user, "keys": ["k"], "revision": 7, "result": "OK"}
+            for time, method, user in calls
+        ]
+        (tmp_path / name).write_text("".join(f"{json.dumps(record)}\n" for record in records))
+        return str(tmp_path / name)
+
+    first = log("m1", ("12:00:01", "KV/DeleteRange", "ann"), ("12:00:02", "KV/DeleteRange", "bob"))
+    second = log("m2", ("12:00:03", "Lease/LeaseRevoke", "carl"))
+    for files in ((first, second), (second, first)):
+        assert in_files(files, b"k", {7: True})[7].user == "ann"
+
+
+def test_what_was_deleted_comes_back(run: Run, member: Server) -> None:
+    """In several transactions. What was written since stays, and so does what has gone with its lease."""
+    with Client(member.endpoint) as client:
+        live, ended = client.leases.grant(600).id, client.leases.grant(600).id
+        for number in range(150):
+            client.put(f"u/{number:03}", str(number))
+        client.put("u/live", "x", lease=live)
+        client.put("u/ended", "x", lease=ended)
+        before = client.put("other", "x").header.revision
+        client.delete(prefix="u/")
+        client.leases.revoke(ended)
+        client.put("u/007", "new")
+        argv = ("undelete", "--prefix", "u/", f"--rev={before}")
+        told = (
+            f"150 keys {{}}, as stored at revision {before}.\nKeys that exist, and were not changed: 1\n"
+            "Keys left out, because their leases have ended: 1\n"
+        )
+        assert run(*argv, "--dry-run").stdout.decode() == told.format("would be put back")
+        assert client.count(prefix="u/") == 1
+        assert run(*argv).stdout.decode() == told.format("put back")
+        found = {kv.key.decode(): (kv.text, kv.lease) for kv in client.range(prefix="u/")}
+        assert len(found) == 151
+        assert (found["u/007"], found["u/149"], found["u/live"]) == (("new", 0), ("149", 0), ("x", live))
+        client.delete("u/000")
+        assert run("undelete", "u/000", f"--rev={before}").stdout.startswith(b"1 key put back")
+        client.delete("u/000")
+        client.compact(client.put("other", "y").header.revision)
+    refused = run("undelete", "u/000", f"--rev={before}")
+    assert refused.returncode == 1
+    assert b"from a backup" in refused.stderr
+    assert b"history KEY" in run("undelete", "u/000").stderr
+
+
+def test_a_lease_may_end_while_its_keys_come_back(member: Server) -> None:
+    """The others of the same transaction come back all the same."""
+    with Client(member.endpoint) as client:
+        lease = client.leases.grant(600).id
+        for name, owner in (("v/1", 0), ("v/2", lease), ("v/3", 0)):
+            client.put(name, "x", lease=owner)
+        old = list(client.range(prefix="v/"))
+        client.delete(prefix="v/")
+        client.leases.revoke(lease)
+        client.put("v/3", "new")
+        tally = undelete._Tally()
+        undelete._put_back(client, old, tally)
+        assert (tally.back, tally.there, tally.ended) == (1, 1, 1)
+        assert [kv.text for kv in client.range(prefix="v/")] == ["x", "new"]
+
+
+def test_what_to_do_if_keys_do_not_come_back(
+    member: Server, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def failing(failure: EtcdError) -> Callable[..., int]:
+        def fail(*_: object) -> int:
+            raise failure
+
+        return fail
+
+    with Client(member.endpoint) as client:
+        revision = client.put("w", "x").header.revision
+        client.delete("w")
+    argv = ("undelete", "w", f"--endpoints={member.endpoint}")
+    monkeypatch.setattr(undelete, "_put_back", failing(OutcomeUnknown("the connection is lost")))
+    assert run_command([*argv, f"--rev={revision}"]) == 1
+    assert f"Run it again with --rev={revision}" in capsys.readouterr().err
+    # A member refuses the time of --at before any key is read.
+    monkeypatch.setattr(undelete, "revision_at", failing(Compacted("compacted")))
+    assert run_command([*argv, "--at=1 minute ago"]) == 1
+    assert "Take the keys from a backup" in capsys.readouterr().err

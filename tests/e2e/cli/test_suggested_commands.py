@@ -1,0 +1,144 @@
+"""Every command that `status` and `member replace` suggest exists where the members run, and reaches the cluster."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from raftkv.cli.base.connection import with_environment
+from raftkv.cli.base.flags import read
+from raftkv.cli.base.session import Session
+from raftkv.cli.commands.tables import VERBS
+from raftkv.cli.commands.verb import Group, flags_of
+from raftkv.cli.main import COMMANDS
+from raftkv.cli.status.caller import caller_of
+from raftkv.cli.status.report import as_text
+from raftkv.observability.health.commands import Caller, Commands, Supervisor
+from raftkv.observability.health.findings import findings
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import Alarm, View
+from tests.support.views import NOW_S, seen, silent, view
+
+DEPLOY = Path(__file__).parents[3] / "deploy"
+FLAGS = ("--endpoints=https://a:1", "--cacert=my ca.pem", "--user=root")
+BUCKET = "etcd_disk_wal_fsync_duration_seconds_bucket"
+OTHER_PROGRAMS = {
+    None: {"df"},
+    "systemd:raftkv": {"df", "systemctl"},
+    "compose:blue": {"docker"},
+    "cluster": {"df", "rm"},
+}
+"""Supervisor -> what may be suggested besides raftkv."""
+
+
+def troubled(supervisor: str | None, scheme: str) -> list[View]:
+    """A cluster for each finding that suggests a command."""
+    third = (
+        silent(3),
+        silent(3)._replace(why="timed out"),
+        seen(3, isLearner=True),
+        seen(3, leader=0),
+        seen(3, raftAppliedIndex=1),
+        seen(3, dbSizeInUse=900),
+        seen(3, metrics="raftkv_disk_full 1\n"),
+        seen(3, metrics=f'{BUCKET}{{le="1"}} 2000\n'),
+        seen(3, page={"peers": [{"mean_rtt_s": 0.2}]}),
+    )
+    alarms = (Alarm(3, "NOSPACE"), Alarm(3, "CORRUPT"), Alarm(9, "CORRUPT"), Alarm(0, "CORRUPT"), Alarm(3, "NEW"))
+    views = [
+        *(view(seen(1), seen(2), each, alarms=raised) for each in third for raised in ((), alarms)),
+        view(seen(1, leader=0), silent(2), silent(3), leader=0),
+        view(seen(1, leader=0), seen(2, leader=0), leader=0),
+        view(seen(1, dbSizeInUse=999), seen(2, dbSizeQuota=9000), alarms=(Alarm(1, "NOSPACE"),)),
+    ]
+    of_etcd = seen(1, dbSize=999)
+    of_etcd = of_etcd._replace(answer=of_etcd.answer._replace(pages=of_etcd.pages._replace(metrics=Metrics(""))))
+    views.append(view(of_etcd, silent(3), seen(2), alarms=alarms))
+    for each in (each for state in views for each in state.members):
+        each.member.peerURLs[:] = [f"{scheme}://{each.name}:2380"]
+        if each.pages is not None:
+            each.pages.member["supervisor"] = supervisor
+    return views
+
+
+def check_raftkv(name: str, *argv: str) -> None:
+    if name in COMMANDS:
+        parsed = importlib.import_module(f"raftkv.cli.commands.{name}").make_parser().parse_args(argv)
+        if any(word.startswith("https://") for word in argv):
+            assert all((parsed.cacert, parsed.cert, parsed.key))
+        return
+    verb = VERBS[name]
+    if isinstance(verb, Group):
+        verb, argv = verb.find(argv[0]), argv[1:]
+    given = read(argv, flags_of(verb), name)
+    assert (given["endpoints"], given["cacert"], given["user"]) == (("https://a:1",), "my ca.pem", "root")
+    assert len(verb.usage.split()) - verb.usage.count("[") <= len(given.arguments) <= len(verb.usage.split())
+
+
+def check(line: str, supervisor: str | None) -> None:
+    program, *words = shlex.split(line.removeprefix("RAFTKV_CLUSTER_STATE=existing "))
+    if program == "raftkv":
+        assert words[0] != "cluster" or supervisor == "cluster"
+        check_raftkv(*words)
+        return
+    assert program in OTHER_PROGRAMS[supervisor], line
+    if program == "docker":
+        assert words[:3] == ["compose", "-p", "blue"]
+        if "raftkv" in words:
+            check_raftkv(*words[words.index("raftkv") + 1 :])
+        elif "rebuild" in words:  # the image's entry point is raftkv
+            check_raftkv(*words[words.index("rebuild") :])
+        deployed = (DEPLOY / "compose.tls.yaml").read_text() + (DEPLOY / "compose.yaml").read_text()
+        for name in re.findall(r"/etc/[\w./]+|/var/lib/\w+|RAFTKV_\w+", line):
+            assert name in deployed
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("supervisor", OTHER_PROGRAMS)
+def test_every_suggested_command_is_valid(supervisor: str | None, scheme: str) -> None:
+    caller = Caller(flags=FLAGS, service="n1")
+    lines = set()
+    for state in troubled(supervisor, scheme):
+        found = findings(state, NOW_S, caller)
+        suggested = {line for each in found for line in (each.command, *re.findall("`(.*?)`", each.remedy)) if line}
+        assert all(line in as_text(state, found) for line in suggested), "no command is wrapped"
+        assert not any(re.search("raftkv |etcdctl|systemctl", re.sub("`.*?`", "", each.remedy)) for each in found)
+        lines |= suggested
+    if supervisor in ("compose:blue", "cluster"):
+        lines |= set(Commands(Supervisor.parse(supervisor), caller).rejoin("n3"))
+    for line in lines:
+        check(line, supervisor)
+    for part in ("replace", "promote", "compact", " du ", "defrag", "disarm", "rebuild", "disk", "network", "df -h"):
+        assert any(part in line for line in lines), part
+    assert any(" start " in line for line in lines) == (supervisor is not None)
+
+
+@pytest.mark.parametrize("text", ["systemd:a; reboot", "systemd:--all", "compose:", "runit:x", "cluster\n", 7, None])
+def test_a_malformed_supervisor_is_unknown(text: object) -> None:
+    assert Supervisor.parse(text) == Supervisor()
+
+
+@pytest.mark.parametrize(
+    ("argv", "environ", "flags"),
+    [
+        ("", {}, ""),
+        ("--endpoints a:1,b:1", {}, "--endpoints=a:1,b:1"),
+        ("--endpoints a:1", {"ETCDCTL_ENDPOINTS": "a:1"}, ""),
+        ("--endpoints 127.0.0.1:2379", {"ETCDCTL_ENDPOINTS": "a:1"}, "--endpoints=127.0.0.1:2379"),
+        ("--cacert c --cert p --key k", {"ETCDCTL_KEY": "k"}, "--cacert=c --cert=p"),
+        ("--insecure-transport=false", {}, "--insecure-transport=false"),
+        ("--user root:secret", {}, "--user=root"),
+        ("--user root --password secret", {}, "--user=root"),
+        ("", {"ETCDCTL_USER": "root:secret"}, ""),
+        ("--auth-jwt-token secret", {}, "--auth-jwt-token=TOKEN"),
+    ],
+)
+def test_connection_flags_are_repeated_without_secrets(argv, environ, flags, monkeypatch) -> None:
+    monkeypatch.setattr(os, "environ", environ)
+    given = with_environment(read(argv.split(), flags_of(VERBS["status"]), "status"), environ)
+    assert caller_of(Session(given, frozenset())).flags == tuple(flags.split())

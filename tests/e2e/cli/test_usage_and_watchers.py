@@ -1,0 +1,224 @@
+"""`raftkv du`, `raftkv top` and `raftkv watchers`."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftkv.cli.commands.top import Measured, Row, _ask_members, _lines, top
+from raftkv.cli.output.stream import Format, Output
+from raftkv.client import Client, Op, OutcomeUnknown
+from raftkv.pb import rpc_pb2
+from tests.support.forked_cli import ForkedCli, Run
+from tests.support.processes import Server, clean_environment, free_port
+from tests.support.terminal import on_terminal
+
+
+@pytest.fixture(scope="module")
+def member(member: Server) -> Server:
+    """Its revisions are known."""
+    with Client(member.endpoint) as client:
+        for key in ("jobs/a/1", "jobs/a/1", "jobs/b", "top"):
+            client.put(key, "12345")
+    return member
+
+
+def lines(done: subprocess.CompletedProcess[bytes]) -> list[list[str]]:
+    """Without the bytes."""
+    assert done.returncode == 0, done.stderr
+    return [line.split(", ")[1:] for line in done.stdout.decode().splitlines()]
+
+
+def test_what_fills_the_store(run: Run) -> None:
+    assert lines(run("du")) == [["1", "2", "jobs/a/"], ["1", "1", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
+    assert lines(run("du", "--depth=1", "--sort=keys")) == [["2", "3", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
+    found = json.loads(run("du", "jobs/", "-o", "json").stdout)
+    assert (found["total"]["keys"], found["total"]["revisions"]) == (2, 3)
+
+
+def test_who_watches(run: Run, member: Server) -> None:
+    with Client(member.endpoint) as client, client.watch(prefix="jobs/") as jobs, client.watch("top") as top:
+        client.put("top", "new")
+        client.put("jobs/b", "new")
+        assert top.next(60)  # so the member knows both
+        assert jobs.next(60)
+        found = json.loads(run("watchers", "-o", "json").stdout)
+        assert found["count"] == 2
+        assert [(each["key"], each["range_end"]) for each in found["watchers"]] == [("jobs/", "jobs0"), ("top", "")]
+        shown = run("watchers", "--limit=1").stdout.decode()
+        assert shown.startswith("default, 127.0.0.1:")
+        assert shown.endswith(", jobs/*, 0, 0\n")
+        assert len(run("watchers", "--limit=9999999999").stdout.splitlines()) == 2
+
+
+@contextmanager
+def busy_client(endpoint: str) -> Iterator[str]:
+    """Writes two keys and reads one, again and again. Its address."""
+    done = threading.Event()
+
+    def work() -> None:
+        while not done.is_set():
+            client.txn().then(Op.put("jobs/a/1", "12345"), Op.put("top", "1")).commit()
+            client.get("jobs/b")
+
+    with Client(endpoint) as client:
+        client.get("top")
+        thread = threading.Thread(target=work)
+        thread.start()
+        try:
+            yield endpoint.partition(":")[0]
+        finally:
+            done.set()
+            thread.join()
+
+
+def test_what_clients_ask_now(run: Run, member: Server) -> None:
+    with busy_client(member.endpoint) as host:
+        found = json.loads(run("top", "--interval=500ms", "--depth=1", "-o", "json").stdout)
+        shown = run("top", "--interval=200ms", "--limit=1").stdout.decode().splitlines()
+    prefixes = {each["prefix"]: each for each in found["prefixes"]}
+    assert prefixes["jobs/"]["writes"] == prefixes[""]["writes"] > 0
+    assert prefixes["jobs/"]["reads"] > 0 == prefixes[""]["reads"]
+    assert prefixes["jobs/"]["written_bytes"] == prefixes["jobs/"]["writes"] * len("jobs/a/112345")
+    (only,) = (each for each in found["clients"] if each["writes"])
+    assert only["client"].startswith(host)
+    assert only["writes"] == prefixes[""]["writes"], "a transaction is one request of a client"
+    assert [line.partition(",")[0] for line in shown] == ["prefix", "client"]
+
+
+def test_numbers_for_scripts_have_no_separators() -> None:
+    row = Row(b"jobs/", 24_690, 2469, 1_000_000, None)
+    assert list(_lines(Measured(2.0, [row], None), limit=1)) == ["prefix, 12345, 1234, 500000, -, jobs/"]
+
+
+def test_on_a_terminal_it_goes_on(member: Server) -> None:
+    argv = [sys.executable, "-m", "raftkv", "top", "--interval=200ms", "--count=2", f"--endpoints={member.endpoint}"]
+    with busy_client(member.endpoint):
+        seen = on_terminal(argv, environ=clean_environment())
+    assert seen.code == 0
+    assert seen.text.count("jobs/a/") >= 2
+    assert "WRITES/S" in seen.text
+
+
+def test_an_interval_is_not_shared_among_the_endpoints(run: Run, member: Server) -> None:
+    """Other calls give each endpoint a part of their time."""
+    endpoints = ",".join((member.endpoint, *(f"127.0.0.1:{free_port()}" for _ in range(4))))
+    done = run("top", "-o", "json", f"--endpoints={endpoints}")
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["seconds"] >= 2
+
+
+def test_an_interrupt_ends_top_before_its_interval() -> None:
+    has_ended = threading.Event()
+
+    def call(name: str, _request: object, answer: Any, **_: object) -> Any:
+        if name.endswith("MemberList"):
+            return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
+        has_ended.wait(0.3)  # until the main thread waits for the answer
+        os.kill(os.getpid(), signal.SIGINT)
+        has_ended.wait(10)
+        return answer()
+
+    client = SimpleNamespace(call=call, with_timeout=lambda _: client)
+    flags = {"interval": 10.0, "depth": 2, "limit": 10, "count": 0}
+    out = Output(Format.SIMPLE, is_hex=False)
+    began = time.monotonic()
+    top(SimpleNamespace(client=client, out=out, flag=flags.get, no_arguments=lambda: None))  # type: ignore[arg-type]
+    has_ended.set()
+    assert time.monotonic() - began < 9
+
+
+@pytest.mark.parametrize("failure", [OutcomeUnknown("the connection was lost"), ValueError("no answer of a member")])
+def test_top_when_the_member_that_it_asks_ends(failure: Exception) -> None:
+    """The client asks another one then. An exception that is no answer does not make it wait for ever."""
+    failures = [failure]
+
+    def call(name: str, _request: object, answer: Any, **_: object) -> Any:
+        if name.endswith("MemberList"):
+            return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
+        if failures:
+            raise failures.pop()
+        return answer(seconds=2)
+
+    client: Any = SimpleNamespace(call=call, with_timeout=lambda _: client)
+    session: Any = SimpleNamespace(client=client)
+    if isinstance(failure, OutcomeUnknown):
+        assert _ask_members(session, 2, 1).seconds == 2
+    else:
+        with pytest.raises(ValueError, match="no answer of a member"):
+            _ask_members(session, 2, 1)
+
+
+def test_top_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+    with busy_client(etcd_server.endpoint):
+        done = cli.run(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
+    assert done.returncode == 0
+    assert b"Only changes are shown" in done.stderr
+    assert b", -, " in next(line for line in done.stdout.splitlines() if line.endswith(b"jobs/a/"))
+
+
+def test_they_are_for_root(run: Run, member: Server) -> None:
+    with Client(member.endpoint) as client:
+        client.auth.add_user("root", "r")
+        client.auth.add_role("root")
+        client.auth.grant_role("root", "root")
+        client.auth.add_user("ann", "a")
+        client.auth.add_role("reader")
+        client.auth.grant_permission("reader", "read", prefix="jobs/")
+        client.auth.grant_role("ann", "reader")
+        client.auth.enable()
+    try:
+        assert run("watchers", "--user=root:r").returncode == 0
+        for command in ("watchers", "top"):
+            refused = run(command, "--user=ann:a")
+            assert (refused.returncode, refused.stdout) == (1, b"")
+            assert b"permission denied" in refused.stderr
+        less = run("du", "jobs/", "--user=ann:a")
+        assert lines(less)[-1] == ["2", "-", "jobs/"]
+        assert b"only the user root sees what older revisions take" in less.stderr
+        assert run("du", "--user=ann:a").returncode == 1
+    finally:
+        with Client(member.endpoint, user="root:r") as client:
+            client.auth.disable()
+
+
+@pytest.mark.parametrize(
+    ("argv", "code", "message"),
+    [
+        ("du a b", 128, "du takes one prefix at most"),
+        ("du --depth=0", 4, "--depth=0 must be between 1 and 1000"),
+        ("du --sort=up", 4, "--sort=up: there is no such order"),
+        ("watchers x", 128, "'x' is one argument too many"),
+        ("top --interval=61s", 4, "--interval must be between 0.1s and 60s"),
+        ("top --depth=0", 4, "--depth=0 must be between 1 and 1000"),
+        ("watchers --limit=-1", 4, "--limit=-1 is less than 0"),
+    ],
+)
+def test_what_is_refused(run: Run, argv: str, code: int, message: str) -> None:
+    done = run(*argv.split())
+    assert (done.returncode, done.stdout) == (code, b"")
+    assert done.stderr.decode().startswith(f"raftkv: {message}")
+
+
+def test_both_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+    with Client(etcd_server.endpoint) as client:
+        client.delete(prefix="")
+        for number in range(1200):  # more than a page
+            client.put(f"many/{number}", "x")
+    done = cli.run(("du", f"--endpoints={etcd_server.endpoint}"))
+    assert lines(done) == [["1200", "-", "many/"], ["1200", "-", ""]]
+    assert b"etcd and earlier raftkv do not say" in done.stderr
+    done = cli.run(("watchers", f"--endpoints={etcd_server.endpoint}"))
+    assert done.returncode == 1
+    assert done.stderr.startswith(b"raftkv: only raftkv says who watches")

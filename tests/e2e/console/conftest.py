@@ -1,0 +1,28 @@
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.testing import Cluster
+from tests.e2e.console.browser_support import Browser, open_browser
+
+
+@pytest.fixture
+def browser() -> Iterator[Browser]:
+    opened = open_browser()
+    yield opened
+    opened.close()
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.members[0].endpoint) as connected:
+        yield connected

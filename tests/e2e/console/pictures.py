@@ -1,0 +1,95 @@
+"""Takes the pictures of the docs: python tests/e2e/console/pictures.py docs/images"""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+import time
+from pathlib import Path
+
+from raftkv.client import Client
+from raftkv.display.kube.schema import message_type
+from raftkv.pb import kubernetes_pb2
+from raftkv.testing import Cluster
+from tests.e2e.console.browser_support import Browser, place_of
+
+DEPLOYMENT = "/registry/deployments/shop/web"
+WARM_UP_S = 40
+
+
+def deployment(image: str, replicas: int, manager: str) -> bytes:
+    kind = message_type("apps/v1", "Deployment")
+    assert kind is not None
+    found = kind()
+    found.metadata.name, found.metadata.namespace = "web", "shop"
+    found.metadata.labels["app"] = "web"
+    entry = found.metadata.managedFields.add(manager=manager, operation="Update")
+    entry.time.seconds = int(time.time())
+    entry.fieldsV1.Raw = json.dumps({"f:spec": {"f:replicas": {}}}).encode()
+    found.spec.replicas = replicas
+    found.spec.template.spec.containers.add(name="web", image=image).ports.add(containerPort=8080)
+    envelope = kubernetes_pb2.Envelope(
+        type_meta=kubernetes_pb2.TypeMeta(api_version="apps/v1", kind="Deployment"), raw=found.SerializeToString()
+    )
+    return b"k8s\0" + envelope.SerializeToString()
+
+
+def fill(client: Client) -> None:
+    for number in range(400):
+        client.put(f"/registry/pods/{'shop' if number % 3 else 'kube-system'}/web-{number}", bytes(4000))
+    for number in range(60):
+        client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
+        client.put(f"/registry/events/shop/web.{number}", bytes(900))
+    client.put("/shop/config/currency", "EUR")
+    client.put(DEPLOYMENT, deployment("registry.example/web:1.4", 2, "kubectl"))
+    client.put(DEPLOYMENT, deployment("registry.example/web:1.5", 2, "helm"))
+    client.put(DEPLOYMENT, deployment("registry.example/web:1.5", 5, "kube-controller-manager"))
+
+
+def work(cluster: Cluster, done: threading.Event) -> None:
+    with cluster.client(timeout=30) as client:
+        while not done.is_set():
+            for number in range(20):
+                client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
+                client.get(f"/registry/pods/shop/web-{number}")
+                time.sleep(0.01)
+
+
+def main(directory: Path) -> None:
+    directory.mkdir(exist_ok=True)
+    with Cluster(3) as cluster, cluster.client() as client:
+        fill(client)
+        done = threading.Event()
+        thread = threading.Thread(target=work, args=(cluster, done))
+        thread.start()
+        browser = Browser(1200, 900)
+        endpoint = cluster.members[0].endpoint
+        try:
+            browser.open(endpoint)
+            time.sleep(WARM_UP_S)
+
+            def take(name: str, place: str, text: str) -> None:
+                browser.go(place)
+                browser.wait_for(text)
+                time.sleep(1)
+                browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
+
+            take("overview", "#/", "Members")
+            take("keys", place_of("/registry/"), "Size")
+            take("traffic", "#/traffic", "Writes/s")
+            browser.go(place_of(DEPLOYMENT))
+            revision = client.get(DEPLOYMENT).mod_revision  # type: ignore[union-attr]  # it was just written
+            browser.click(f"{revision:,}")
+            browser.wait_for("replicas: 5")
+            browser.driver.save_screenshot(str(directory / "console-key.png"))
+            cluster.members[2].kill()
+            take("attention", "#/", "needs attention.")
+        finally:
+            browser.close()
+            done.set()
+            thread.join()
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

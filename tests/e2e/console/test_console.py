@@ -1,0 +1,332 @@
+"""The console as people see it, in a real browser, against real members."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.testing import Cluster
+from tests.e2e.console.browser_support import Browser, place_of
+from tests.support.processes import RAFTKV, Server
+from tests.support.waiting import wait_until
+
+HOSTILE = "<img src=x onerror=\"document.title='stolen'\">"
+VIEWS = ("#/", "#/keys/", "#/traffic", "#/watchers", "#/leases")
+
+
+@pytest.mark.slow
+def test_the_loss_of_a_member(browser: Browser) -> None:
+    with Cluster(3) as cluster:
+        browser.open(cluster.members[0].endpoint)
+        seen = browser.wait_for("The cluster is healthy. 3 of 3 members are up.")
+        assert seen.count("Follower: has all data, and votes") == 2
+        cluster.members[2].kill()
+        seen = browser.wait_for("The cluster works, but needs attention.")
+        assert "m3 is down" in seen
+        assert "raftkv member replace m3 " in seen
+        assert "systemctl" not in seen  # systemd has not started these members
+        cluster.members[2].start()
+        browser.wait_for("The cluster is healthy.")
+        cluster.members[1].kill()
+        cluster.members[2].kill()
+        browser.wait_for("The cluster takes no writes.")
+    browser.wait_for("This member does not answer.")
+
+
+@pytest.mark.slow
+def test_a_member_that_hangs_is_noticed(browser: Browser) -> None:
+    """Its connections stay open."""
+    with Cluster(1) as cluster:
+        browser.open(cluster.members[0].endpoint)
+        browser.wait_for("Leader: puts all writes in order")
+        cluster.members[0].pause()
+        browser.wait_for("This member does not answer.")
+
+
+@pytest.mark.slow
+def test_the_overview_goes_on_when_its_member_is_back(browser: Browser) -> None:
+    with Cluster(1) as cluster:
+        browser.open(cluster.members[0].endpoint)
+        browser.wait_for("Leader: puts all writes in order")
+        cluster.members[0].kill()
+        assert "Leader: puts all writes in order" not in browser.wait_for("This member does not answer.")
+        cluster.members[0].start()
+        browser.wait_for("Leader: puts all writes in order")
+
+
+@pytest.mark.slow
+def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:
+    with Cluster(1, auth=True) as cluster:
+        browser.open(cluster.members[0].endpoint)
+        browser.wait_for("This cluster wants to know who you are.")
+        browser.fill("User", cluster.client_options["user"])
+        browser.fill("Password", f"{cluster.client_options['password']}\n")
+        browser.wait_for("Leader: puts all writes in order")
+
+
+@pytest.mark.slow
+def test_text_of_users_stays_text(browser: Browser, cluster: Cluster, client: Client) -> None:
+    key = f"evil/{HOSTILE}"
+    client.put(key, f"{HOSTILE}<script>document.title='stolen'</script>")
+    client.put("evil/\x1b\u202e\x00", b"\xff\x00")
+    browser.open(cluster.members[0].endpoint, place_of("evil/"))
+    seen = browser.wait_for(HOSTILE)
+    assert r"\x1b\u202e\x00" in seen
+    browser.go(place_of(key))
+    browser.wait_for("<script>document.title='stolen'</script>")
+    with client.watch(key):
+        browser.go("#/watchers")
+        browser.wait_for(HOSTILE)
+    assert browser.driver.title == "Watchers · raftkv"
+    assert not browser.driver.find_elements("css selector", "main img, main script")
+    assert browser.errors() == []
+
+
+@pytest.mark.slow
+def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client) -> None:
+    first = client.put("config/colour", "size: 3\ncolour: red").revision
+    second = client.put("config/colour", "size: 3\ncolour: blue").revision
+    client.delete("config/colour")
+    browser.open(cluster.members[1].endpoint)
+    browser.fill("Go to a key or prefix", "config/colour\n")
+    seen = browser.wait_for("There is no such key now.")
+    assert all(word in seen for word in ("created", "changed", "deleted"))
+    browser.click(f"{second:,}")
+    browser.wait_for("- colour: red\n+ colour: blue")
+    browser.click(f"{first:,}")
+    browser.wait_for("colour: red")
+    browser.click("config/")
+    browser.wait_for("There are no keys here.")
+
+
+@pytest.mark.slow
+def test_a_late_answer_does_not_replace_the_chosen_revision(browser: Browser, cluster: Cluster, client: Client) -> None:
+    first, second, _ = [client.put("late", text).revision for text in ("one", "two", "three")]
+    browser.open(cluster.members[0].endpoint, place_of("late"))
+    browser.wait_for("version 3")
+    browser.driver.execute_script(
+        "const [late, ask] = [arguments[0], window.fetch];"
+        "const held = new Promise((done) => { window.letGo = done; });"
+        "window.fetch = async (url, options) => {"
+        "  const answer = await ask(url, options);"
+        "  if (url.endsWith('inspect/value') && JSON.parse(options.body).revision === late) await held;"
+        "  return answer;"
+        "};",
+        str(second),
+    )
+    browser.click(f"{second:,}")
+    browser.click(f"{first:,}")
+    browser.wait_for("version 1")
+    browser.driver.execute_async_script("letGo(); setTimeout(arguments[0], 500)")
+    assert "version 1" in browser.text
+
+
+@pytest.mark.slow
+def test_a_change_of_very_many_lines(browser: Browser, cluster: Cluster, client: Client) -> None:
+    client.put("lines", "a\n" * 80_000)
+    revision = client.put("lines", "b\n" * 80_000).revision
+    browser.open(cluster.members[0].endpoint, place_of("lines"))
+    browser.wait_for("version 2")
+    browser.click(f"{revision:,}")
+    browser.wait_for("+ b")
+
+
+@pytest.mark.slow
+def test_what_cannot_be_read_is_not_said_to_be_unchanged(browser: Browser, cluster: Cluster, client: Client) -> None:
+    """Kubernetes has encrypted it."""
+    client.put("encrypted", "k8s:enc:aescbc:v1:key1:one")
+    revision = client.put("encrypted", "k8s:enc:aescbc:v1:key1:two").revision
+    browser.open(cluster.members[0].endpoint, place_of("encrypted"))
+    browser.wait_for("version 2")
+    browser.click(f"{revision:,}")
+    browser.wait_for("Nothing that can be shown here has changed.")
+
+
+@pytest.mark.slow
+def test_who_writes_most(browser: Browser, cluster: Cluster, client: Client) -> None:
+    done = threading.Event()
+
+    def write() -> None:
+        with Client(cluster.members[2].endpoint) as other:  # not the member that is asked
+            while not done.is_set():
+                other.put("busy/1", "x")
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        browser.open(cluster.members[0].endpoint, "#/traffic")
+        assert "127.0.0.1:" in browser.wait_for("busy/")
+    finally:
+        done.set()
+        thread.join()
+
+
+@pytest.mark.slow
+def test_on_a_phone_and_with_a_keyboard(browser: Browser, cluster: Cluster, client: Client) -> None:
+    client.put("a/" + "long" * 50, "word " * 100)
+    browser.driver.set_window_size(500, 900)  # Chromium has no narrower windows
+    browser.open(cluster.members[0].endpoint)
+    browser.wait_for("The cluster is healthy.")
+    body = browser.driver.find_element("css selector", "body")
+    for number, place in enumerate((*VIEWS, place_of("a/" + "long" * 50)), 1):
+        if number <= len(VIEWS):
+            body.send_keys(str(number))
+            wait_until("the view is there", lambda place=place: browser.driver.current_url.endswith(place))
+        else:
+            browser.go(place)
+            browser.wait_for("word word")
+        width = browser.driver.execute_script("return document.documentElement.scrollWidth - innerWidth")
+        assert width <= 0, f"{place} is {width} pixels too wide"
+    body.send_keys("/")
+    assert browser.driver.switch_to.active_element.get_attribute("id") == "find-text"
+
+
+@pytest.mark.slow
+def test_the_skip_link_stays_in_the_view(browser: Browser, cluster: Cluster) -> None:
+    browser.open(cluster.members[0].endpoint, "#/leases")
+    browser.click("Skip to the content")
+    browser.driver.execute_async_script("setTimeout(arguments[0], 200)")  # a new address would change the view by then
+    assert browser.driver.current_url.endswith("#/leases")
+    assert browser.driver.switch_to.active_element.get_attribute("id") == "main"
+
+
+@pytest.mark.slow
+def test_a_link_keeps_the_focus_when_it_is_drawn_again(browser: Browser, cluster: Cluster) -> None:
+    browser.open(cluster.members[0].endpoint)
+    browser.wait_for("Leader: puts all writes in order")
+    browser.driver.execute_script("window.link = document.querySelector('a.fact'); link.focus()")
+    wait_until("it is drawn again", lambda: browser.driver.execute_script("return !link.isConnected"))
+    assert browser.driver.switch_to.active_element.get_attribute("class") == "fact"
+
+
+@pytest.mark.slow
+def test_users_and_roles_hold(browser: Browser, tmp_path: Path) -> None:
+    server = Server(RAFTKV, tmp_path, (f"--audit-log={tmp_path / 'audit.log'}", "--console=read-write"))
+    server.start()
+    try:
+        with Client(server.endpoint) as client:
+            client.put("open/a", "1")
+            client.put("closed/b", "2")
+            for name in ("root", "ann"):
+                client.auth.add_user(name, "secret")
+            client.auth.add_role("root")
+            client.auth.grant_role("root", "root")
+            client.auth.add_role("reader")
+            client.auth.grant_permission("reader", "read", prefix="open/")
+            client.auth.grant_role("ann", "reader")
+            client.auth.enable()
+        browser.open(server.endpoint)
+        browser.wait_for("This cluster wants to know who you are.")
+        browser.fill("User", "ann")
+        browser.fill("Password", "wrong\n")
+        browser.wait_for("authentication failed")
+        browser.fill("Password", "secret\n")
+        browser.wait_for("You may not see this.")
+        browser.go(place_of("open/"))
+        browser.wait_for("1 entry")
+        browser.go(place_of("closed/b"))
+        browser.wait_for("You may not see this.")
+        browser.click("Log in")
+        browser.fill("User", "root")
+        browser.fill("Password", "secret\n")
+        browser.wait_for("version 1")
+
+        browser.click("Change it")
+        wait_until(
+            "the old value is there", lambda: browser.driver.find_element("css selector", "textarea").is_enabled()
+        )
+        browser.fill("New value", "grün")
+        browser.click("Save")
+        browser.wait_for("root at 127.0.0.1")  # the audit log knows who did it
+        with Client(server.endpoint, user="root:secret") as client:
+            kv = client.get("closed/b")
+            assert kv is not None
+            assert kv.text == "grün"
+    finally:
+        server.stop()
+
+
+@pytest.mark.slow
+def test_a_large_value_can_be_saved(browser: Browser, tmp_path: Path) -> None:
+    server = Server(RAFTKV, tmp_path, ("--console=read-write",))
+    server.start()
+    try:
+        with Client(server.endpoint) as client:
+            client.put("large", "ü" * 300_000)
+            browser.open(server.endpoint, place_of("large"))
+            browser.click("Change it")
+            field = browser.driver.find_element("css selector", "textarea")
+            wait_until("the old value is there", field.is_enabled)
+            browser.driver.execute_script("arguments[0].value += ' and more'", field)
+            browser.click("Save")
+            browser.wait_for("version 2")
+            kv = client.get("large")
+            assert kv is not None
+            assert kv.text == "ü" * 300_000 + " and more"
+    finally:
+        server.stop()
+
+
+@pytest.fixture(scope="module")
+def writable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A member whose console may change keys."""
+    server = Server(RAFTKV, tmp_path_factory.mktemp("writable"), ("--console=read-write",))
+    server.start()
+    yield server
+    server.stop()
+
+
+def open_editor(browser: Browser, server: Server, key: str) -> None:
+    browser.open(server.endpoint, place_of(key))
+    browser.click("Change it")
+    browser.driver.execute_script("window.confirm = () => true")
+
+
+@pytest.mark.slow
+def test_a_value_that_no_field_can_hold_is_kept(browser: Browser, writable: Server) -> None:
+    with Client(writable.endpoint) as client:
+        for key, value in (("binary", b"\xff\x00"), ("mixed", b"1\r\n2\n3")):
+            client.put(key, value)
+            open_editor(browser, writable, key)
+            browser.wait_for("it cannot be changed here")
+            assert not browser.driver.find_element("xpath", "//button[text()='Save']").is_enabled()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "value"), [("dos", "1\r\n2"), ("two\nlines", "1")])
+def test_line_ends_stay_as_they_are(browser: Browser, writable: Server, key: str, value: str) -> None:
+    with Client(writable.endpoint) as client:
+        client.put(key, value)
+        open_editor(browser, writable, key)
+        field = browser.driver.find_element("css selector", "textarea")
+        wait_until("the old value is there", field.is_enabled)
+        browser.driver.execute_script("arguments[0].value += '3'", field)
+        browser.click("Save")
+        browser.wait_for("version 2")
+        kv = client.get(key)
+        assert kv is not None
+        assert kv.text == value + "3"
+
+
+@pytest.mark.slow
+def test_the_key_that_is_shown_is_deleted(browser: Browser, writable: Server) -> None:
+    """Also if somebody has begun to write another name, to make a copy."""
+    with Client(writable.endpoint) as client:
+        client.put("old", "1")
+        open_editor(browser, writable, "old")
+        browser.fill("Key", "new")
+        browser.click("Delete")
+        browser.wait_for("There is no such key now.")
+        assert client.get("old") is None
+
+
+@pytest.mark.slow
+def test_nothing_can_be_changed_by_default(browser: Browser, cluster: Cluster, client: Client) -> None:
+    client.put("k", "v")
+    browser.open(cluster.members[0].endpoint, place_of("k"))
+    assert "Nothing can be changed here." in browser.wait_for("version 1")
+    assert "Change it" not in browser.text

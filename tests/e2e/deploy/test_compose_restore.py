@@ -1,0 +1,123 @@
+"""deploy/restore.sh: nothing old is touched before every member has new data, and nothing old is ever deleted.
+
+`docker compose` is a script here that runs what a container would run, each member in a directory of its own.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.deploy.compose_support import DEPLOY
+from tests.support.processes import RAFTKV, Server, clean_environment
+
+MEMBERS = ("node1", "node2", "node3")
+COMPOSE = """\
+#!/bin/sh
+while [ "$1" = -f ]; do shift 2; done
+echo "$1" >>calls
+case $1 in
+  config) printf 'toxiproxy\\nnode2\\nnode1\\nnode3\\n' ;;
+  run)
+    while [ "$1" != --entrypoint ]; do shift; done
+    program=$2 ETCD_NAME=$3
+    shift 3
+    export ETCD_NAME ETCD_DATA_DIR="$PWD/$ETCD_NAME" ETCD_INITIAL_ADVERTISE_PEER_URLS="http://$ETCD_NAME.internal:2380"
+    export ETCD_INITIAL_CLUSTER=node1=http://node1.internal:2380,node2=http://node2.internal:2380,node3=http://node3.internal:2380
+    exec "$program" "$@" ;;
+esac
+"""
+
+
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("backup")
+    server = Server(RAFTKV, directory)
+    server.start()
+    try:
+        file = directory / "backup.db"
+        command = (sys.executable, "-m", "raftkv", "snapshot", "save", file, f"--endpoints={server.endpoint}")
+        subprocess.run(command, check=True, capture_output=True, env=clean_environment())
+        yield file
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """Three volumes with old data."""
+    for member in MEMBERS:
+        (tmp_path / member / "member").mkdir(parents=True)
+        (tmp_path / member / "member" / "old").touch()
+    (tmp_path / "compose").write_text(COMPOSE)
+    (tmp_path / "compose").chmod(0o755)
+    return tmp_path
+
+
+def restore(project: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
+    own = {"COMPOSE": str(project / "compose"), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    return subprocess.run(
+        (DEPLOY / "restore.sh", *words),
+        cwd=project,
+        env=clean_environment() | own,
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+
+
+def calls(project: Path) -> list[str]:
+    return (project / "calls").read_text().split()
+
+
+def test_every_member_gets_the_backup_and_keeps_what_it_had(backup: Path, project: Path) -> None:
+    assert backup.stat().st_mode & 0o077 == 0
+    done = restore(project, backup, "-f", "compose.yaml")
+    assert done.returncode == 0, done.stderr
+    assert calls(project) == ["config", *["run"] * 3, "stop", *["run"] * 3, "up"]
+    for member in MEMBERS:
+        volume = project / member
+        (before,) = volume.glob("before-*")
+        assert [path.name for path in (before / "member").iterdir()] == ["old"]
+        assert sorted(path.name for path in volume.iterdir()) == [before.name, "member"]
+        assert list((volume / "member" / "wal").iterdir())
+
+
+def test_a_backup_that_is_damaged_changes_nothing(backup: Path, project: Path) -> None:
+    cut = project / "cut.db"
+    cut.write_bytes(backup.read_bytes()[:-600])
+    done = restore(project, cut)
+    assert done.returncode == 1
+    assert "Nothing was changed" in done.stderr
+    assert set(calls(project)) == {"config", "run"}
+    for member in MEMBERS:
+        assert [str(path.relative_to(project / member)) for path in (project / member).rglob("*")] == [
+            "member",
+            "member/old",
+        ]
+
+
+def test_a_member_that_cannot_be_restored_leaves_the_others_as_they_were(backup: Path, project: Path) -> None:
+    (project / "node2").rename(project / "elsewhere")
+    done = restore(project, backup)
+    assert done.returncode == 1
+    assert done.stdout == "node1: new data is ready\n"
+    assert [path.name for path in (project / "node1").iterdir()] == ["member"]
+    assert (project / "node1" / "member" / "old").exists()
+
+
+def test_a_backup_that_is_not_there(project: Path) -> None:
+    done = restore(project, "none.db")
+    assert (done.returncode, done.stderr) == (1, "restore: none.db cannot be read\n")
+    assert not (project / "calls").exists()
+
+
+def test_it_explains_itself(project: Path) -> None:
+    done = restore(project)
+    assert done.returncode == 2
+    assert "deploy/restore.sh backup.db" in done.stdout

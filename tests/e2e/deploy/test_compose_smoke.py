@@ -1,0 +1,63 @@
+"""deploy/smoke.sh: runs it for every kind of cluster with Docker. Without Docker it must say so."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
+
+SMOKE = DEPLOY / "smoke.sh"
+MINUTES = 20
+
+
+def smoke(*words: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ("bash", SMOKE, *words), capture_output=True, text=True, timeout=60 * MINUTES, env=os.environ | environment
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(60 * MINUTES)
+@pytest.mark.parametrize("words", [("3",), ("5",), ("3", "--tls")], ids=" ".join)
+def test_smoke(words: tuple[str, ...]) -> None:
+    skip_without_docker()
+    done = smoke(*words)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.splitlines()[-1].startswith("smoke: PASSED in ")
+
+
+@pytest.mark.parametrize(
+    ("failing", "reason"), [("up", "the containers do not come up"), ("cp", "there are no certificates for clients")]
+)
+def test_the_last_line_of_a_failure_says_why(tmp_path, failing, reason):
+    compose = tmp_path / "compose"
+    compose.write_text(f'#!/bin/sh\ncase " $* " in *" {failing} "*) exit 3 ;; esac\n')
+    compose.chmod(0o755)
+    done = smoke("3", "--tls", DOCKER="true", COMPOSE=str(compose), TMPDIR=str(tmp_path))
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, f"smoke: FAILED: {reason}")
+
+
+def test_an_unexpected_failure_names_the_command(tmp_path):
+    (tmp_path / "touch").symlink_to(shutil.which("false"))
+    done = smoke("3", DOCKER="true", COMPOSE="true", TMPDIR=str(tmp_path), PATH=f"{tmp_path}:{os.environ['PATH']}")
+    assert done.returncode == 1
+    assert re.fullmatch(r"smoke: FAILED: line \d+: exit code 1 of: touch .*", done.stderr.splitlines()[-1])
+
+
+def test_it_says_what_it_needs() -> None:
+    done = smoke("3", DOCKER="false", COMPOSE="false")
+    assert done.returncode == 2
+    assert done.stderr == "smoke: cannot run here: no Docker daemon answers (docker info)\n"
+
+
+@pytest.mark.parametrize("words", [("4",), ("--help",)])
+def test_it_explains_itself(words: tuple[str, ...]) -> None:
+    done = smoke(*words, DOCKER="false")
+    assert done.returncode == 2
+    assert "deploy/smoke.sh [3|5] [--tls]" in done.stdout
+    assert "SMOKE_BASE_PORT" in done.stdout

@@ -1,0 +1,117 @@
+"""Restores from the files of an etcd that runs here, with large and long content, and compares all answers."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import urllib.parse
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench.etcd import VERSION
+from raftkv.pb import rpc_pb2
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
+from tests.e2e.etcdfiles.support import changes, settings
+from tests.support import etcd_tools
+from tests.support.a_long_life import first_part, second_part
+from tests.support.member_client import MemberClient
+from tests.support.processes import RAFTKV, Server
+from tests.support.questions import ask
+
+pytestmark = [pytest.mark.differential, pytest.mark.slow]
+
+
+def found(find: Callable[..., Any], *arguments: Any) -> Any:
+    """A program of etcd. Without it the test is skipped, and says why."""
+    try:
+        return find(*arguments)
+    except etcd_tools.ToolMissingError as missing:
+        pytest.skip(str(missing))
+
+
+@pytest.fixture(
+    params=[etcd_tools.etcd_program, etcd_tools.etcd_3_6_program, etcd_tools.older_etcd_program],
+    ids=["newest", "3.6", "3.5.1"],
+)
+def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
+    server = Server(found(request.param, tmp_path), tmp_path / "etcd")
+    try:
+        yield server.start()
+    finally:
+        server.stop()
+
+
+def hashes(client: MemberClient, compacted: int, newest: int) -> list[int]:
+    return [client.hash_kv(revision).hash for revision in range(compacted + 1, newest + 1)]
+
+
+def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server, tmp_path: Path) -> None:
+    client = MemberClient(etcd.endpoint)
+    first_part(client)
+    early = tmp_path / "early"
+    shutil.copy(etcd.data_dir / "member" / "snap" / "db", early)
+    second_part(client)
+    expected = ask(client)
+    expected["hashes"] = hashes(client, expected["hash"][1], expected["revision"])
+    version = client.status().version
+    etcd.kill9()
+    shutil.copy(early, etcd.data_dir / "member" / "snap" / "db")  # so that much must come from the log
+    made = restore(settings(tmp_path / "new"), etcd.data_dir)
+    assert made.replayed is not None
+    assert made.replayed.entries > 10
+    member = Server(RAFTKV, tmp_path / "raftkv", ["--auto-disarm=false"], data_dir=tmp_path / "new")
+    try:
+        client = MemberClient(member.start().endpoint)
+        actual = ask(client)
+        actual["hashes"] = hashes(client, expected["hash"][1], expected["revision"])
+    finally:
+        member.stop()
+    assert changes(expected, actual, version) == []
+
+
+def test_a_snapshot_has_the_status_that_etcdutl_prints(etcd: Server, tmp_path: Path) -> None:
+    etcdutl = found(etcd_tools.program_of, VERSION, "etcdutl", tmp_path)
+    client, path = MemberClient(etcd.endpoint), tmp_path / "snapshot.db"
+    first_part(client)
+    for number in range(3):
+        parts = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
+        path.write_bytes(b"".join(part.blob for part in parts))
+        status, told = snapshot_status(path), subprocess.check_output([etcdutl, "snapshot", "status", path, "-wjson"])
+        assert json.loads(told) == {
+            "hash": status.hash,
+            "revision": status.revision,
+            "totalKey": status.total_keys,
+            "totalSize": status.size_bytes,
+            "version": status.version,
+        }
+        assert status.verified
+        newest = client.hash_kv(0)
+        assert snapshot_hash(path)[:3] == (newest.hash, newest.compact_revision, newest.header.revision)
+        client.delete(b"/registry/pods/ns-%d/" % number, b"/registry/pods/ns-%d0" % number)
+        for turn in range(3 + number):
+            client.put(b"more/%d" % turn)
+            client.delete(b"more/%d" % (turn - 1))
+        client.compact(client.revision() - number, physical=number > 0)
+
+
+def test_an_etcd_that_was_used_through_the_v2_api(tmp_path: Path) -> None:
+    """The result would be an empty store."""
+    server = Server(found(etcd_tools.older_etcd_program, tmp_path), tmp_path / "etcd", ["--enable-v2"])
+    try:
+        server.start()
+        url = f"{server.client_url}/v2/keys/some/key"
+        request = urllib.request.Request(url, urllib.parse.urlencode({"value": "v"}).encode(), method="PUT")
+        urllib.request.urlopen(request, timeout=20).close()
+        server.kill9()
+        with pytest.raises(DamagedError, match="has keys of the v2 API only"):
+            restore(settings(tmp_path / "new"), server.data_dir)
+        assert not (tmp_path / "new").exists()
+    finally:
+        server.stop()

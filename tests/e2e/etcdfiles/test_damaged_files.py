@@ -1,0 +1,94 @@
+"""Random damage to the files of etcd: they are refused with one kind of error, or read to their end."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from raftkv.state.etcdfiles.bbolt.layout import PAGE_ID
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
+from raftkv.state.etcdfiles.conversion import convert
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.directory import EtcdDirectory
+from raftkv.storage.backend import BackendError, DamagedError
+from tests.e2e.etcdfiles.support import EtcdFiles, copied
+
+SEEDS = 120
+
+
+def damaged(raw: bytes, random: Random) -> bytes:
+    """A few bytes, most of them where there is something."""
+    changed = bytearray(raw)
+    for _ in range(random.choice((1, 3, 30))):
+        at = random.randrange(len(raw))
+        while not raw[at] and random.random() < 0.95:
+            at = random.randrange(len(raw))
+        changed[at] = random.randrange(256)
+    return bytes(changed)
+
+
+def test_a_damaged_database(files: EtcdFiles, tmp_path: Path) -> None:
+    sound, path, target = files.snapshot.read_bytes()[:-32], tmp_path / "db", tmp_path / "new"
+    refused = 0
+    for seed in range(SEEDS):
+        path.write_bytes(damaged(sound, Random(seed)))
+        try:
+            with EtcdDatabase(path) as database:
+                database.summary()
+                database.voters()
+                convert(database, target)
+        except BackendError:
+            refused += 1
+            assert not target.exists(), seed
+        else:
+            target.unlink()
+    assert refused
+
+
+def test_a_damaged_log(files: EtcdFiles, tmp_path: Path) -> None:
+    data_dir = copied(files, tmp_path).data_dir
+    segment = next((data_dir / "member" / "wal").iterdir())
+    sound = segment.read_bytes().rstrip(b"\0") + bytes(4096)
+    refused = 0
+    for seed in range(SEEDS):
+        segment.write_bytes(damaged(sound, Random(seed)))
+        try:
+            EtcdDirectory(data_dir).close()
+        except BackendError:
+            refused += 1
+    assert refused > SEEDS // 2
+
+
+@pytest.mark.parametrize("state", [b"[" * 100_000, b'{"voters": [1e999]}', b'{"voters": null}', b"7", b"\xff"])
+def test_a_damaged_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Path) -> None:
+    with BboltReader(files.snapshot) as file:
+        content = {name: dict(bucket.items()) for name, bucket in file.buckets()}
+    content[b"meta"][b"confState"] = state
+    writer = FileWriter([SmallBucket(name, items.items()) for name, items in content.items()])
+    writer.plan()
+    (tmp_path / "db").write_bytes(b"".join(writer.pages()))
+    with EtcdDatabase(tmp_path / "db") as database, pytest.raises(DamagedError, match="the list of its members"):
+        database.voters()
+
+
+def test_buckets_that_share_their_pages(files: EtcdFiles, tmp_path: Path) -> None:
+    """Otherwise a small file could take hours to read."""
+    with BboltReader(files.snapshot) as file:
+        content = {name: list(bucket.items()) for name, bucket in file.buckets()}
+    content |= {b"x%02d" % number: [] for number in range(100)}
+    writer = FileWriter([SmallBucket(name, items) for name, items in content.items()])
+    writer.plan()
+    raw, path = b"".join(writer.pages()), tmp_path / "db"
+    path.write_bytes(raw)
+    with BboltReader(path) as file:
+        keys = file.bucket(b"key")
+    assert keys is not None
+    for number in range(100):
+        name = b"x%02d" % number
+        raw = raw.replace(name + bytes(8), name + PAGE_ID.pack(keys._root))
+    path.write_bytes(raw)
+    with EtcdDatabase(path) as database, pytest.raises(DamagedError, match="several buckets have the same pages"):
+        database.summary()

@@ -1,0 +1,287 @@
+"""The log of etcd, with files made here: what is read, what is committed, and what is refused."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from struct import pack
+from typing import Any
+
+import google_crc32c
+import pytest
+from google.protobuf.message import Message
+
+from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.pb.etcdfiles_pb2 import (
+    ConfChange,
+    ConfState,
+    Entry,
+    HardState,
+    InternalRaftRequest,
+    Metadata,
+    Record,
+    RequestHeader,
+    SnapshotMark,
+)
+from raftkv.state.etcdfiles.database import EtcdDatabase
+from raftkv.state.etcdfiles.directory import EtcdDirectory
+from raftkv.state.etcdfiles.wal import EtcdLog
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.restore import restore
+from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
+from tests.support.stopped_member import booted
+
+METADATA, ENTRY, STATE, CRC, SNAPSHOT = 1, 2, 3, 4, 5
+KINDS = {Metadata: METADATA, Entry: ENTRY, HardState: STATE, SnapshotMark: SNAPSHOT}
+NODE = Metadata(node_id=7)
+
+
+def segment(directory: Path, messages: Iterable[Message], sequence: int = 0, index: int = 0, crc: int = 0) -> int:
+    """Writes one file; the checksum to go on with."""
+    directory.mkdir(exist_ok=True)
+    raw = _framed(Record(type=CRC, crc=crc))
+    for message in messages:
+        data = message.SerializeToString()
+        crc = google_crc32c.extend(crc, data)
+        raw += _framed(Record(type=KINDS[type(message)], crc=crc, data=data))
+    (directory / f"{sequence:016x}-{index:016x}.wal").write_bytes(raw + bytes(4096))
+    return crc
+
+
+def _framed(record: Record) -> bytes:
+    raw = record.SerializeToString()
+    padding = -len(raw) % 8
+    return pack("<Q", len(raw) | (0x80 | padding) << 56 if padding else len(raw)) + raw + bytes(padding)
+
+
+def entries(first: int, last: int, term: int = 1) -> list[Message]:
+    return [Entry(term=term, index=index, data=b"%d" % index * 9) for index in range(first, last + 1)]
+
+
+def terms(log: EtcdLog) -> dict[int, int]:
+    return {entry.index: entry.term for entry in log.entries(log.first, log.last)}
+
+
+def test_entries_are_replaced_by_later_ones(tmp_path: Path) -> None:
+    crc = segment(tmp_path / "wal", [NODE, *entries(1, 6), HardState(commit=3), *entries(5, 5, term=2)])
+    segment(tmp_path / "wal", [NODE, HardState(commit=4), *entries(6, 7, term=3)], 1, 6, crc)
+    log = EtcdLog(tmp_path / "wal", 1)
+    assert terms(log) == {1: 1, 2: 1, 3: 1, 4: 1, 5: 2, 6: 3, 7: 3}
+    assert (log.commit, log.member_id) == (4, 7)
+    assert terms(EtcdLog(tmp_path / "wal", 7)) == {6: 3, 7: 3}
+
+
+def test_the_log_continues_behind_a_snapshot(tmp_path: Path) -> None:
+    received = [SnapshotMark(index=9, term=1), HardState(commit=9)]
+    segment(tmp_path / "wal", [NODE, *entries(1, 3), *received, *entries(10, 11)])
+    log = EtcdLog(tmp_path / "wal", 1)
+    assert (log.first, log.last, log.snapshot) == (10, 11, 9)
+
+
+def test_a_snapshot_that_was_being_received_does_not_count(tmp_path: Path) -> None:
+    """The mark is written first, and then that it is committed. etcd was stopped between the two."""
+    begun = [NODE, *entries(1, 3), HardState(commit=3), SnapshotMark(index=9, term=1)]
+    segment(tmp_path / "wal", begun)
+    log = EtcdLog(tmp_path / "wal", 1)
+    assert (log.first, log.last, log.snapshot) == (1, 3, 0)
+    segment(tmp_path / "wal", [*begun, *entries(4, 5)])
+    assert terms(EtcdLog(tmp_path / "wal", 1)).keys() == {1, 2, 3, 4, 5}
+    segment(tmp_path / "wal", [*begun, HardState(commit=9)])
+    log = EtcdLog(tmp_path / "wal", 1)
+    assert (log.first, log.last, log.snapshot) == (10, 9, 9)
+
+
+def test_a_record_that_was_being_written_is_left_out(tmp_path: Path) -> None:
+    segment(tmp_path / "wal", [NODE, *entries(1, 3), Entry(index=4, data=b"x" * 2000)])
+    path = next((tmp_path / "wal").iterdir())
+    whole = path.read_bytes().rstrip(b"\0")
+    for torn in (whole[:-900], whole[:-1500] + bytes(1500 + 4096), whole[:-2020]):
+        path.write_bytes(torn)
+        assert EtcdLog(tmp_path / "wal", 1).last == 3
+
+
+def test_damage_before_the_end_is_refused(tmp_path: Path) -> None:
+    crc = segment(tmp_path / "wal", [NODE, *entries(1, 5)])
+    segment(tmp_path / "wal", [NODE, *entries(6, 7)], 1, 6, crc)
+    first, second = sorted((tmp_path / "wal").iterdir())
+    sound = first.read_bytes()
+    for at in (20, 60, 100, 150):
+        first.write_bytes(sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :])
+        with pytest.raises(DamagedError, match=r"is damaged|cannot be read"):
+            EtcdLog(tmp_path / "wal", 1)
+    first.write_bytes(sound)
+    second.rename(second.with_name(second.name.replace("1-", "2-", 1)))
+    with pytest.raises(DamagedError, match="the file of the log before this one is missing"):
+        EtcdLog(tmp_path / "wal", 1)
+
+
+# --- together with a database -----------------------------------------------------------------------------------------
+
+
+def with_log(files: EtcdFiles, tmp_path: Path, messages: Sequence[Message]) -> Path:
+    """A data directory with this log."""
+    data_dir = copied(files, tmp_path).data_dir
+    next((data_dir / "member" / "wal").iterdir()).unlink()
+    segment(data_dir / "member" / "wal", messages)
+    return data_dir
+
+
+def since_the_beginning(member_id: int, last: int) -> list[Entry]:
+    """What a member has in its log that began the cluster alone."""
+    change = ConfChange(type=ConfChange.ADD_NODE, node_id=member_id).SerializeToString()
+    return [
+        Entry(type=Entry.CONF_CHANGE, term=1, index=1, data=change),
+        *(Entry(term=2, index=index) for index in range(2, last + 1)),
+    ]
+
+
+def test_entries_that_may_not_be_committed_are_left_out(files: EtcdFiles, tmp_path: Path) -> None:
+    """If others have a vote, only they know about the end of the log. If not, everything is committed."""
+    with EtcdDirectory(files.data_dir) as directory:
+        member_id, applied = directory.log.member_id, directory.applied
+    empty = since_the_beginning(member_id, applied + 7)
+    state = HardState(term=2, commit=applied + 3)
+    other = ConfChange(type=ConfChange.ADD_NODE, node_id=99).SerializeToString()
+    joined = [*empty[:-5], Entry(type=Entry.CONF_CHANGE, term=2, index=applied + 3, data=other), *empty[-4:]]
+    joins = [*empty[:-2], Entry(type=Entry.CONF_CHANGE, term=2, index=applied + 6, data=other), empty[-1]]
+    cases = {"alone": (empty, 7, 0), "joined before": (joined, 3, 4), "joins later": (joins, 6, 1)}
+    for case, (log, applies, left_out) in cases.items():
+        (tmp_path / case).mkdir()
+        data_dir = with_log(files, tmp_path / case, [Metadata(node_id=member_id), *log, state])
+        made = restore(settings(tmp_path / case / "new"), data_dir)
+        assert made.replayed == (applies, left_out), case
+        assert made.revision == files.answers["snapshot"]["revision"]
+
+
+def test_who_has_a_vote_is_in_the_log(files: EtcdFiles, tmp_path: Path) -> None:
+    """After a restore with etcdctl 3.4 the database still has the members of the old cluster."""
+    with EtcdDirectory(files.data_dir) as directory:
+        member_id, applied = directory.log.member_id, directory.applied
+    node, log = Metadata(node_id=member_id), since_the_beginning(member_id, applied + 2)
+    mark = SnapshotMark(index=applied - 5, conf_state=ConfState(voters=[member_id]))
+    later = [mark, *log[-9:], HardState(commit=applied)]
+    for number, messages in enumerate(([node, *log], [node, *later])):
+        (tmp_path / str(number)).mkdir()
+        data_dir = with_log(files, tmp_path / str(number), messages)
+        database = data_dir / "member" / "snap" / "db"
+        other = str(member_id)[::-1].replace("0", "1")
+        database.write_bytes(database.read_bytes().replace(b"%d" % member_id, other.encode()))
+        with EtcdDirectory(data_dir) as directory:
+            assert directory.database.voters() == {int(other)}
+            assert (directory.applied, directory.last) == (applied, applied + 2)
+
+
+def test_a_database_and_a_log_that_do_not_fit(files: EtcdFiles, tmp_path: Path) -> None:
+    for number, log in enumerate((entries(1, 5), entries(1000, 1001))):
+        (tmp_path / str(number)).mkdir()
+        data_dir = with_log(files, tmp_path / str(number), [NODE, *log])
+        with pytest.raises(DamagedError, match=r"they do not belong together|entries are missing"):
+            EtcdDirectory(data_dir)
+
+
+def test_the_last_file_of_the_log_may_have_no_entry_yet(files: EtcdFiles, tmp_path: Path) -> None:
+    """etcd begins a new file as soon as one is full."""
+    with EtcdDirectory(files.data_dir) as directory:
+        node, applied = Metadata(node_id=directory.log.member_id), directory.applied
+    log = [node, *entries(1, applied), HardState(term=2, commit=applied)]
+    data_dir = with_log(files, tmp_path, log)
+    crc = segment(data_dir / "member" / "wal", log)
+    segment(data_dir / "member" / "wal", [node], 1, applied + 1, crc)
+    with EtcdDirectory(data_dir) as directory:
+        assert (directory.applied, directory.last, directory.left_out) == (applied, applied, 0)
+
+
+def test_a_database_that_came_from_another_member_is_used(files: EtcdFiles, tmp_path: Path) -> None:
+    """etcd was stopped before it had put it in place."""
+    with EtcdDirectory(files.data_dir) as directory:
+        applied = directory.applied
+    mark = [NODE, SnapshotMark(index=applied, term=2), HardState(term=2, commit=applied)]
+    data_dir = with_log(files, tmp_path, mark)
+    snap = data_dir / "member" / "snap"
+    raw = (snap / "db").read_bytes()
+    (snap / "db").write_bytes(raw.replace(pack(">Q", applied), pack(">Q", applied - 5)))
+    with pytest.raises(DamagedError, match=rf"{applied:016x}.snap.db, which should continue it, is missing"):
+        EtcdDirectory(data_dir)
+    (snap / f"{applied:016x}.snap.db").write_bytes(raw)
+    with EtcdDirectory(data_dir) as directory:
+        assert (directory.applied, directory.last) == (applied, applied)
+
+
+def test_old_keys_that_cannot_be_read_are_not_missing(
+    files: EtcdFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An etcd whose keys are all of the v2 API is refused, because the new store would be empty."""
+    with EtcdDirectory(files.data_dir) as directory:
+        member_id, applied = directory.log.member_id, directory.applied
+    data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *since_the_beginning(member_id, applied)])
+    ask = {"listdir": os.listdir, "scandir": os.scandir}
+
+    def fail_for_snapshots(how: str, place: Any) -> Any:
+        if Path(place).name == "snap":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return ask[how](place)
+
+    monkeypatch.setattr(EtcdDatabase, "history", lambda _database: iter(()))
+    for how in ask:
+        monkeypatch.setattr(os, how, partial(fail_for_snapshots, how))
+    with pytest.raises(OSError, match="Input/output error"):
+        EtcdDirectory(data_dir)
+
+
+def request_entry(index: int, request: dict[str, Message]) -> Entry:
+    """`request`: field of an InternalRaftRequest -> what is in it."""
+    fields: dict[str, Any] = {
+        name: each if name == "header" else each.SerializeToString() for name, each in request.items()
+    }
+    return Entry(term=2, index=index, data=InternalRaftRequest(**fields).SerializeToString())
+
+
+def test_etcd_itself_needs_no_permission(files: EtcdFiles, tmp_path: Path) -> None:
+    """With authentication on it still compacts and raises alarms. Whether a client may do that, or have a lease, was
+    decided before the request came into the log."""
+    with EtcdDirectory(files.data_dir) as directory:
+        member_id, applied = directory.log.member_id, directory.applied
+    newest = files.answers["snapshot"]["revision"]
+    put = rpc_pb2.PutRequest(key=b"leased", lease=99)
+    requests: list[dict[str, Message]] = [
+        {"auth_role_add": rpc_pb2.AuthRoleAddRequest(name="root")},
+        {"auth_user_add": rpc_pb2.AuthUserAddRequest(name="root", options=auth_pb2.UserAddOptions(no_password=True))},
+        {"auth_user_grant_role": rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")},
+        {"auth_enable": rpc_pb2.AuthEnableRequest()},
+        {"lease_grant": rpc_pb2.LeaseGrantRequest(ID=99, TTL=60)},
+        {"put": put, "header": RequestHeader(username="root", auth_revision=1000)},
+        {"put": put},  # a client without a user
+        {"compaction": rpc_pb2.CompactionRequest(revision=newest)},
+        {"alarm": rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=7, alarm=rpc_pb2.NOSPACE)},
+    ]
+    log: list[Message] = [*since_the_beginning(member_id, applied)]
+    log += [request_entry(index, request) for index, request in enumerate(requests, applied + 1)]
+    config = settings(tmp_path / "new")
+    made = restore(config, with_log(files, tmp_path, [Metadata(node_id=member_id), *log]))
+    assert (made.revision, made.compacted_revision) == (newest + 1, newest)
+    with booted(config) as member:
+        assert 99 in member.lessor
+        assert member.alarms.active() == [(7, rpc_pb2.NOSPACE)]
+
+
+@pytest.mark.parametrize(
+    ("forged", "text"),
+    [
+        ({"put": rpc_pb2.PutRequest(value=b"v")}, "a request has no key"),
+        ({"txn": rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare()])}, "a request has no key"),
+        ({"txn": rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp()])}, "a transaction has an empty operation"),
+    ],
+)
+def test_requests_that_no_etcd_has_written(
+    forged: dict[str, Message], text: str, files: EtcdFiles, tmp_path: Path
+) -> None:
+    with EtcdDirectory(files.data_dir) as directory:
+        member_id, applied = directory.log.member_id, directory.applied
+    log = [*since_the_beginning(member_id, applied), request_entry(applied + 1, forged)]
+    data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *log])
+    with pytest.raises(DamagedError, match=text):
+        restore(settings(tmp_path / "new"), data_dir)
+    assert not (tmp_path / "new").exists()

@@ -1,0 +1,184 @@
+"""What cannot be restored is named, with what to do, and nothing is written."""
+
+from __future__ import annotations
+
+import fcntl
+import gzip
+import hashlib
+import lzma
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import zstandard
+
+from raftkv.config import StartError
+from raftkv.server.bootstrap.data_dir import boot
+from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES
+from raftkv.state.etcdfiles.bbolt.reader import BboltReader
+from raftkv.storage.backend import BackendError, DamagedError, LockedError
+from raftkv.tools.snapshot.restore import restore
+from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
+from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
+from tests.support.permissions import AS_ANYBODY
+from tests.support.stored_data import tar_of
+
+
+def refused(path: Path, tmp_path: Path, text: str, **options: object) -> None:
+    target = tmp_path / "new"
+    with pytest.raises((StartError, BackendError), match=text):
+        restore(settings(target), path, **options)  # type: ignore[arg-type]
+    assert not target.exists()
+
+
+def _flipped(raw: bytes) -> bytes:
+    changed = bytearray(raw)
+    changed[len(raw) // 2] ^= 1
+    return bytes(changed)
+
+
+def _signed(raw: bytes) -> bytes:
+    return raw + hashlib.sha256(raw).digest()
+
+
+def _of_a_newer_etcd(raw: bytes) -> bytes:
+    return _signed(raw[:-32].replace(b"storageVersion3.7.0", b"storageVersion3.8.0"))
+
+
+def _torn(snapshot: Path) -> bytes:
+    """As if the root had got another page between the copies of the meta page and of the rest."""
+    with BboltReader(snapshot) as file:
+        root = file.meta.root * PAGE_BYTES
+    raw = snapshot.read_bytes()[:-32]
+    return raw[:root] + bytes(PAGE_BYTES) + raw[root + PAGE_BYTES :]
+
+
+@pytest.mark.parametrize(
+    ("make", "text"),
+    [
+        (lambda raw: raw[:-5000], "cut off.* the file ends after .* of .* bytes; take a new snapshot"),
+        (lambda raw: raw[:100], "cut off"),
+        (lambda raw: raw[:-32], "has no checksum at its end.*add --skip-hash-check"),
+        (_flipped, "damaged: the SHA-256 of its content is"),
+        (gzip.compress, "compressed .gzip.; unpack it first: gunzip"),
+        (lzma.compress, "compressed .xz.; unpack it first: unxz"),
+        (zstandard.compress, "compressed .zstd.; unpack it first: unzstd"),
+        (tar_of, "an archive .tar.; unpack it first: tar -xf"),
+        (lambda raw: b"SQLite format 3\0" + raw, "neither a snapshot of raftkv nor one of etcd"),
+        (lambda _: b"", "the file is empty"),
+        (lambda raw: _signed(raw[:-32].replace(b"meta", b"metb")), "not one of etcd"),
+    ],
+)
+def test_a_snapshot_that_is_none(make: Callable[[bytes], bytes], text: str, files: EtcdFiles, tmp_path: Path) -> None:
+    path = tmp_path / "snapshot.db"
+    path.write_bytes(make(files.snapshot.read_bytes()))
+    refused(path, tmp_path, text)
+
+
+def test_a_snapshot_of_a_newer_etcd(files: EtcdFiles, tmp_path: Path) -> None:
+    path = tmp_path / "snapshot.db"
+    path.write_bytes(_of_a_newer_etcd(files.snapshot.read_bytes()))
+    if files.version.startswith("3.5"):
+        pytest.skip("etcd 3.5 does not store its version")
+    refused(path, tmp_path, "written by etcd 3.8, and this raftkv reads .* 3.4 to 3.7; upgrade raftkv")
+
+
+def test_a_database_that_was_copied_while_etcd_wrote(files: EtcdFiles, tmp_path: Path) -> None:
+    path = tmp_path / "db"
+    path.write_bytes(_torn(files.snapshot))
+    refused(path, tmp_path, "copied while etcd was writing.*take a new snapshot", skip_hash_check=True)
+    for read in (snapshot_status, snapshot_hash):
+        with pytest.raises(DamagedError, match="copied while etcd was writing"):
+            read(path)
+
+
+def test_a_file_of_the_log(files: EtcdFiles, tmp_path: Path) -> None:
+    segment = next((files.data_dir / "member" / "wal").glob("*.wal"))
+    refused(segment, tmp_path, "a file of the log of etcd; name the data directory")
+
+
+# --- data directories -------------------------------------------------------------------------------------------------
+
+
+def test_the_directory_of_a_running_etcd(files: EtcdFiles, tmp_path: Path) -> None:
+    database = files.data_dir / "member" / "snap" / "db"
+    fd = os.open(database, os.O_RDWR)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        refused(files.data_dir, tmp_path, "a running etcd uses this directory; stop it first")
+        refused(database, tmp_path, "a running etcd uses this file", skip_hash_check=True)
+    finally:
+        os.close(fd)
+
+
+def test_a_directory_of_etcd_2(files: EtcdFiles, tmp_path: Path) -> None:
+    data_dir = copied(files, tmp_path).data_dir
+    (data_dir / "member" / "snap" / "db").unlink()
+    refused(data_dir, tmp_path, "this is a directory of etcd 2.*through the v2 API")
+
+
+def test_a_directory_without_its_log(files: EtcdFiles, tmp_path: Path) -> None:
+    data_dir = copied(files, tmp_path).data_dir
+    (data_dir / "member" / "wal").rename(tmp_path / "wal")
+    refused(data_dir, tmp_path, "there is no log of etcd; if that etcd has a --wal-dir, name it with --etcd-wal-dir")
+    made = restore(settings(tmp_path / "new"), data_dir, etcd_wal_dir=tmp_path / "wal")
+    assert made.revision == files.answers["directory"]["revision"]
+
+
+def test_a_directory_of_something_else(tmp_path: Path) -> None:
+    (tmp_path / "some").mkdir()
+    refused(tmp_path / "some", tmp_path, "is a directory, and not one of etcd")
+
+
+def test_a_directory_that_this_user_may_not_read(files: EtcdFiles, tmp_path: Path) -> None:
+    """That of etcd often belongs to root, and the new one to the user of the service."""
+    data_dir = copied(files, tmp_path).data_dir
+    (data_dir / "member").chmod(0)
+    command = (
+        *AS_ANYBODY,
+        sys.executable,
+        "-m",
+        "raftkv",
+        "snapshot",
+        "restore",
+        data_dir,
+        f"--data-dir={tmp_path}/new",
+    )
+    told = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stderr
+    (data_dir / "member").chmod(0o700)
+    assert "Permission denied" in told
+    assert "give this user read and write access" in told
+
+
+def test_a_database_without_the_log_lacks_what_came_later(files: EtcdFiles, tmp_path: Path) -> None:
+    database = files.data_dir / "member" / "snap" / "db"
+    refused(database, tmp_path, "has no checksum at its end.*name its data directory instead")
+    made = restore(settings(tmp_path / "new"), database, skip_hash_check=True)
+    assert made.revision == files.answers["snapshot"]["revision"]
+
+
+def test_no_command_writes_into_a_directory_of_etcd(files: EtcdFiles, tmp_path: Path) -> None:
+    data_dir = copied(files, tmp_path).data_dir
+    before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
+    told = "is the data directory of an etcd.*convert .*: raftkv snapshot restore .* --data-dir=NEW"
+    with pytest.raises(StartError, match=told):
+        boot(settings(data_dir))
+    with pytest.raises(StartError, match=told):
+        save_offline(data_dir, None, tmp_path / "saved.db")
+    restore(settings(tmp_path / "new"), data_dir)
+    assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
+    shutil.rmtree(data_dir / "member" / "snap")
+    with pytest.raises(StartError, match="has the log of an etcd"):
+        boot(settings(tmp_path / "other", f"--wal-dir={data_dir / 'member' / 'wal'}"))
+    assert not (tmp_path / "other").exists()
+
+
+def test_both_are_locked_only_while_they_are_read(files: EtcdFiles, tmp_path: Path) -> None:
+    restore(settings(tmp_path / "new"), files.data_dir)
+    with (files.data_dir / "member" / "snap" / "db").open("rb") as database:
+        fcntl.flock(database, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    assert issubclass(LockedError, BackendError)

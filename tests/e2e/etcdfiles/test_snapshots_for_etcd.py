@@ -1,0 +1,124 @@
+"""etcd's own tools read, restore and serve what raftkv saves."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from bench.etcd import VERSION
+from tests.e2e.etcdfiles.small_life import first_part, second_part, turn_authentication_off
+from tests.e2e.etcdfiles.support import changes
+from tests.support.etcd_tools import OLDER, ToolMissingError, program_of
+from tests.support.member_client import MemberClient
+from tests.support.processes import Program, Server
+from tests.support.questions import ask
+
+
+class Etcd:
+    """The programs of one release."""
+
+    def __init__(self, version: str, directory: Path) -> None:
+        self.version = version
+        self._directory = directory
+
+    def program(self, name: str) -> Path:
+        return program_of(self.version, name, self._directory)
+
+    def run(self, name: str, *arguments: str | Path) -> str:
+        """Its output. Its log is in the message if it fails."""
+        done = subprocess.run(
+            [self.program(name), *arguments], capture_output=True, text=True, timeout=100, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+@pytest.fixture(scope="session", params=["3.5.1", OLDER, VERSION])
+def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Etcd:
+    found = Etcd(request.param, tmp_path_factory.mktemp("etcd-programs"))
+    try:
+        for name in ("etcd", "etcdctl", "etcdutl"):
+            found.program(name)
+    except ToolMissingError as reason:
+        pytest.skip(str(reason))
+    return found
+
+
+@contextmanager
+def continued_by(etcd: Etcd, server: Server, directory: Path) -> Iterator[MemberClient]:
+    """A client of an etcd that was restored from a snapshot of this member, `directory/backup.db`."""
+    snapshot = directory / "backup.db"
+    etcd.run("etcdctl", f"--endpoints={server.endpoint}", "snapshot", "save", snapshot)
+    restored = Server(Program("etcd", (str(etcd.program("etcd")),)), directory / "etcd")
+    etcd.run(
+        "etcdutl",
+        "snapshot",
+        "restore",
+        snapshot,
+        f"--data-dir={restored.data_dir}",
+        "--name=default",
+        f"--initial-cluster=default={restored.peer_url}",
+        f"--initial-advertise-peer-urls={restored.peer_url}",
+    )
+    try:
+        client = MemberClient(restored.start().endpoint)
+        yield client
+        client.close()
+    finally:
+        restored.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("parts", [1, 2])
+def test_etcd_answers_as_the_member_did(parts: int, etcd: Etcd, raftkv_server: Server, tmp_path: Path) -> None:
+    """MT-10. Keys with their history, leases, users, roles and HashKV are the same."""
+    client = MemberClient(raftkv_server.endpoint)
+    for part in (first_part, second_part)[:parts]:
+        part(client)
+    if parts == 2:
+        turn_authentication_off(client)
+    expected = ask(client)
+    with continued_by(etcd, raftkv_server, tmp_path) as other:
+        status = json.loads(etcd.run("etcdutl", "snapshot", "status", tmp_path / "backup.db", "-w", "json"))
+        assert status["revision"] == client.revision()
+        assert changes(expected, ask(other), etcd.version) == []
+        # etcd must be able to change the tree, not only to read it.
+        other.put(b"after", b"the restore")
+        other.delete(b"key/", b"key0")
+        other.compact(other.revision())
+    client.close()
+
+
+def nothing(_client: MemberClient) -> None: ...
+
+
+def deletes_at_the_end(client: MemberClient) -> None:
+    for key in (b"a", b"b"):
+        client.put(key, b"v")
+    client.delete(b"a", b"c")
+
+
+def a_delete_that_was_compacted(client: MemberClient) -> None:
+    """So the newest revision is in no record of a key."""
+    deletes_at_the_end(client)
+    client.compact(client.revision())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("life", [nothing, deletes_at_the_end, a_delete_that_was_compacted])
+def test_a_store_without_keys_keeps_its_revision_and_hash(
+    life: Callable[[MemberClient], None], etcd: Etcd, raftkv_server: Server, tmp_path: Path
+) -> None:
+    client = MemberClient(raftkv_server.endpoint)
+    life(client)
+    with continued_by(etcd, raftkv_server, tmp_path) as other:
+        assert other.revision() == client.revision()
+        # A delete at the compact revision stays in the store, as in etcd since 3.5.20. 3.5.1 does not expect one there.
+        if not (etcd.version == "3.5.1" and life is a_delete_that_was_compacted):
+            assert other.hash_kv().hash == client.hash_kv().hash
+    client.close()

@@ -1,0 +1,292 @@
+"""The parts of an import in this process, so that something can happen at a certain moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.client import AsyncClient, Client, Code, Unavailable
+from raftkv.client._aio.auth import AsyncAuth
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.tools.migrate import migration as conductor_module
+from raftkv.tools.migrate import side as side_module
+from raftkv.tools.migrate import users
+from raftkv.tools.migrate.comparison import Comparison
+from raftkv.tools.migrate.errors import ImportFailed, first_of
+from raftkv.tools.migrate.journal import Journal, State
+from raftkv.tools.migrate.leases import Leases
+from raftkv.tools.migrate.migration import Conductor, Options, Result
+from raftkv.tools.migrate.progress import Progress
+from raftkv.tools.migrate.side import Side
+from raftkv.tools.migrate.writer import Changes, Writer
+from tests.e2e.migrate.support import content
+from tests.support.processes import RAFTKV, Server
+
+
+class Silent:
+    interval_s = 1.0
+
+    def show(self, progress: Progress) -> None: ...
+
+    def say(self, text: str) -> None: ...
+
+    def close(self) -> None: ...
+
+
+def run(source: Client, target: Client, options: Options) -> Result:
+    async def work() -> Result:
+        async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
+            sides = Side("source", old, b""), Side("target", new, b"")
+            return await Conductor(*sides, options, Progress(), Silent()).run()
+
+    return asyncio.run(work())
+
+
+def after_pages(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[int], None]) -> None:
+    """Call `meanwhile` with the number of each page that was written."""
+    write, pages = Writer.write_at_once, []
+
+    async def write_at_once(self: Writer, changes: Changes) -> None:
+        await write(self, changes)
+        pages.append(changes)
+        await asyncio.to_thread(meanwhile, len(pages))
+
+    monkeypatch.setattr(Writer, "write_at_once", write_at_once)
+
+
+def write_ten_pages(source: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(side_module, "FIRST_PAGE", 10)
+    monkeypatch.setattr(side_module, "LARGEST_PAGE", 10)
+    for number in range(100):
+        source.put(f"k{number:02}", "old")
+
+
+def test_a_compaction_during_the_copy_loses_no_deletion(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Keys that were copied change, move and vanish. Then the source forgets when."""
+    write_ten_pages(source, monkeypatch)
+
+    def meanwhile(page: int) -> None:
+        if page in (3, 6):
+            source.delete(f"k{page}")  # not there
+            source.delete(start=f"k{page - 3}1", end=f"k{page - 3}5")
+            source.put(f"k{page - 3}6", f"new {page}")
+            source.put(f"k{page - 3}1x", "between")
+            source.delete("k95")
+            source.compact(source.put("k99", f"new {page}").revision)
+
+    after_pages(monkeypatch, meanwhile)
+    result = run(source, target, Options(ends_when_synced=True))
+    assert content(target) == content(source)
+    assert result.keys == len(content(source)) == 93
+
+
+def test_a_compaction_during_the_comparison_hides_no_difference(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A key differs that was compared already when the source forgets the revision of the comparison."""
+    write_ten_pages(source, monkeypatch)
+
+    def meanwhile(page: int) -> None:
+        if page == 10:
+            target.put("k05", "of another program")
+
+    after_pages(monkeypatch, meanwhile)
+    pairs, pages = Comparison._pairs, Side.pages
+    compared: list[int] = []
+    """The pages of the source since the comparison began."""
+
+    def begins(self: Comparison, **named: Any) -> Any:
+        compared.append(0)
+        return pairs(self, **named)
+
+    async def compacts(self: Side, *arguments: Any, **named: Any) -> AsyncIterator[rpc_pb2.RangeResponse]:
+        async for page in pages(self, *arguments, **named):
+            if compared and self.name == "source":
+                compared.append(len(page.kvs))
+                if len(compared) == 6:
+                    await asyncio.to_thread(lambda: source.compact(source.put("k99", "2").revision))
+            yield page
+
+    monkeypatch.setattr(conductor_module, "SETTLE_S", 0.1)
+    monkeypatch.setattr(Comparison, "_pairs", begins)
+    monkeypatch.setattr(Side, "pages", compacts)
+    with pytest.raises(BaseExceptionGroup) as failed:
+        run(source, target, Options(ends_when_synced=True))
+    assert "k05: another value" in str(first_of(failed.value))
+
+
+def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another program has written them to the target since the import began."""
+    source.put("a", "1")
+
+    def meanwhile(page: int) -> None:
+        if page == 1:
+            for number in range(9):
+                target.put(f"foreign{number}", "1")
+            target.put("a", "2")
+
+    after_pages(monkeypatch, meanwhile)
+    monkeypatch.setattr(conductor_module, "SETTLE_S", 0.1)
+    monkeypatch.setattr(conductor_module, "MOST_DIFFERENCES", 3)
+    run(source, target, Options(ends_when_synced=True, replaces=True))
+    assert content(target) == content(source) == {b"a": (b"1", 0)}
+
+
+def test_users_are_complete_after_an_interruption(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("first", "second"):
+        source.auth.add_role(name)
+        source.auth.grant_permission(name, "read", name)
+        source.auth.grant_permission(name, "write", prefix="jobs/")
+        source.auth.add_user(name, "secret")
+        source.auth.grant_role(name, name)
+    target.auth.add_role("second")  # of the target itself
+    options, steps = Options(ends_when_synced=True, carries_users=True), 0
+
+    def interrupts(call: Callable[..., Any]) -> Callable[..., Any]:
+        async def counted(*arguments: Any, **named: Any) -> Any:
+            nonlocal steps
+            steps += 1
+            if steps in (2, 5, 9):
+                raise Unavailable("connection lost", Code.UNAVAILABLE)
+            return await call(*arguments, **named)
+
+        return counted
+
+    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    for each in ("add_role", "grant_permission", "add_user", "grant_role"):
+        monkeypatch.setattr(AsyncAuth, each, interrupts(getattr(AsyncAuth, each)))
+    result = None
+    while result is None:
+        with suppress(BaseExceptionGroup):
+            result = run(source, target, options)
+    assert result.new_users == ("first", "second")
+    assert target.auth.permissions_of("first") == source.auth.permissions_of("first")
+    assert target.auth.permissions_of("second") == ()
+    assert [target.auth.roles_of(name) for name in ("first", "second")] == [("first",), ("second",)]
+
+
+def test_a_client_that_writes_while_users_are_created_is_noticed(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Many users take minutes, because their passwords are hashed."""
+    source.put("a", "1")
+    carry = users.carry
+
+    async def writes(*arguments: Any) -> None:
+        await carry(*arguments)
+        if source.get("late") is None:
+            source.put("late", "1")
+
+    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(users, "carry", writes)
+    options = Options(ends_when_synced=True, carries_users=True)
+    assert run(source, target, options).late_keys == 1
+    assert run(source, target, options).late_keys == 0
+    assert content(target) == content(source)
+
+
+def test_leases_live_on_while_users_are_created(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The client in the source renews its lease all the while."""
+    carry = users.carry
+
+    async def takes_long(*arguments: Any) -> None:
+        await carry(*arguments)
+        await asyncio.sleep(3.5)
+
+    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(users, "carry", takes_long)
+    options = Options(ends_when_synced=True, carries_users=True)
+    with source.lease(2) as lease:
+        source.put("a", "1", lease=lease)
+        assert run(source, target, options).late_keys == 0
+        assert content(target) == content(source)
+
+
+def test_a_client_that_only_deletes_is_noticed(source: Client, target: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such as one that takes jobs from a queue. What ends with a lease is no sign of a client."""
+    lease = source.leases.grant(3600)
+    source.put("job", "1")
+    source.put("of a client that was stopped", "1", lease=lease.id)
+    follow_for, gone = Conductor._follow_for, ["job", "of a client that was stopped"]
+
+    async def deletes(self: Conductor, duration_s: float) -> None:
+        if gone:
+            await asyncio.to_thread(source.delete, gone.pop())
+        await follow_for(self, duration_s)
+
+    monkeypatch.setattr(Conductor, "_follow_for", deletes)
+    options = Options(ends_when_synced=True, replaces=True)
+    assert [run(source, target, options).late_keys for _ in range(3)] == [0, 1, 0]
+    assert content(target) == content(source) == {}
+
+
+def test_a_large_value_goes_alone(source: Client, target: Client) -> None:
+    largest = (3 << 19) - 40
+    source.put("large", b"x" * largest)
+    source.put("small", "1")
+    run(source, target, Options(ends_when_synced=True))
+    assert content(target) == content(source)
+
+
+def test_a_large_value_does_not_replace_what_another_import_wrote(source: Client, target: Client) -> None:
+    """It has taken over, and was faster."""
+    value = b"x" * ((3 << 19) - 40)
+    source.put("large", value)
+
+    async def work() -> None:
+        async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
+            sides = Side("source", old, b""), Side("target", new, b"")
+            journal, state = Journal(sides[1]), State(1, b"", 1, b"")
+            await journal.begin(state)
+            writer = Writer(*sides, journal, Leases(*sides))
+            changes = {b"large": kv_pb2.KeyValue(key=b"large", value=value)}
+            await writer.write(changes, state)
+            await Journal(sides[1]).begin(state)
+            await new.put("large", "newer")
+            for write in (writer.write(changes, state), writer.write_at_once(changes)):
+                with pytest.raises((ImportFailed, BaseExceptionGroup)):
+                    await write
+
+    asyncio.run(work())
+    assert content(target)[b"large"] == (b"newer", 0)
+
+
+def test_a_target_may_take_only_small_requests(source: Client, tmp_path: Path) -> None:
+    for number in range(300):
+        source.put(f"k{number}", f"{number}" * 2000)
+    source.put("large", "x" * 99_000)
+    server = Server(RAFTKV, tmp_path, ("--max-request-bytes=100000",))
+    try:
+        server.start()
+        with Client(server.endpoint, timeout=60) as target:
+            run(source, target, Options(ends_when_synced=True))
+            assert content(target) == content(source)
+    finally:
+        server.stop()
+
+
+def test_single_keys_are_read_from_a_member_that_takes_few_operations(tmp_path: Path) -> None:
+    server = Server(RAFTKV, tmp_path, ("--max-txn-ops=10",))
+
+    async def read(keys: list[bytes]) -> set[bytes]:
+        async with AsyncClient(server.endpoint, timeout=60) as client:
+            return set(await Side("target", client, b"").read(keys))
+
+    try:
+        server.start()
+        with Client(server.endpoint, timeout=60) as client:
+            keys = [client.put(f"k{number}", "") and f"k{number}".encode() for number in range(100)]
+        assert asyncio.run(read(keys)) == set(keys)
+    finally:
+        server.stop()

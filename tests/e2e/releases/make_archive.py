@@ -1,0 +1,60 @@
+"""Writes an archive of the present release for the tests of later ones: `make release-data`. Needs GNU tar and xz."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tempfile
+from pathlib import Path
+
+from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
+from raftkv.storage.backend.schema import unpack_u64
+from tests.e2e.releases.support import HERE, member_on
+from tests.support.a_long_life import first_part, second_part
+from tests.support.questions import ask
+
+_SLOW_COMPACTION = ("--compaction-batch-limit=10", "--compaction-sleep-interval=1h")
+"""So that it is under way still when the member is killed."""
+
+
+def make(directory: Path) -> Path:
+    with member_on(directory, flags=_SLOW_COMPACTION) as member:
+        first_part(member.client)
+    with member_on(directory, flags=_SLOW_COMPACTION) as member:
+        second_part(member.client)
+        member.kill9()
+        _pack(directory / "killed.tar", directory, "data")
+    asked = directory / "asked"
+    asked.mkdir()
+    subprocess.run(["tar", "-C", asked, "-xf", directory / "killed.tar"], check=True)
+    _check_compaction_is_under_way(asked / "data" / "member" / "snap")
+    with member_on(asked) as member:
+        answers = ask(member.client)
+    (directory / "answers.json").write_text(json.dumps(answers, indent=0))
+    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=HERE, text=True).strip()
+    archive = HERE / f"full-{SCHEMA_VERSION}-{commit}.tar.xz"
+    _pack(archive, directory, "data", "answers.json")
+    return archive
+
+
+def _pack(archive: Path, directory: Path, *names: str) -> None:
+    """tarfile writes holes as zeros; tar does not."""
+    subprocess.run(["tar", "-C", directory, "--sparse", "--owner=0", "--group=0", "-caf", archive, *names], check=True)
+
+
+def _check_compaction_is_under_way(store: Path) -> None:
+    backend = Backend.open(store)
+    try:
+        scheduled, finished = (
+            unpack_u64(backend.read().get(key, b"\0" * 8, db=backend.tables.meta))
+            for key in (Meta.COMPACT_SCHEDULED, Meta.COMPACT_FINISHED)
+        )
+    finally:
+        backend.close()
+    assert scheduled > finished, "the compaction has ended"
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as scratch:
+        made = make(Path(scratch))
+        print(f"{made}: {made.stat().st_size:,} bytes. Name it in {HERE / 'README.md'}, and run `make test`.")

@@ -1,0 +1,85 @@
+"""This release opens what earlier ones stored, whole, and goes on with it as if it had written it itself."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.releases.support import ARCHIVES, NAME, member_on
+from tests.support.a_long_life import first_part, live_on, second_part
+from tests.support.auth_calls import AuthCalls
+from tests.support.cluster import Member
+from tests.support.member_client import MemberClient
+from tests.support.processes import RAFTKV, Program
+from tests.support.questions import ask
+from tests.support.stored_data import differences, unpack
+
+
+def _name(archive: Path) -> str:
+    return archive.name.partition(".")[0]
+
+
+FULL = [archive for archive in ARCHIVES if archive.name.startswith("full-")]
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=_name)
+def test_a_stored_directory_gives_the_answers_that_it_gave_then(archive: Path, directory: Path) -> None:
+    """Asked after two starts: what the first one writes, the second one has to read."""
+    expected = unpack(archive, directory)
+    for start in ("first start", "second start"):
+        with member_on(directory) as member:
+            assert not differences(expected, ask(member.client)), start
+
+
+@pytest.mark.crash
+@pytest.mark.parametrize("archive", FULL, ids=_name)
+def test_a_stored_directory_that_lives_on_has_the_history_of_a_new_one(archive: Path, directory: Path) -> None:
+    """Old records are overwritten, deleted, compared, compacted and moved, with `kill -9` in between. A new member is
+    told the same from its first request on, and neither killed nor old."""
+    with member_on(directory / "new") as new:
+        first_part(new.client)
+        second_part(new.client)
+        expected_on_the_way = live_on(new.client, lambda: None)
+        expected = _without_ids(ask(new.client))
+    unpack(archive, directory / "old")
+    with member_on(directory / "old") as old:
+        on_the_way = live_on(old.client, lambda: _kill_and_start(old))
+        for number, (then, now) in enumerate(zip(expected_on_the_way, on_the_way, strict=True)):
+            assert then == now, f"answer {number}"
+        assert not differences(expected, ask(old.client))
+        _check_old_passwords(old.client)
+
+
+def test_a_backup_of_the_first_release_is_restored(old_program: Program, directory: Path) -> None:
+    """The way back from a disaster must not end with an upgrade."""
+    expected, backup, name = unpack(FULL[0], directory / "old"), directory / "backup.db", f"--name={NAME}"
+    _run(old_program, "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
+    cluster = f"--initial-cluster={NAME}=http://localhost:2380"
+    (directory / "new").mkdir()
+    _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster)
+    with member_on(directory / "new") as member:
+        assert not differences(_without_ids(expected), ask(member.client))
+
+
+def _run(program: Program, *arguments: str) -> None:
+    """`raftkv snapshot` of this release."""
+    *python, serve = program.command
+    assert serve == "serve"
+    done = subprocess.run([*python, "snapshot", *arguments], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+def _kill_and_start(member: Member) -> None:
+    member.kill9()
+    member.start()
+
+
+def _without_ids(answers: dict[str, object]) -> dict[str, object]:
+    return {question: answer for question, answer in answers.items() if question != "members"}
+
+
+def _check_old_passwords(client: MemberClient) -> None:
+    auth = AuthCalls(client.calls)
+    auth.enable()
+    assert auth.token("root", "r00t")
+    assert auth.token("ann", "secret")

@@ -1,0 +1,147 @@
+"""`raftkv.testing.Cluster`: members that fail, and links that are cut."""
+
+import asyncio
+
+import pytest
+
+from raftkv.client import EtcdError
+from raftkv.testing import Cluster
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with Cluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.reset()
+    return shared
+
+
+def test_another_member_leads_after_the_leader_was_killed(cluster):
+    with cluster.client(timeout=60) as client:
+        client.put("greeting", "hello")
+        leader = cluster.wait_for_leader()
+        cluster.kill(leader)
+        assert cluster.wait_for_leader() is not leader
+        assert client.get("greeting").text == "hello"
+        cluster.restart(leader)
+        with leader.client() as own:
+            assert own.get("greeting").text == "hello"
+
+
+def test_a_paused_leader_no_longer_counts(cluster):
+    leader = cluster.wait_for_leader()
+    cluster.pause(leader)
+    assert cluster.wait_for_leader() is not leader
+    cluster.resume(leader)
+    assert leader.state == "running"
+
+
+def test_a_leader_that_is_cut_off_cannot_write(cluster):
+    old = cluster.wait_for_leader()
+    cluster.partition(old)
+    with old.client(timeout=1) as client, pytest.raises(EtcdError):
+        client.put("side", "old")
+    new = cluster.wait_for_leader()
+    assert new is not old
+    with new.client(timeout=60) as client:
+        client.put("side", "new")
+    with old.client() as client:
+        assert client.get("side", serializable=True) is None
+    cluster.heal()
+    with old.client(timeout=60) as client:
+        assert client.get("side").text == "new"
+
+
+def test_no_side_without_a_majority_has_a_leader(cluster):
+    cluster.partition("m1", "m2", ["m3"])
+    assert cluster.leader is None
+    with pytest.raises(TimeoutError, match="no leader within"):
+        cluster.wait_for_leader(timeout=0.1)
+    cluster.heal()
+    cluster.wait_for_leader()
+
+
+def test_a_member_can_be_started_without_a_majority(cluster):
+    """It cannot serve yet, so the start does not wait for that."""
+    cluster.kill("m1", "m2", "m3")
+    cluster["m1"].start()
+    assert cluster["m1"].state == "running"
+    cluster.restart("m2")
+    assert cluster.wait_for_leader().name in ("m1", "m2")
+
+
+def test_all_members_can_be_restarted(cluster):
+    with cluster.client(timeout=60) as client:
+        client.put("greeting", "hello")
+        cluster.restart()
+        assert client.get("greeting").text == "hello"
+
+
+def test_reset_repairs_and_empties(cluster):
+    with cluster.client(timeout=60) as client:
+        client.put("greeting", "hello")
+        cluster.partition("m3")
+        cluster.kill("m1")
+        cluster.pause("m2")
+        cluster.reset()
+        assert {member.state for member in cluster} == {"running"}
+        for member in cluster.members:
+            with member.client() as own:
+                assert own.get("greeting", serializable=True) is None
+
+
+def test_reset_brings_a_removed_member_back(cluster):
+    with cluster.client(timeout=60) as client:
+        removed = next(each for each in client.members.list() if each.name == "m1")
+        # Refused until the members have been connected for a while.
+        wait_until("m1 is removed", lambda: succeeds(client.members.remove, removed.id))
+    cluster.reset()
+    with cluster.client() as client:
+        assert len(client.members.list()) == len(cluster)
+
+
+def test_wrong_names_are_refused(cluster):
+    with pytest.raises(KeyError, match="there are m1, m2, m3"):
+        cluster.kill("m4")
+    with pytest.raises(ValueError, match="two sides"):
+        cluster.partition("m1", ["m1", "m2"])
+    with pytest.raises(ValueError, match="at least one"):
+        Cluster(0)
+
+
+def test_tls_authentication_and_asyncio():
+    async def use():
+        async with Cluster(3, tls=True, auth=True) as cluster, cluster.async_client(timeout=60) as client:
+            await client.put("greeting", "hello")
+            assert await asyncio.to_thread(cluster.wait_for_leader)
+            await asyncio.to_thread(cluster.reset)
+            return await client.get("greeting")
+
+    assert asyncio.run(use()) is None
+
+
+def succeeds(call, *arguments):
+    try:
+        call(*arguments)
+    except EtcdError:
+        return False
+    return True
+
+
+def test_reset_turns_authentication_off_again(cluster):
+    with cluster.client(timeout=60) as client:
+        client.auth.add_user("root", "secret")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+    with pytest.raises(EtcdError, match="user name is empty"):
+        cluster.wait_for_leader()
+    cluster.reset()
+    with cluster.client() as client:
+        assert not client.auth.is_enabled()

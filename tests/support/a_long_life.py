@@ -1,0 +1,217 @@
+"""What the member of a full archive was told, request by request, and how it may go on.
+
+The archives of earlier releases were written by this, and tests play it again beside them: what `first_part` and
+`second_part` write must never change. New content goes into a part of its own.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final
+
+import grpc
+
+from raftkv.pb import auth_pb2, rpc_pb2
+from tests.support.auth_calls import AuthCalls
+from tests.support.cluster import when_healthy
+from tests.support.member_client import MemberClient
+
+LONG: Final = (b"long/" + b"x" * 476, b"long/" + b"x" * 600, b"long/" + b"x" * 600 + b"y", b"long/" + b"z" * 3000)
+"""Keys that do not fit into one key of LMDB; each but the last begins the next."""
+LARGE: Final = (4, 5, 16, 40, 100)
+"""Sizes in KB."""
+LEASES: Final = (11, 22)
+_DECADES_S: Final = 10**9
+_PODS: Final = 40
+
+
+def pod(number: int) -> bytes:
+    return b"/registry/pods/ns-%d/p-%03d" % (number % 7, number)
+
+
+def text(about: str, size_bytes: int) -> bytes:
+    """A value that compresses well, like the JSON of a pod."""
+    lines = (b'{"about": "%s", "line": %d, "healthy": true}\n' % (about.encode(), line) for line in range(size_bytes))
+    value = b""
+    while len(value) < size_bytes:
+        value += next(lines)
+    return value[:size_bytes]
+
+
+def noise(seed: int, size_bytes: int) -> bytes:
+    """A value that does not compress."""
+    return Random(seed).randbytes(size_bytes)
+
+
+def first_part(client: MemberClient) -> None:
+    """In the store when the member is stopped cleanly. It ends with a compaction."""
+    for lease in LEASES:
+        client.grant(_DECADES_S, lease=lease)
+    for turn in range(8):
+        for number in range(turn, _PODS):
+            client.put(pod(number), text(f"pod {number}, turn {turn}", 20 + number * 30))
+    for kilobytes in LARGE:
+        for turn in range(2):
+            client.put(b"large/text/%03d" % kilobytes, text(f"large {turn}", kilobytes * 1000))
+    client.put(b"large/noise/4", noise(4, 4000))
+    client.put(b"large/noise/20", noise(20, 20_000))
+    client.put(b"large/noise/4", noise(5, 4000))
+    for turn in range(3):
+        for key in LONG:
+            client.put(key, b"long key, turn %d" % turn, lease=LEASES[turn % 2])
+    client.delete(LONG[1])
+    client.put(b"\0\xff binary", bytes(range(256)))
+    client.put(b"empty", b"")
+    client.put(b"leased/a", lease=LEASES[0])
+    client.put(b"leased/b", lease=LEASES[1])
+    client.put(b"leased/b", lease=LEASES[0])
+    client.put(b"leased/no more", lease=LEASES[0])
+    client.put(b"leased/no more")
+    client.delete(pod(3))
+    client.delete(b"/registry/pods/ns-5/", b"/registry/pods/ns-50")
+    client.put(pod(3), b"born again")
+    _write_together(client, 20)
+    _add_users(AuthCalls(client.calls))
+    _add_and_remove_a_member(client)
+    client.compact(client.revision() - 120, physical=False)
+
+
+def second_part(client: MemberClient) -> None:
+    """In the log when the member is killed."""
+    for number in range(0, _PODS, 3):
+        client.put(pod(number), text(f"pod {number}, after a restart", 200))
+    client.put(b"large/text/100", text("large after a restart", 100_000))
+    client.put(b"large/noise/20", noise(21, 20_000))
+    client.put(LONG[2], b"after a restart")
+    client.delete(LONG[0])
+    client.delete(b"together/03")
+    client.put(b"together/03", b"again", lease=LEASES[1])
+    client.delete(b"empty")
+    _write_together(client, 5)
+    client.arm(client.status().header.member_id, rpc_pb2.NOSPACE)
+
+
+def _write_together(client: MemberClient, count: int) -> None:
+    """Many keys in one revision, and a range of tombstones in it."""
+    puts = [rpc_pb2.PutRequest(key=b"together/%02d" % number, value=b"%d" % count) for number in range(count)]
+    delete = rpc_pb2.DeleteRangeRequest(key=b"/registry/pods/ns-1/", range_end=b"/registry/pods/ns-10")
+    operations = [rpc_pb2.RequestOp(request_put=put) for put in puts]
+    client.txn(rpc_pb2.TxnRequest(success=[*operations, rpc_pb2.RequestOp(request_delete_range=delete)]))
+
+
+def _add_users(auth: AuthCalls) -> None:
+    auth.add_role("root")
+    auth.add_role("reader")
+    auth.permit("reader", auth_pb2.Permission.READ, b"/registry/", b"/registry0")
+    auth.permit("reader", auth_pb2.Permission.READWRITE, b"leased/a")
+    auth.add_user("root", "r00t")
+    auth.add_user("ann", "secret")
+    auth.add_user("gone")
+    auth.delete_user("gone")
+    auth.grant_role("root", "root")
+    auth.grant_role("ann", "reader")
+
+
+def _add_and_remove_a_member(client: MemberClient) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as nobody_answers:
+        url = f"http://127.0.0.1:{nobody_answers.getsockname()[1]}"
+        learner = when_healthy(lambda: client.add_member(url, learner=True)).member
+        when_healthy(lambda: client.remove_member(learner.ID))
+
+
+def live_on(client: MemberClient, crash: Callable[[], None]) -> list[Any]:
+    """Whatever touches records that are there already. `crash` is called in the middle: the member has been killed and
+    serves again when it returns. The answers, without what differs from member to member."""
+    answers: list[Any] = []
+
+    def do(call: Any, request: Any) -> None:
+        answer = call(request, timeout=20.0)
+        answer.ClearField("header")
+        for each in getattr(answer, "responses", ()):
+            getattr(each, each.WhichOneof("response")).ClearField("header")
+        answers.append(answer)
+
+    def put(key: bytes, value: bytes = b"", **fields: Any) -> None:
+        do(client.calls.KV.Put, rpc_pb2.PutRequest(key=key, value=value, prev_kv=True, **fields))
+
+    def delete(key: bytes, range_end: bytes = b"") -> None:
+        do(client.calls.KV.DeleteRange, rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=True))
+
+    client.disarm(client.status().header.member_id, rpc_pb2.NOSPACE)
+    for number in range(0, _PODS, 2):
+        put(pod(number), text("overwritten", 300 + number))
+    put(b"large/text/016", text("overwritten", 16_000))
+    put(b"large/text/040", ignore_value=True, lease=LEASES[0])
+    put(LONG[3], b"overwritten", ignore_lease=True)
+    delete(b"large/noise/", b"large/noise0")
+    delete(LONG[2])
+    delete(pod(6))
+    put(LONG[1], b"born again")
+    for compare in _comparisons(client):
+        do(client.calls.KV.Txn, _when(compare))
+    _put_as_it_dies(client, crash)
+    client.compact(client.revision() - 30, physical=False)
+    crash()
+    put(b"large/text/005", text("after the compaction", 5000))
+    _defragment_as_it_dies(client, crash)
+    client.revoke(LEASES[1])
+    delete(b"together/", b"together0")
+    for number in range(_PODS):
+        put(pod(number), b"the last")
+    crash()
+    return answers
+
+
+def _comparisons(client: MemberClient) -> list[rpc_pb2.Compare]:
+    """One of each kind, on records of both ages."""
+    compare, large = rpc_pb2.Compare, b"large/text/100"
+    kv = client.range(large).kvs[0]
+    return [
+        compare(key=large, target=compare.VALUE, value=kv.value),
+        compare(key=large, target=compare.VALUE, result=compare.GREATER, value=b"zzz"),
+        compare(key=large, target=compare.MOD, mod_revision=kv.mod_revision),
+        compare(key=LONG[3], target=compare.VERSION, result=compare.GREATER, version=2),
+        compare(key=LONG[3], target=compare.LEASE, lease=LEASES[0]),
+        compare(key=LONG[0], target=compare.CREATE, create_revision=0),
+        compare(
+            key=b"large/text/", range_end=b"large/text0", target=compare.CREATE, result=compare.LESS, create_revision=9
+        ),
+        compare(key=b"leased/", range_end=b"leased0", target=compare.VALUE, value=b"v"),
+    ]
+
+
+def _when(compare: rpc_pb2.Compare) -> rpc_pb2.TxnRequest:
+    """Either way it reads what was there, and writes."""
+    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"l", range_end=b"m"))
+    puts = [
+        rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"compared", value=outcome, prev_kv=True))
+        for outcome in (b"yes", b"no")
+    ]
+    return rpc_pb2.TxnRequest(compare=[compare], success=[read, puts[0]], failure=[read, puts[1]])
+
+
+def _defragment_as_it_dies(client: MemberClient, crash: Callable[[], None]) -> None:
+    """And again, to its end."""
+    defragment = client.calls.Maintenance.Defragment
+    dying = defragment.future(rpc_pb2.DefragmentRequest(), timeout=20.0)
+    crash()
+    try:
+        dying.result()
+    except grpc.RpcError:
+        defragment(rpc_pb2.DefragmentRequest(), timeout=20.0)
+
+
+def _put_as_it_dies(client: MemberClient, crash: Callable[[], None]) -> None:
+    """It may have been written or not. If not, it is written now: the history is the same."""
+    revision = client.revision() + 1
+    request = rpc_pb2.PutRequest(key=b"large/text/100", value=text("as it dies", 100_000))
+    dying = client.calls.KV.Put.future(request, timeout=20.0)
+    crash()
+    try:
+        dying.result()
+    except grpc.RpcError:
+        if client.revision() < revision:
+            client.calls.KV.Put(request, timeout=20.0)
+    assert client.revision() == revision

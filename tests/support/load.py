@@ -1,0 +1,149 @@
+"""Threads that put keys and remember which puts were acknowledged, and checks that none of these is lost.
+
+A put without an answer may have been done or not. If it was, the key has its value and no other.
+"""
+
+import itertools
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Any, Final
+
+import grpc
+
+from raftkv.client import Event, KeyValue
+from raftkv.pb import rpc_pb2
+from tests.support.endpoints import client_of
+from tests.support.grpc_calls import Calls, connect
+
+_PUT_TIMEOUT_S: Final = 10.0
+_READ_TIMEOUT_S: Final = 30.0
+_LARGEST_VALUE_BYTES: Final = 2048
+
+
+def value_of(key: bytes) -> bytes:
+    """The value of a key, which is always the same. Its size varies from key to key."""
+    seed = blake2b(key, digest_size=16).digest()
+    size_bytes = int.from_bytes(seed[:2], "big") % _LARGEST_VALUE_BYTES + len(seed)
+    return (seed * (size_bytes // len(seed) + 1))[:size_bytes]
+
+
+@dataclass(slots=True)
+class History:
+    """What the clients know about their puts."""
+
+    acknowledged: dict[bytes, int] = field(default_factory=dict)
+    """Key -> revision that the server gave in its answer."""
+    unknown: set[bytes] = field(default_factory=set)
+    """Keys whose put ended without an answer."""
+
+
+class Load:
+    """Threads that each put keys of their own, one at a time, until the server is gone or `stop`.
+
+    They use grpcio: raftkv's client would wait for the server to come back."""
+
+    def __init__(self, endpoint: str, name: str, history: History, threads: int = 8) -> None:
+        """name: part of each key; no two loads of one history share it."""
+        self._endpoint = endpoint
+        self._history = history
+        self._stopping = threading.Event()
+        self._progress = threading.Condition()
+        self._threads = [
+            threading.Thread(target=self._put_until_the_end, args=(f"load/{name}/{number}/".encode(),))
+            for number in range(threads)
+        ]
+
+    def start(self) -> None:
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        """End the load; after a kill the threads have ended by themselves."""
+        self._stopping.set()
+        for thread in self._threads:
+            thread.join()
+
+    def wait_acknowledged(self, total: int, timeout_s: float = 30.0) -> None:
+        """Wait until the history has so many acknowledged puts. Raises TimeoutError when none comes for that long."""
+        acknowledged = self._history.acknowledged
+        with self._progress:
+            while (count := len(acknowledged)) < total:
+                if not self._progress.wait_for(lambda count=count: len(acknowledged) > count, timeout_s):  # type: ignore[misc]
+                    raise TimeoutError(f"only {count} of {total} puts were acknowledged")
+
+    def _put_until_the_end(self, prefix: bytes) -> None:
+        history = self._history
+        with connect(self._endpoint) as channel:
+            put = Calls(channel).KV.Put
+            for number in itertools.count():
+                if self._stopping.is_set():
+                    return
+                key = prefix + b"%06d" % number
+                try:
+                    response = put(rpc_pb2.PutRequest(key=key, value=value_of(key)), timeout=_PUT_TIMEOUT_S)
+                except grpc.RpcError as error:
+                    history.unknown.add(key)
+                    if _is_gone(error):
+                        return
+                    continue
+                with self._progress:
+                    history.acknowledged[key] = response.header.revision
+                    self._progress.notify_all()
+
+
+def _is_gone(error: Any) -> bool:
+    """Whether the server has ended. One that is slow answers with a time-out of its own, or not in time."""
+    code, text = error.code(), error.details() or ""
+    return code is not grpc.StatusCode.DEADLINE_EXCEEDED and not text.startswith("etcdserver:")
+
+
+def check_nothing_lost(endpoint: str, history: History) -> None:
+    """Every acknowledged put is there as it was acknowledged, and nothing else is (PUT-06, KV-10)."""
+    with client_of([endpoint], _READ_TIMEOUT_S) as client:
+        found = client.range(prefix="load/")
+    stored = {kv.key: kv for kv in found}
+    lost = sorted(key for key in history.acknowledged if key not in stored)
+    assert not lost, f"{len(lost)} acknowledged puts are lost: {lost[:5]}"
+    owners: dict[int, bytes] = {}
+    for key, revision in history.acknowledged.items():
+        assert owners.setdefault(revision, key) == key, f"{key!r} and {owners[revision]!r} both got {revision}"
+    for key, kv in stored.items():
+        _check_kv(kv, history)
+        assert kv.mod_revision <= found.revision, f"{key!r} is newer than the store"
+
+
+def check_watch_tells_the_history(endpoint: str, history: History) -> None:
+    """A watch from the first revision gives each put once, in revision order (W-54)."""
+    seen: set[bytes] = set()
+    last_revision = 0
+    for event in _events_from_the_start(endpoint):
+        key = event.kv.key
+        assert event.kv.mod_revision > last_revision, f"{key!r} is out of order"
+        assert key not in seen, f"{key!r} was told twice"
+        _check_kv(event.kv, history)
+        last_revision = event.kv.mod_revision
+        seen.add(key)
+    missing = sorted(history.acknowledged.keys() - seen)
+    assert not missing, f"the watch left out {len(missing)} acknowledged puts: {missing[:5]}"
+
+
+def _check_kv(kv: KeyValue, history: History) -> None:
+    assert kv.key in history.acknowledged or kv.key in history.unknown, f"{kv.key!r} was never put"
+    assert kv.value == value_of(kv.key), f"{kv.key!r} has another value than it was put with"
+    assert (kv.version, kv.create_revision) == (1, kv.mod_revision), f"{kv.key!r} was put more than once"
+    acknowledged = history.acknowledged.get(kv.key, kv.mod_revision)
+    assert kv.mod_revision == acknowledged, f"{kv.key!r} has revision {kv.mod_revision}, not {acknowledged}"
+
+
+def _events_from_the_start(endpoint: str) -> Iterator[Event]:
+    """All events under load/ up to a marker that is put now."""
+    with client_of([endpoint], _READ_TIMEOUT_S) as client:
+        marker = client.put("load-ends", "").revision
+        with client.watch(prefix="load", revision=2) as events:
+            for event in events:
+                if event.revision >= marker:
+                    return
+                if event.key != b"load-ends":
+                    yield event

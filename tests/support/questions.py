@@ -1,0 +1,77 @@
+"""The questions to a member that show all it has stored."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from typing import Any, Final
+
+import grpc
+
+from raftkv.pb import kv_pb2
+from tests.support.auth_calls import AuthCalls
+from tests.support.member_client import MemberClient, WatchStream, refusal_of
+from tests.support.stored_data import Answers
+
+_ALL: Final = b"\0"
+_REVISIONS_BACK: Final = (1, 5, 20, 41, 60, 90)
+
+
+def ask(client: MemberClient) -> Answers:
+    """Everything that a member can be asked of what it stores."""
+    now = client.range(_ALL, _ALL)
+    revision = now.header.revision
+    newest = client.hash_kv(revision)
+    answers: Answers = {
+        "all": _range(now),
+        "revision": revision,
+        "hash": [newest.hash, newest.compact_revision],
+        "compacted": _answer_or_text(lambda: client.range(b"a", revision=2) and "served"),
+        "events": _events(client, newest.compact_revision + 1, revision),
+        "members": [[each.name, each.isLearner, f"{each.ID:x}"] for each in client.members().members],
+        "alarms": [[f"{member:x}", alarm] for member, alarm in sorted(client.alarms())],
+        "leases": sorted(client.leases()),
+    }
+    for back in _REVISIONS_BACK:
+        past = revision - back
+        answers[f"rev-{back}"] = _answer_or_text(lambda past=past: _range(client.range(_ALL, _ALL, revision=past)))
+        answers[f"hash-{back}"] = _answer_or_text(lambda past=past: client.hash_kv(past).hash)
+    for lease in client.leases():
+        left = client.time_to_live(lease, keys=True)
+        answers[f"lease-{lease}"] = [left.grantedTTL, sorted(_text(key) for key in left.keys)]
+    return answers | _ask_auth(AuthCalls(client.calls))
+
+
+def _ask_auth(auth: AuthCalls) -> Answers:
+    return {
+        "auth": [auth.status().enabled, auth.revision()],
+        "users": [[name, list(auth.user(name).roles)] for name in auth.users()],
+        "roles": [
+            [role, [[kind, _text(key), _text(end)] for kind, key, end in auth.permissions(role)]]
+            for role in auth.roles()
+        ],
+    }
+
+
+def _events(client: MemberClient, first: int, last: int) -> list[Any]:
+    """The whole history that is left, each event with what was there before."""
+    with WatchStream(client, _ALL, _ALL, start_revision=first, prev_kv=True) as watch:
+        watch.events_until(last)
+        events: list[kv_pb2.Event] = [event for response in watch.responses for event in response.events]
+    return [[event.kv.mod_revision, _text(event.SerializeToString())] for event in events]
+
+
+def _range(response: Any) -> list[Any]:
+    return [_text(kv.SerializeToString()) for kv in response.kvs] + [response.count, response.more]
+
+
+def _answer_or_text(question: Callable[[], Any]) -> Any:
+    """The text of a refusal is an answer, too."""
+    try:
+        return question()
+    except grpc.RpcError as refusal:
+        return refusal_of(refusal)[1]
+
+
+def _text(raw: bytes) -> str:
+    return base64.b64encode(raw).decode()

@@ -1,0 +1,41 @@
+"""The pages for readers of the code name files that exist, and no link of any page leads nowhere."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+ROOT: Final = Path(__file__).parents[3]
+PAGES: Final = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")), *sorted(ROOT.glob("[a-z]*/README.md")))
+_FILE: Final = re.compile(r"`((?:[\w.-]+/)+[\w-]+\.(?:py|sh|yaml|toml))`")
+_LINK: Final = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
+_HEADING: Final = re.compile(r"^#+ (.+)$", re.MULTILINE)
+
+
+def _anchor(heading: str) -> str:
+    """As GitHub makes it of a heading."""
+    return re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_files_that_a_page_names_exist(page: Path) -> None:
+    named = sorted(set(_FILE.findall(page.read_text())))
+    tops = (ROOT, ROOT / "raftkv", page.parent)
+    assert [file for file in named if not any((top / file).exists() for top in tops)] == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_links_lead_somewhere(page: Path) -> None:
+    lost = []
+    for file, fragment in _LINK.findall(page.read_text()):
+        if "://" in file:
+            continue
+        target = (page.parent / file).resolve() if file else page
+        if not target.exists():
+            lost.append(file)
+        elif fragment and fragment not in {_anchor(each) for each in _HEADING.findall(target.read_text())}:
+            lost.append(f"{file}#{fragment}")
+    assert lost == []

@@ -1,0 +1,50 @@
+"""Which tests `make test` leaves out, and which it should."""
+
+from typing import Any
+
+import pytest
+
+from tests.support import slow_tests
+
+
+def _report(test: str, duration_s: float, when: Any = "call", *marks: str) -> pytest.TestReport:
+    keywords = dict.fromkeys(marks, 1)
+    return pytest.TestReport(test, ("", None, ""), keywords, "passed", None, when, duration=duration_s)
+
+
+def test_only_long_calls_without_the_mark_are_listed() -> None:
+    reports = [
+        _report("quick", 0.1),
+        _report("long", 6.0),
+        _report("longer", 7.0),
+        _report("marked", 60.0, "call", "slow"),
+        _report("first to use a server", 60.0, "setup"),
+    ]
+    assert slow_tests.slow_without_mark(reports, 5.0) == [("longer", 7.0), ("long", 6.0)]
+
+
+def test_a_slow_fixture_makes_a_test_slow(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    item = request.node
+    slow_tests.pytest_collection_modifyitems([item])
+    assert item.get_closest_marker("slow") is None
+    monkeypatch.setattr(slow_tests, "SLOW_FIXTURES", {"monkeypatch"})
+    slow_tests.pytest_collection_modifyitems([item])
+    assert item.get_closest_marker("slow") is not None
+
+
+def test_every_slow_fixture_exists(request: pytest.FixtureRequest) -> None:
+    """One that was renamed would let its tests into `make test`."""
+    sources = "\n".join(path.read_text() for path in request.config.rootpath.glob("tests/**/*.py"))
+    missing = [name for name in slow_tests.SLOW_FIXTURES if f"def {name}(" not in sources]
+    assert not missing
+
+
+def test_after_the_time_limit_tests_are_skipped(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request.config.option, "time_limit", 20.0)
+    monkeypatch.setattr(slow_tests, "_began_s", slow_tests.monotonic() - 19 * 60)
+    slow_tests.pytest_runtest_setup(request.node)
+    monkeypatch.setattr(slow_tests, "_began_s", slow_tests.monotonic() - 21 * 60)
+    with pytest.raises(pytest.skip.Exception, match="the time limit of 20 minutes was reached"):
+        slow_tests.pytest_runtest_setup(request.node)

@@ -1,0 +1,153 @@
+"""HashKV over the whole store, in slices on a snapshot that is let go of in every case."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.api.grpc.hash import Hashes
+from raftkv.pb import rpc_pb2
+from raftkv.raft import Entry
+from raftkv.rpc.codes import Code
+from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_OVERTAKEN
+from raftkv.state.apply import Kind, Policy, Response, encode_batch
+from raftkv.state.mvcc import hashkv
+from raftkv.steps import run_to_end
+from raftkv.storage.backend.backend import MAX_PINS
+from tests.unit.api.support import MEMBER_ID, FakeCall, FakeNode, raw
+
+
+def ask(node: FakeNode, revision: int = 0) -> Any:
+    call: Any = FakeCall()
+    hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
+    hashes.hash_kv(call, rpc_pb2.HashKVRequest(revision=revision), b"")
+    return call
+
+
+@pytest.fixture(autouse=True)
+def small_slices(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hashkv, "SLICE_EVENTS", 2)
+    fake_node.put(*(b"%d" % digit for digit in range(9)))
+
+
+def test_what_is_written_meanwhile_is_not_hashed(fake_node: FakeNode) -> None:
+    """MT-20."""
+    quiet = ask(fake_node)
+    fake_node.run_slices()
+    disturbed = ask(fake_node)
+    assert fake_node.backend.pin_count == 1
+    fake_node.put(b"later")
+    fake_node.run_slices()
+    first, second = (rpc_pb2.HashKVResponse.FromString(call.replies[0]) for call in (quiet, disturbed))
+    assert first == second
+    assert (second.hash_revision, second.compact_revision, second.header.revision) == (10, -1, 10)
+    assert fake_node.backend.pin_count == 0
+
+
+def test_nobody_waits_for_it_any_more(fake_node: FakeNode) -> None:
+    call = ask(fake_node)
+    call.cancel()
+    fake_node.run_slices()
+    assert (call.replies, fake_node.backend.pin_count) == ([], 0)
+
+
+def test_a_revision_to_come_is_refused(fake_node: FakeNode) -> None:
+    assert ask(fake_node, revision=99).failure[0] is Code.OUT_OF_RANGE
+    assert (fake_node.backend.pin_count, fake_node.tasks) == (0, [])
+
+
+def test_too_many_snapshots_are_an_answer_and_no_mistake_of_ours(fake_node: FakeNode) -> None:
+    pins = [fake_node.backend.pin() for _ in range(MAX_PINS)]
+    assert ask(fake_node).failure[0] is Code.RESOURCE_EXHAUSTED
+    for pin in pins:
+        pin.close()
+
+
+# --- a revision that is compacted -------------------------------------------------------------------------------------
+
+
+def _answer(node: FakeNode, revision: int) -> rpc_pb2.HashKVResponse:
+    call = ask(node, revision)
+    node.run_slices()
+    return rpc_pb2.HashKVResponse.FromString(call.replies[0])
+
+
+def _compact(node: FakeNode, revision: int) -> None:
+    """Scheduled; nothing is deleted yet."""
+    [result] = node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))))
+    assert type(result) is Response
+
+
+def _finish(node: FakeNode) -> None:
+    """As the compactor does it."""
+    run_to_end(node.compactor.hashes.steps())
+    while node.store.compaction.pending:
+        node.store.compaction.remove_batch(node.backend.begin_write())
+
+
+def test_a_hash_outlives_the_compaction_of_its_revision(fake_node: FakeNode) -> None:
+    """MT-21: a member that was compacted meanwhile does not differ from one that was asked before."""
+    fake_node.put(*[b"1"] * 3)
+    revision = fake_node.store.current_revision - 1
+    before = _answer(fake_node, revision)
+    _compact(fake_node, revision)
+    waiting = ask(fake_node, revision)
+    fake_node.put(b"later")
+    _finish(fake_node)
+    fake_node.compaction_waiters.pop()()
+    after = _answer(fake_node, revision)
+    assert (after.hash, after.compact_revision, after.hash_revision) == (before.hash, -1, revision)
+    assert rpc_pb2.HashKVResponse.FromString(waiting.replies[0]).hash == before.hash
+
+
+def test_the_last_compactions_are_remembered(fake_node: FakeNode) -> None:
+    """MT-20, MT-21: each has a hash of its own, from where the one before ended, told when its revision is gone."""
+    fake_node.put(*[b"1", b"2"] * 5)
+    first, second = fake_node.store.current_revision - 6, fake_node.store.current_revision - 2
+    _compact(fake_node, first)
+    _finish(fake_node)
+    remembered, expected = _answer(fake_node, first), _answer(fake_node, second)
+    _compact(fake_node, second)
+    _finish(fake_node)
+    assert _answer(fake_node, first) == remembered
+    found = _answer(fake_node, second)
+    assert (found.hash, found.compact_revision) == (expected.hash, first)
+    for revision in range(second + 1, second + KEPT + 1):
+        fake_node.put(b"more")
+        _compact(fake_node, revision)
+        _finish(fake_node)
+    assert ask(fake_node, first).failure[0] is Code.OUT_OF_RANGE
+
+
+def test_compactions_that_come_too_fast_are_not_hashed(fake_node: FakeNode) -> None:
+    """What they remove has to go."""
+    fake_node.put(*[b"1"] * 20)
+    hashes = fake_node.compactor.hashes
+    steps = hashes.steps()
+    for revision in range(12, 12 + MAX_OVERTAKEN + 1):
+        _compact(fake_node, revision)
+        next(steps)
+    _compact(fake_node, 20)
+    assert hashes.awaits(20)
+    assert list(steps) == []
+    assert (hashes.awaits(20), hashes.find(20)) == (False, None)
+    _compact(fake_node, 21)
+    _finish(fake_node)
+    assert hashes.find(21) is not None
+
+
+def test_a_compaction_in_an_entry_that_is_applied_in_slices_has_the_same_hash(fake_node: FakeNode) -> None:
+    """MT-21: which members apply an entry in slices depends on what else they apply at that moment."""
+    fake_node.put(*[b"1"] * 3)
+    revision = fake_node.store.current_revision
+    before = _answer(fake_node, revision)
+    later = raw(rpc_pb2.PutRequest(key=b"later"))
+    requests = [(Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))), (Kind.PUT, later)]
+    entry = Entry(1, fake_node.applier.index + 1, data=encode_batch(MEMBER_ID, 1, requests))
+    long_entry = fake_node.applier.apply([entry], Policy(max_work=1)).long_entry
+    assert long_entry is not None
+    run_to_end(long_entry)
+    _finish(fake_node)
+    after = _answer(fake_node, revision)
+    assert (after.hash, after.compact_revision, after.hash_revision) == (before.hash, -1, revision)

@@ -1,0 +1,149 @@
+"""How the cluster is, asked of one member: what others answer, or do not, ends in one answer for every client."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from math import inf, nan
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftkv.api.inspect import cluster as module
+from raftkv.api.inspect.cluster import ClusterCheck
+from raftkv.api.inspect.relay import TIMEOUT_S, Relay
+from raftkv.observability.health.view import EARLIER
+from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
+from raftkv.rpc.codes import Code
+from raftkv.state.membership import Member
+from tests.unit.api.support import FakeCall, FakeNode, raw
+
+OWN, OTHER = 7, 9
+
+
+class FakeLink:
+    """Answers when the test says so."""
+
+    up = True
+
+    def __init__(self) -> None:
+        self.asked: list[tuple[peer_pb2.InspectRequest, Callable[..., None]]] = []
+        self.wait_s = 0.0
+
+    def call(self, _path: bytes, request: bytes, on_done: Callable[..., None], _context: None, wait_s: float) -> None:
+        self.wait_s = wait_s
+        self.asked.append((peer_pb2.InspectRequest.FromString(request), on_done))
+
+    def answer(self, code: Code = Code.OK, text: str = "", response: bytes = b"") -> None:
+        self.asked.pop(0)[1](None, code, text, response)
+
+
+def status_of(member_id: int) -> rpc_pb2.StatusResponse:
+    header = rpc_pb2.ResponseHeader(cluster_id=8, member_id=member_id, revision=5)
+    return rpc_pb2.StatusResponse(header=header, leader=OWN, raftIndex=9, raftAppliedIndex=9)
+
+
+def settings_of(settings: dict[str, str]) -> bytes:
+    listed = [inspect_pb2.Setting(name=name, value=value) for name, value in settings.items()]
+    return raw(inspect_pb2.SettingsResponse(header=rpc_pb2.ResponseHeader(cluster_id=8), settings=listed))
+
+
+def report_of(member_id: int, settings: bytes = b"") -> bytes:
+    return raw(peer_pb2.ReportResponse(status=raw(status_of(member_id)), page=json.dumps({}), settings=settings))
+
+
+@pytest.fixture
+def link() -> FakeLink:
+    return FakeLink()
+
+
+@pytest.fixture
+def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
+    members = [Member(OWN, ("http://a:1",), "a"), Member(OTHER, ("http://b:1",), "b")]
+    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
+    return ClusterCheck(
+        fake_node.context(),
+        OWN,
+        8,
+        members,  # type: ignore[arg-type]  # it only goes through them
+        relay,
+        lambda call, _request, _message: call.reply(raw(status_of(OWN))),
+        dict,
+        lambda: settings_of({}),
+        lambda _families: 'raftkv_build_info{version="1.0"} 1\n',
+    )
+
+
+def ask(check: ClusterCheck) -> Any:
+    call: Any = FakeCall()
+    check.cluster(call, inspect_pb2.ClusterRequest(), b"")
+    return call
+
+
+def answer_of(call: Any) -> inspect_pb2.ClusterResponse:
+    return inspect_pb2.ClusterResponse.FromString(call.replies[0])
+
+
+def test_all_who_ask_at_once_get_one_answer(check: ClusterCheck, link: FakeLink) -> None:
+    first, second = ask(check), ask(check)
+    assert not first.replies
+    assert len(link.asked) == 1
+    link.answer(response=report_of(OTHER))
+    third = ask(check)  # soon afterwards
+    assert first.replies == second.replies == third.replies
+    found = answer_of(first)
+    assert [(each.name, each.state) for each in found.members] == [("a", "leader"), ("b", "follower")]
+
+
+@pytest.mark.parametrize(
+    ("answer", "why"),
+    [
+        ((Code.UNIMPLEMENTED, "unknown method"), EARLIER),
+        ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "context deadline exceeded"),
+        ((Code.OK, "", b"\xff"), "its answer cannot be read"),
+    ],
+)
+def test_a_member_that_does_not_say_how_it_is(
+    answer: tuple[Any, ...], why: str, check: ClusterCheck, link: FakeLink
+) -> None:
+    call = ask(check)
+    link.answer(*answer)
+    assert answer_of(call).members[1].error.startswith(why)
+    assert answer_of(call).verdict != "healthy"
+
+
+def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeLink) -> None:
+    call = ask(check)
+    link.answer(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
+    texts = [each.text for each in answer_of(call).findings]
+    assert any(text.startswith("The members differ in --max-txn-ops: the default on a; 500 on b.") for text in texts)
+
+
+def test_a_member_that_is_away_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:
+    link.up = False
+    assert answer_of(ask(check)).members[1].state == "down"
+
+
+def test_a_mistake_concerns_only_those_who_wait(
+    check: ClusterCheck, link: FakeLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(module, "findings", lambda *_: 1 / 0)
+        call = ask(check)
+        link.answer(response=report_of(OTHER))
+    assert "division by zero" in call.failure[1]
+    later = ask(check)
+    link.answer(response=report_of(OTHER))
+    assert answer_of(later).members
+
+
+@pytest.mark.parametrize(("seconds", "wait_s"), [(2.0, TIMEOUT_S + 2), (nan, TIMEOUT_S), (inf, TIMEOUT_S)])
+def test_a_time_that_is_no_number_is_left_to_the_asked_member(link: FakeLink, seconds: float, wait_s: float) -> None:
+    """It refuses it. A timer for such a time would fail here."""
+    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
+    handle = relay.relayed("Requests", lambda *_: pytest.fail("this is for the other member"))
+    request = inspect_pb2.RequestsRequest(member_id=OTHER, seconds=seconds)
+    call: Any = FakeCall()
+    handle(call, request, raw(request))
+    assert link.wait_s == wait_s

@@ -1,0 +1,221 @@
+"""What the console shows of keys: in slices, as of now, and without what a compaction has taken."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftkv.api.inspect import keys as module
+from raftkv.api.inspect.keys import Keys
+from raftkv.pb import inspect_pb2 as pb
+from raftkv.pb import rpc_pb2
+from raftkv.rpc.codes import Code
+from raftkv.server.scheduler import Scheduler
+from raftkv.state.apply import Kind
+from raftkv.state.mvcc import children
+from raftkv.state.mvcc.usage import prefix_of
+from tests.support.async_waiting import until
+from tests.unit.api.support import FakeCall, FakeNode, raw
+
+
+def keys_of(node: FakeNode, loop: Any = None) -> Keys:
+    """`loop`: only Inspect.Value decodes in a thread."""
+    scheduler = node.scheduler if loop is None else Scheduler(loop, lambda failure: pytest.fail(str(failure)))
+    return Keys(node.context(), node.store, node.backend, scheduler, loop)
+
+
+def children_of(node: FakeNode, prefix: bytes = b"", **more: Any) -> pb.ChildrenResponse:
+    call: Any = FakeCall()
+    keys_of(node).children(call, pb.ChildrenRequest(prefix=prefix, **more), b"")
+    node.run_slices()
+    return pb.ChildrenResponse.FromString(call.replies[0])
+
+
+def changes_of(node: FakeNode, key: bytes, **more: Any) -> pb.ChangesResponse:
+    call: Any = FakeCall()
+    keys_of(node).changes(call, pb.ChangesRequest(key=key, **more), b"")
+    node.run_slices()
+    return pb.ChangesResponse.FromString(call.replies[0])
+
+
+def delete(node: FakeNode, key: bytes, end: bytes = b"") -> None:
+    node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=key, range_end=end))))
+
+
+def compact(node: FakeNode, revision: int) -> None:
+    node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))))
+
+
+@pytest.mark.parametrize("slice_keys", [1, 2000])
+def test_children(fake_node: FakeNode, slice_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(children, "SLICE_KEYS", slice_keys)
+    monkeypatch.setattr(children, "SLICE_CHILDREN", slice_keys)
+    fake_node.put(b"/r/p/1", b"/r/p/2", b"/r/q", b"gone/1", b"gone/2", b"k", b"k/", b"k/x", b"\xff\xff/1")
+    delete(fake_node, b"gone/", b"gone0")
+    found = children_of(fake_node).children
+    assert [(each.name, each.is_prefix, each.keys) for each in found] == [
+        (b"/r/", True, 3),
+        (b"k", False, 1),
+        (b"k/", True, 2),
+        (b"\xff\xff/", True, 1),
+    ]
+    found = children_of(fake_node, b"/r/").children
+    assert [(each.name, each.is_prefix, each.mod_revision) for each in found] == [
+        (b"/r/p/", True, 0),
+        (b"/r/q", False, 4),
+    ]
+    assert [each.name for each in children_of(fake_node, b"k/").children] == [b"k/", b"k/x"]
+    assert not children_of(fake_node, b"gone/").children
+
+
+def test_children_come_in_pages(fake_node: FakeNode) -> None:
+    fake_node.put(*(b"%d/x" % number for number in range(10)), b"a")
+    found: list[bytes] = []
+    start = b""
+    for _ in range(4):
+        page = children_of(fake_node, start=start, limit=3)
+        found += [each.name for each in page.children]
+        start = page.next
+    assert found == [*(b"%d/" % number for number in range(10)), b"a"]
+    assert not start
+
+
+@given(st.sets(st.lists(st.sampled_from([b"/", b"a", b"b"]), min_size=1, max_size=6).map(b"".join), max_size=12))
+def test_children_are_what_a_look_at_all_keys_finds(names: set[bytes]) -> None:
+    with closing(FakeNode()) as node:
+        node.put(*sorted(names))
+        for prefix in (b"", b"a/", b"/a"):
+            below = [name for name in names if name.startswith(prefix)]
+            parts = [prefix_of(name, len(prefix), 1) for name in below]
+            wanted = {name if part == prefix else part for name, part in zip(below, parts, strict=True)}
+            assert [each.name for each in children_of(node, prefix).children] == sorted(wanted)
+
+
+def test_changes_are_the_newest_first(fake_node: FakeNode) -> None:
+    fake_node.put(b"k", b"other", b"k")
+    delete(fake_node, b"k")
+    fake_node.put(b"k")
+    found = changes_of(fake_node, b"k")
+    assert [(each.revision, each.is_delete, each.version) for each in found.changes] == [
+        (6, False, 1),
+        (5, True, 0),
+        (4, False, 2),
+        (2, False, 1),
+    ]
+    assert not found.more
+    few = changes_of(fake_node, b"k", limit=2)
+    assert (len(few.changes), few.more) == (2, True)
+    assert not changes_of(fake_node, b"nothing").changes
+
+
+def test_large_values_are_looked_at_one_by_one(fake_node: FakeNode) -> None:
+    """The member does nothing else during a step, and parsing a large object takes tens of milliseconds."""
+    for _ in range(5):
+        fake_node.put(b"k", value=b'{"a": "' + bytes(100_000) + b'"}')
+    call: Any = FakeCall()
+    keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
+    [task] = fake_node.tasks
+    steps = 1
+    while fake_node.scheduler.step(task):
+        steps += 1
+    assert steps == 5
+    assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 5
+
+
+def test_changes_survive_a_defragmentation_between_steps(fake_node: FakeNode) -> None:
+    for _ in range(3):
+        fake_node.put(b"k", value=bytes(100_000))
+    call: Any = FakeCall()
+    keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
+    [task] = fake_node.tasks
+    assert fake_node.scheduler.step(task)
+
+    job = fake_node.backend.begin_defragment()
+    job.run()
+    fake_node.backend.finish_defragment(job)
+    fake_node.store.rebind(fake_node.backend.tables)
+
+    fake_node.run_slices()
+    assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 3
+
+
+@pytest.mark.parametrize(("revision", "left"), [(2, [6, 5, 4, 2]), (4, [6, 5, 4]), (5, [6]), (6, [6])])
+def test_what_was_compacted_is_not_shown(fake_node: FakeNode, revision: int, left: list[int]) -> None:
+    """Whether it is removed from the disk already or not."""
+    fake_node.put(b"k", b"other", b"k")
+    delete(fake_node, b"k")
+    fake_node.put(b"k")
+    compact(fake_node, revision)
+    assert [each.revision for each in changes_of(fake_node, b"k").changes] == left
+
+
+def test_every_change_that_is_shown_can_be_read(fake_node: FakeNode) -> None:
+    """Also the newest one from before a compaction."""
+    for key, value in ((b"k", b"1"), (b"k", b"2"), (b"other", b""), (b"other", b""), (b"k", b"3")):
+        fake_node.put(key, value=value)
+    compact(fake_node, 5)
+
+    async def read(revision: int) -> Any:
+        call: Any = FakeCall()
+        request = pb.ValueRequest(key=b"k", revision=revision)
+        keys_of(fake_node, asyncio.get_running_loop()).value(call, request, b"")
+        await until(lambda: call.replies or call.failure)
+        return call.failure[0] if call.failure else pb.ValueResponse.FromString(call.replies[0]).text
+
+    assert [each.revision for each in changes_of(fake_node, b"k").changes] == [6, 3]
+    assert [asyncio.run(read(revision)) for revision in (6, 3)] == ["3", "2"]
+    assert [asyncio.run(read(revision)) for revision in (2, 7)] == [Code.OUT_OF_RANGE] * 2
+
+
+def test_a_changed_secret_is_seen_though_it_is_hidden(fake_node: FakeNode) -> None:
+    """The console asks for each revision alone, and compares the texts."""
+    for password in (b"horse", b"zebra", b"horse"):
+        fake_node.put(b"k", value=b'{"apiVersion": "v1", "kind": "Secret", "data": {"password": "%s"}}' % password)
+
+    async def read(revision: int) -> str:
+        call: Any = FakeCall()
+        request = pb.ValueRequest(key=b"k", revision=revision)
+        keys_of(fake_node, asyncio.get_running_loop()).value(call, request, b"")
+        await until(lambda: call.replies)
+        return pb.ValueResponse.FromString(call.replies[0]).text
+
+    first, second, third = [asyncio.run(read(revision)) for revision in (2, 3, 4)]
+    assert first == third != second
+    assert "horse" not in first
+
+
+def test_a_mistake_here_does_not_end_the_member(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_node.put(b"k")
+    monkeypatch.setattr(module, "parse_event", lambda _: 1 / 0)
+    call: Any = FakeCall()
+    keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
+    fake_node.run_slices()
+    assert "division by zero" in call.failure[1]
+
+
+def test_a_value_that_cannot_be_decoded_is_refused(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is decoded in a thread. The client must not wait for ever."""
+    fake_node.put(b"k")
+    monkeypatch.setattr(module, "readable", lambda *_: 1 / 0)
+    call: Any = FakeCall()
+
+    async def ask() -> None:
+        loop = asyncio.get_running_loop()
+        keys_of(fake_node, loop).value(call, pb.ValueRequest(key=b"k"), b"")
+        await until(lambda: call.failure)
+
+    asyncio.run(ask())
+    assert "division by zero" in call.failure[1]
+
+
+def test_a_value_that_is_too_long_for_an_object_is_not_parsed(fake_node: FakeNode) -> None:
+    """The member does nothing else meanwhile."""
+    managed = b'{"metadata": {"managedFields": [{"manager": "m"}]}, "a": "%s"}'
+    fake_node.put(b"k", value=managed % b"")
+    fake_node.put(b"k", value=managed % (b"x" * module.MOST_DECODED_BYTES))
+    assert [each.manager for each in changes_of(fake_node, b"k").changes] == ["", "m"]

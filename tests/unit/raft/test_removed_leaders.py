@@ -1,0 +1,138 @@
+"""Removed leaders: the remaining members continue without them, however few they are (RF-61, CL-35)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from raftkv.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState, Message, MessageType
+from tests.unit.raft.cluster import Cluster, Member
+
+MAX_TICKS = 200
+
+
+class Room(Cluster):
+    """Voters, then learners. `loses` decides which messages are lost."""
+
+    def __init__(self, voters: int, learners: int = 0) -> None:
+        ids = range(1, voters + learners + 1)
+        super().__init__(ids, ConfState(tuple(ids[:voters]), tuple(ids[voters:])), bootstrapped=True)
+        self.loses: Callable[[Message], bool] = lambda _message: False
+        self.members[1].node.campaign()
+        self.settle()
+
+    def deliver(self, message: Message) -> bool:
+        return not self.loses(message) and super().deliver(message)
+
+    def elect(self) -> Member:
+        """Let time pass until a member of the cluster leads."""
+        for _ in range(MAX_TICKS):
+            leader = self.leader()
+            if leader is not None and leader.id in leader.conf.voters and leader.node.applied == leader.node.last_index:
+                return leader
+            for member in self.members.values():
+                if member.up:
+                    member.node.tick()
+            self.settle()
+        raise AssertionError("no member leads")
+
+    def remove(self, leaver: Member) -> None:
+        leader = self.elect()
+        leader.node.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver.id),)))
+        self.settle()
+
+    def knows(self, member: Member, leaver: Member) -> bool:
+        return leaver.id not in (*member.conf.voters, *member.conf.learners)
+
+    @property
+    def running(self) -> list[Member]:
+        return [member for member in self.members.values() if member.up]
+
+
+@pytest.mark.parametrize("learners", [0, 1])
+@pytest.mark.parametrize("voters", [2, 3, 4, 5, 7])
+def test_leaders_can_be_removed_until_one_voter_is_left(voters: int, learners: int) -> None:
+    room = Room(voters, learners)
+    for _ in range(voters - 1):
+        leaver = room.elect()
+        room.remove(leaver)
+        assert not leaver.node.is_leader
+        assert all(room.knows(each, leaver) for each in room.running), "before it leaves, all know"
+        leaver.crash()
+    last = room.elect()
+    last.node.propose([b"alone"])
+    room.settle()
+    assert last.state[-1][2] == b"alone"
+    assert last.conf.voters == (last.id,)
+
+
+@pytest.mark.parametrize("voters", [2, 3, 5])
+def test_next_leader_is_elected_at_once(voters: int) -> None:
+    """Without waiting for an election timeout, because no client can write in that time."""
+    room = Room(voters)
+    leaver = room.elect()
+    room.remove(leaver)
+    leaver.crash()
+    for member in room.running:
+        member.node.tick()
+    room.settle()
+    leader = room.leader()
+    assert leader is not None
+    assert leader.conf.voters[0] == leader.id
+
+
+def test_follower_learns_that_it_was_removed() -> None:
+    """A client of that follower waits for the answer."""
+    room = Room(3)
+    room.remove(room.members[2])
+    assert room.knows(room.members[2], room.members[2])
+
+
+@pytest.mark.parametrize("voters", [2, 3, 4, 5, 7])
+def test_vote_responses_tell_that_the_removal_is_committed(voters: int) -> None:
+    """The removed leader sends nothing, but it still answers."""
+    room = Room(voters)
+    leaver = room.elect()
+    room.loses = lambda message: message.sender == leaver.id and room.knows(leaver, leaver)
+    room.remove(leaver)
+    others = [each for each in room.running if each is not leaver]
+    assert room.knows(leaver, leaver)
+    assert not any(room.knows(each, leaver) for each in others)
+    answers = (MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
+    room.loses = lambda message: message.sender == leaver.id and message.type not in answers
+    assert room.elect() is not leaver
+    room.settle()
+
+
+def test_slow_follower_may_be_half_of_the_remaining_members() -> None:
+    """It gets nothing until the leader has gone, and is needed then."""
+    room = Room(3)
+    leaver, quick, slow = (room.members[each] for each in (1, 2, 3))
+    room.loses = lambda message: message.to == slow.id
+    leaver.node.propose([b"x"])
+    room.remove(leaver)
+    assert room.knows(quick, leaver)
+    assert not room.knows(slow, leaver)
+    leaver.crash()
+    room.loses = lambda _message: False
+    assert room.elect() is quick
+    room.settle()
+    assert room.knows(slow, leaver)
+
+
+def test_vote_response_tells_the_candidate_that_the_quorum_is_smaller() -> None:
+    """Of 4 voters, the leader is removed and another one is disconnected. The two others are a quorum of the new
+    configuration, but not of the old one."""
+    room = Room(4)
+    leaver, informed, candidate, away = (room.members[each] for each in (1, 2, 3, 4))
+    room.loses = lambda message: message.to != informed.id and room.knows(leaver, leaver)
+    room.remove(leaver)
+    assert (room.knows(informed, leaver), room.knows(candidate, leaver)) == (True, False)
+    leaver.crash()
+    away.crash()
+    room.loses = lambda _message: False
+    for _ in range(MAX_TICKS):
+        candidate.node.tick()
+        room.settle()
+    assert candidate.node.is_leader

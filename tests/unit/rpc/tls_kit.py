@@ -1,0 +1,134 @@
+"""A TLS server, our own or grpcio, in the running event loop, and several kinds of clients."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import uvloop
+
+from raftkv.rpc.channel import Channel
+from raftkv.rpc.grpcio.server import GrpcioServer
+from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.rpc.limits import Limits
+from raftkv.rpc.listener import Listener
+from raftkv.rpc.service import Call, Routes, Service, build_routes
+from raftkv.rpc.stats import Stats
+from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls, server_tls
+from tests.support.certificates import Authority, Pair
+from tests.unit.rpc.kit import EchoService, bound_socket, run_on
+
+WHO = b"/test.Who/AmI"
+LIMITS = Limits(drain_timeout_s=1.0)
+
+
+def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 30.0) -> None:
+    """Runs on uvloop, as members do. The other rpc tests use asyncio's own loop."""
+    run_on(uvloop.new_event_loop, main(), timeout_s)
+
+
+def settings(authority: Authority, pair: Pair, **more: Any) -> TlsSettings:
+    """Settings of a server that requires client certificates, unless `more` changes that."""
+    more = {"wants_client_cert": True, "ca_file": str(authority.ca), "alpn": ("h2", "http/1.1")} | more
+    return TlsSettings(cert_file=str(pair.cert), key_file=str(pair.key), **more)
+
+
+def caller(authority: Authority, pair: Pair | None = None, **more: Any) -> Tls:
+    """Settings of a client that trusts the authority."""
+    files = {} if pair is None else {"cert_file": str(pair.cert), "key_file": str(pair.key)}
+    return client_tls(TlsSettings(ca_file=str(authority.ca), **files, **more))
+
+
+def context_of(authority: Authority, pair: Pair | None = None, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
+    """The same for the `ssl` module, without our code."""
+    context = ssl.create_default_context(cafile=str(authority.ca))
+    if pair is not None:
+        context.load_cert_chain(pair.cert, pair.key)
+    if alpn:
+        context.set_alpn_protocols(list(alpn))
+    return context
+
+
+def credentials_of(authority: Authority, pair: Pair | None = None) -> grpc.ChannelCredentials:
+    files = (None, None) if pair is None else (pair.key.read_bytes(), pair.cert.read_bytes())
+    return grpc.ssl_channel_credentials(authority.ca.read_bytes(), *files)
+
+
+class Serving:
+    """A server, and ways to call it."""
+
+    def __init__(self, port: int, service: EchoService, stats: Stats, tls: Tls, listener: Listener | None) -> None:
+        self.port = port
+        self.service = service
+        self.stats = stats
+        self.tls = tls
+        self._listener = listener
+
+    @property
+    def listener(self) -> Listener:
+        assert self._listener is not None, "the grpcio server has no listener"
+        return self._listener
+
+    @asynccontextmanager
+    async def channel(self, tls: Tls | None, **more: Any) -> AsyncIterator[Channel]:
+        """A channel to the server."""
+        channel = Channel(asyncio.get_running_loop(), "127.0.0.1", self.port, tls=tls, **more)
+        try:
+            yield channel
+        finally:
+            channel.close()
+
+    async def who(self, tls: Tls, **more: Any) -> str:
+        """The common name that a handler sees for a new connection. Raises RpcError."""
+        async with self.channel(tls, **more) as channel:
+            return (await channel.unary_future(WHO, b"", 5.0)).decode()
+
+    async def open(self, context: ssl.SSLContext) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        return await asyncio.open_connection("127.0.0.1", self.port, ssl=context)
+
+
+def routes_of(service: EchoService) -> Routes:
+    who = Service("test.Who").unary("AmI", _who)
+    return {**service.routes, **build_routes([who])}
+
+
+def _who(call: Call, message: bytes) -> None:
+    call.reply((call.tls_common_name or "nobody").encode())
+
+
+def _page(exchange: HttpExchange) -> None:
+    exchange.respond(200, (), f"page for {exchange.tls_common_name}".encode())
+
+
+@asynccontextmanager
+async def serving(
+    tls_settings: TlsSettings, kind: str = "native", limits: Limits = LIMITS, *, takes_plain: bool = False
+) -> AsyncIterator[Serving]:
+    service, tls = EchoService(), server_tls(tls_settings)
+    if kind == "native":
+        listener = Listener(asyncio.get_running_loop(), routes_of(service), _page, limits)
+        sock, port = bound_socket()
+        await listener.start(sock, tls, takes_plain=takes_plain)
+        try:
+            yield Serving(port, service, listener.stats, tls, listener)
+        finally:
+            await listener.drain()
+    else:
+        server = GrpcioServer(routes_of(service), limits)
+        port = server.add_port("127.0.0.1:0", tls)
+        await server.start()
+        try:
+            yield Serving(port, service, server.stats, tls, None)
+        finally:
+            await server.close()
+
+
+def authority_in(directory: Path) -> tuple[Authority, Pair]:
+    """A CA, and a certificate and key that it issued for a server."""
+    authority = Authority(directory / "pki")
+    return authority, authority.server()

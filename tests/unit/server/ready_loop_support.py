@@ -1,0 +1,233 @@
+"""A ready loop with the real core of one member, and the test's hand on its disk, its clock and what others say."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from itertools import takewhile
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftkv.raft import (
+    Entry,
+    HardState,
+    Message,
+    MessageType,
+    Snapshot,
+)
+from raftkv.server.consensus import log_writer
+from raftkv.server.consensus.apply_queue import ApplyQueue
+from raftkv.server.consensus.batcher import Batcher
+from raftkv.server.consensus.log_writer import LogWriter
+from raftkv.server.consensus.ready_loop import ReadyLoop
+from raftkv.server.errors import ProposalLost
+from raftkv.server.scheduler import Job, Scheduler, Signal
+from raftkv.state.apply import Kind, decode_batch
+from raftkv.storage.wal import FlushResult, LogPosition
+from tests.unit.server.support import FakeLoop, new_core, raft_node
+
+ME = 1
+
+
+class Flusher:
+    def __init__(self, _loop: object, _wal: object, on_flushed: Any, *_: object) -> None:
+        self.on_flushed = on_flushed
+        self.busy = False
+        self.stopped = False
+        self.looks = 0
+
+    def kick(self) -> None:
+        assert not self.busy
+        self.busy = True
+
+    def maintain_log(self) -> None:
+        self.looks += 1
+
+    def stop(self) -> bool:
+        self.stopped = True
+        return True
+
+
+class Scene:
+    """The real parts of the Ready loop. The scene itself is their WAL, network, state machine and disk."""
+
+    def __init__(self, *others: int) -> None:
+        self.loop = FakeLoop()
+        self.story: list[Any] = []
+        """What was staged and applied: ("stage" or "apply", the requests of these entries)."""
+        self.backlogged = False
+        self.preallocate_failed = False
+        self.room_bytes = 1 << 20
+        self.store_has_room = True
+        self.lacks_space = False
+        self.has_room = True
+        """What the file system says."""
+        self.flushes = 0
+        self.apply_error: Exception | None = None
+        self.sent: list[Message] = []
+        self.unreachable: set[int] = set()
+        self.rtt_s = 0.0
+        self.index = 0
+        """Of the last applied entry."""
+        self.long_requests: set[bytes] = set()
+        """An entry with one of these is long. It ends with `finish_long_entry`."""
+        self._long_entry_may_end = Signal()
+        self.installed: Callable[[], None] | None = None
+        """To be called when the store is in place."""
+        self.core, storage = new_core(ME, *others)
+        raft = self.raft = raft_node(self.loop, self.core, stop_writing=self._stop_writing)
+        self.proposals = raft.proposals
+        this: Any = self
+        self.log = LogWriter(this.loop, this, storage, raft.life.fail)
+        self.scheduler = Scheduler(this.loop, raft.life.fail)
+        self.applies = ApplyQueue(raft, this, this, self.scheduler)
+        self.batcher = Batcher(raft, self.log, self.applies, self, lambda: None)
+        self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.applies, self.install)
+        self.flusher: Any = self.log._flusher
+
+    def _stop_writing(self) -> None:
+        self.ready_loop.stop()
+        self.scheduler.stop()
+        self.applies.stop()
+
+    def stop(self) -> None:
+        """As `Node.stop` does."""
+        self._stop_writing()
+        self.log.stop(flush=not self.raft.life.failed)
+
+    @property
+    def fatal(self) -> list[Exception | None]:
+        stopped = self.raft.life.stopped
+        return [stopped.result()] if stopped.done() else []
+
+    @property
+    def applied(self) -> list[bytes]:
+        """The requests, in order."""
+        return [
+            request for what, entries, *_ in self.story if what == "apply" for entry in entries for request in entry
+        ]
+
+    # --- the log
+
+    def stage(
+        self,
+        _hard_state: HardState | None,
+        entries: Sequence[Entry],
+        snapshot: LogPosition | None,
+        *,
+        must_sync: bool,
+    ) -> None:
+        if snapshot is not None:
+            self.story.append(("restart the log", snapshot.index))
+        self._note("stage", entries)
+
+    def flush(self) -> None:
+        self.flushes += 1
+
+    def retry_preallocation(self) -> None:
+        self.preallocate_failed = False
+
+    def disk_has_room(self) -> bool:
+        return self.has_room
+
+    # --- the owner
+
+    def send(self, messages: Sequence[Message]) -> None:
+        self.sent += messages
+        self.story += [("send", message.type.name, message.to) for message in messages]
+
+    def reaches(self, member_id: int) -> bool:
+        return member_id not in self.unreachable
+
+    def quorum_rtt_s(self, _voters: Collection[int]) -> float:
+        return self.rtt_s
+
+    def install(self, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        def installed() -> None:
+            self.index = snapshot.index
+            done()
+
+        self.story.append(("install", snapshot.index))
+        self.installed = installed
+
+    def fits_entries(self, _entries: Sequence[Entry]) -> bool:
+        self.lacks_space = not self.store_has_room
+        return self.store_has_room
+
+    def apply(self, entries: Sequence[Entry]) -> Job | None:
+        if self.apply_error is not None:
+            raise self.apply_error
+        short = list(takewhile(lambda entry: self.long_requests.isdisjoint(_requests(entry)), entries))
+        self._apply(short)
+        return self._apply_long(entries[len(short)]) if len(short) < len(entries) else None
+
+    def _apply_long(self, entry: Entry) -> Job:
+        yield self._long_entry_may_end
+        self._apply([entry])
+
+    def _apply(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            assert entry.index == self.index + 1, "in order, each once"
+            self.index = entry.index
+        self._note("apply", entries)
+
+    def _note(self, what: str, entries: Sequence[Entry]) -> None:
+        requests = [_requests(entry) for entry in entries if entry.data]
+        if requests:
+            self.story.append((what, requests))
+
+    # --- the test's hand
+
+    def lead(self) -> None:
+        self.elect()
+        self.story.clear()
+
+    def elect(self) -> None:
+        """... and flush until there is nothing more to flush."""
+        self.core.campaign()
+        self.raft.wake()
+        self.loop.run()
+        while self.flusher.busy:
+            self.flushed()
+
+    def hear(self, *messages: Message) -> None:
+        """What other members say."""
+        for message in messages:
+            self.core.step(message)
+        self.raft.wake()
+        self.loop.run()
+
+    def said(self, kind: MessageType) -> list[Message]:
+        return [message for message in self.sent if message.type is kind]
+
+    def propose(self, *messages: bytes) -> None:
+        for message in messages:
+            assert self.proposals.add(Kind.PUT, message, self._on_result, None)
+        self.raft.wake()
+        self.loop.run()
+
+    @staticmethod
+    def _on_result(_context: None, result: object) -> None:
+        assert not isinstance(result, ProposalLost)
+
+    def finish_long_entry(self) -> None:
+        self._long_entry_may_end.notify()
+        self.loop.run()
+
+    def flushed(self) -> None:
+        """The fsync in flight has ended."""
+        assert self.flusher.busy
+        self.flusher.busy = False
+        self.flusher.on_flushed(FlushResult(100, 0.0, 0.001))
+        self.loop.run()
+
+
+def _requests(entry: Entry) -> list[bytes]:
+    return [message for _, message in decode_batch(entry.data).requests] if entry.data else []
+
+
+def take_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every log writer made from now on flushes when the test says so."""
+    monkeypatch.setattr(log_writer, "Flusher", Flusher)
+    monkeypatch.setattr(log_writer, "KernelSync", SimpleNamespace(open=lambda: None))

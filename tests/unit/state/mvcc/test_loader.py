@@ -1,0 +1,90 @@
+"""A store that was loaded at once, beside one in which every change was written by itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from raftkv.state.mvcc import Store, loader
+from raftkv.state.mvcc.codec import DELETE_TYPE, key_value, parse_event
+from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.storage.backend.schema import unpack_revision
+from raftkv.storage.backend.snapshot.new_store import NewStore
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
+from tests.support.store_check import check
+from tests.support.store_writes import delete_range
+from tests.unit.state.mvcc.support import Disk
+
+KEYS = [b"k%02d" % number for number in range(30)] + [b"long/" + b"x" * size for size in (475, 476, 900, 2000)]
+
+
+def a_life(disk: Disk, random: Random) -> None:
+    for _ in range(60):
+        with disk.batch() as writer:
+            writer.begin()
+            for key in random.sample(KEYS, random.choice((1, 1, 5))):
+                if random.random() < 0.3:
+                    delete_range(writer, key)
+                else:
+                    writer.put(key, b"text " * random.choice((0, 1, 500)), random.choice((0, 0, 7, -7)))
+            writer.end()
+
+
+def history(disk: Disk) -> Iterator[HistoryItem]:
+    for revision, stored in disk.events():
+        event = unpack(stored)
+        key, create, _, version, _, lease = parse_event(event)
+        raw = b"" if event[0] == DELETE_TYPE else key_value(event)
+        yield *unpack_revision(revision), key, create, version, lease, raw
+
+
+@pytest.mark.parametrize("run_items", [3, 50, 10_000])
+@pytest.mark.parametrize("compaction", ["none", "finished", "under way"])
+def test_a_loaded_store_equals_one_that_was_written(
+    run_items: int, compaction: str, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Sorted in memory, and in files."""
+    monkeypatch.setattr(loader, "RUN_ITEMS", run_items)
+    monkeypatch.setattr(loader, "_BATCH_ITEMS", 7)
+    monkeypatch.setattr(loader, "_BATCH_BYTES", 3000)
+    a_life(disk, Random(run_items))
+    if compaction != "none":
+        disk.compact(30, finish=compaction == "finished")
+    leased: dict[bytes, int] = {}
+    new = NewStore(tmp_path / "new", 1 << 24)
+    load_history(new, history(disk), leased.__setitem__)
+    set_revisions(new, disk.store.current_revision, disk.store.compacted_revision, disk.store.compaction.finished)
+    new.finish()
+    assert [path.name for path in tmp_path.iterdir()] == ["new"]
+    with SavedStore(tmp_path / "new") as opened, disk.read() as txn:
+        for name in ("events", "history"):
+            assert list(opened.txn.cursor(getattr(opened.tables, name))) == list(
+                txn.cursor(getattr(disk.tables, name))
+            ), name
+        records = list(walk(txn, disk.tables, b"\0", None))
+        assert list(walk(opened.txn, opened.tables, b"\0", None)) == records
+        store = Store(opened.tables)
+        store.load(opened.txn)
+        assert (store.current_revision, store.compacted_revision) == (
+            disk.store.current_revision,
+            disk.store.compacted_revision,
+        )
+        assert store.compaction.pending == disk.store.compaction.pending
+        assert check(opened.txn, store) == []
+        assert leased == {state.key: state.lease for state in disk.store.states(txn, b"\0", b"\0") if state.lease}
+
+
+def test_an_empty_history(disk: Disk, tmp_path: Path) -> None:
+    new = NewStore(tmp_path / "new", 1 << 24)
+    load_history(new, iter(()), {}.__setitem__)
+    set_revisions(new, 1, -1, -1)
+    new.finish()
+    with SavedStore(tmp_path / "new") as opened:
+        store = Store(opened.tables)
+        store.load(opened.txn)
+        assert (store.current_revision, store.live_keys) == (1, 0)

@@ -1,0 +1,170 @@
+"""The cache of lists is never outdated, and keeps within its budget. The other tests here use it too."""
+
+import random
+from time import process_time
+
+import pytest
+
+from raftkv.state.mvcc import RangeQuery, range_cache, scan
+from raftkv.state.mvcc.codec import frame
+from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.steps import run_to_end
+from tests.unit.state.mvcc.support import Disk, response
+
+pytestmark = pytest.mark.sources
+
+
+def frames_of(*keys: bytes, value: bytes = b"v") -> list[bytes]:
+    return [frame(key, 1, 1, 1, value, 0) for key in keys]
+
+
+@pytest.fixture
+def cache() -> FrameCache:
+    return FrameCache(1000)
+
+
+def test_a_write_ends_the_run_that_it_falls_into(cache: FrameCache) -> None:
+    cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
+    cache.add(b"c", None, frames_of(b"c", b"x"), bytes(8))
+    assert cache.find(b"") == (None, b"a")
+    cache.forget(b"bb")  # a new key
+    assert cache.find(b"b") == (None, b"c")
+    run, _ = cache.find(b"zz")
+    assert run is not None
+    assert run.body == b"".join(frames_of(b"c", b"x"))
+    cache.forget(b"c")
+    assert cache.held_bytes == len(cache) == 0
+
+
+def test_a_whole_run_is_not_copied(cache: FrameCache) -> None:
+    """A list of large objects would copy all of them."""
+    frames = frames_of(b"a", b"b", b"c")
+    cache.add(b"a", None, frames, bytes(8))
+    run, _ = cache.find(b"a")
+    assert run is not None
+    assert run.slice(0, 3) is run.body
+    assert [run.slice(0, 2), run.slice(1, 3)] == [b"".join(frames[:2]), b"".join(frames[1:])]
+
+
+def test_large_objects_share_a_run(cache: FrameCache, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(range_cache, "RUN_FRAMES", 3)
+    frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
+    cache.add(b"a", None, frames, bytes(8))
+    assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(frames[:3]), b"".join(frames[3:])]
+    cache.forget(b"b")
+    assert cache.find(b"a") == (None, b"d")
+
+
+def test_memory_is_given_back_when_there_are_no_more_lists(cache: FrameCache) -> None:
+    cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
+    cache.clear_unused()
+    assert cache.find(b"a")[0] is not None  # that list may have been the first of many
+    cache.clear_unused()
+    assert len(cache) == 1
+    cache.clear_unused()
+    assert cache.held_bytes == len(cache) == 0
+
+
+def test_many_writes_end_all_runs_between_them(cache: FrameCache) -> None:
+    for key in (b"a", b"c", b"e", b"g"):
+        cache.add(key, key + b"x", frames_of(key), bytes(8))
+    cache.forget_all(b"b", b"bb")
+    assert len(cache) == 4
+    cache.forget_all(b"ab", b"e")
+    assert [cache.find(key)[0] is not None for key in (b"a", b"c", b"e", b"g")] == [False, False, False, True]
+
+
+def test_all_runs_of_a_large_cache_end_quickly() -> None:
+    """The event loop waits for it. One by one they would take 2 s."""
+    cache = FrameCache(1 << 30)
+    for number in range(100_000):
+        key = b"%06d" % number
+        cache.add(key, key + b"x", frames_of(key), bytes(8))
+    started_s = process_time()
+    cache.forget_all(b"0", b"9")
+    assert process_time() - started_s < 0.5
+    assert cache.held_bytes == len(cache) == 0
+
+
+def test_runs_never_overlap(cache: FrameCache) -> None:
+    cache.add(b"c", b"e", frames_of(b"c", b"d"), bytes(8))
+    cache.add(b"a", b"d", frames_of(b"a", b"c"), bytes(8))
+    cache.add(b"d", None, frames_of(b"d"), bytes(8))
+    cache.add(b"a", None, frames_of(b"a", b"c", b"d"), bytes(8))
+    assert len(cache) == 1
+
+
+def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cache: FrameCache) -> None:
+    for number in range(100):
+        key = b"%03d" % number
+        cache.add(key, key + b"\x00", frames_of(key, value=bytes(80)), bytes(8))
+        assert cache.held_bytes <= 1000
+    kept = [number for number in range(100) if cache.find(b"%03d" % number)[0]]
+    assert len(kept) == len(cache) > 8
+    assert max(kept) > 80
+    cache.add(b"x", None, frames_of(b"x", value=bytes(2000)), bytes(8))
+    assert cache.held_bytes <= 1000
+
+
+def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(range_cache, "ADMITTED", 1)
+    cache = FrameCache(0)
+    cache.add(b"a", None, frames_of(b"a"), bytes(8))
+    assert len(cache) == 0
+
+
+def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
+    """Random writes between random lists, with limits, and at revisions of the past."""
+    rng = random.Random(1)
+    disk.store.frame_cache = FrameCache(20_000)
+    hits = 0
+    for _ in range(1500):
+        key = b"%03d" % rng.randrange(200)
+        if rng.random() < 0.1:
+            disk.delete(key, rng.choice((b"", key[:2] + b"9")))
+        elif rng.random() < 0.2:
+            disk.put(key, bytes(rng.randrange(50)))
+        start = b"%03d" % rng.randrange(200)
+        hits += disk.store.frame_cache.find(start)[0] is not None
+        newest = disk.store.current_revision
+        query = RangeQuery(
+            start,
+            rng.choice((b"\x00", b"%03d" % rng.randrange(200))),
+            limit=rng.choice((0, 0, 1, 5, 70)),
+            revision=rng.choice((0, 0, max(newest - 3, 1), newest)),
+        )
+        with disk.read() as txn:
+            cached = disk.store.range(txn, query)
+            whole, disk.store.frame_cache = disk.store.frame_cache, FrameCache(0)
+            assert cached == disk.store.range(txn, query)
+            disk.store.frame_cache = whole
+    assert hits > 500
+
+
+def test_a_list_that_a_write_has_overtaken_leaves_nothing(disk: Disk) -> None:
+    for number in range(20):
+        disk.put(b"%03d" % number)
+    with disk.read() as txn:
+        scan = disk.store.scan(txn, RangeQuery(b"0", b"1"))
+        disk.put(b"005", b"new")
+        for _ in scan.steps():
+            pass
+    assert len(disk.store.frame_cache) == 0
+    assert disk.range(b"005").kvs[0].value == b"new"
+
+
+def test_a_long_list_keeps_keys_that_a_compaction_has_removed(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without their tombstones, a run in the cache does not show that it has changed since the list began."""
+    monkeypatch.setattr(scan, "SLICE_KEYS", 1)
+    disk.store.frame_cache = FrameCache(10_000)
+    for key in (b"a", b"b", b"c"):
+        disk.put(key)
+    with disk.read() as snapshot:
+        long_list = disk.store.scan(snapshot, RangeQuery(b"a", b"d"))
+        steps = long_list.steps()
+        next(steps)
+        disk.delete(b"b")
+        disk.compact(disk.put(b"other"))
+        assert disk.keys(b"b", b"d") == [b"c"]
+        run_to_end(steps)
+        assert [kv.key for kv in response(long_list.result()).kvs] == [b"a", b"b", b"c"]

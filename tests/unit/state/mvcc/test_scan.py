@@ -1,0 +1,138 @@
+"""Long reads in slices: limited in size, continued in another transaction, and not disturbed by writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftkv.state.mvcc import Filters, RangeQuery, pages, range_cache
+from raftkv.state.mvcc import scan as scan_module
+from raftkv.state.mvcc.query import DESCEND, VALUE
+from tests.unit.state.mvcc.support import Disk, response
+
+
+def fill(disk: Disk, count: int, value: bytes = b"v") -> None:
+    with disk.batch() as writer:
+        for number in range(count):
+            writer.begin()
+            writer.put(b"k%04d" % number, value)
+            writer.end()
+
+
+def steps(disk: Disk, query: RangeQuery) -> int:
+    with disk.read() as txn:
+        scan = disk.store.scan(txn, query)
+        taken = 1
+        for _ in scan.steps():
+            taken += 1
+        return taken
+
+
+def test_a_slice_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(disk, 100)
+    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    for options in ({}, {"keys_only": True}, {"sort_target": 3, "sort_order": 2}, {"count_only": True}):
+        assert steps(disk, RangeQuery(b"k", b"l", **options)) >= 10  # type: ignore[arg-type]
+
+
+@pytest.mark.sources
+def test_a_slice_is_bounded_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(disk, 20, b"v" * 1000)
+    monkeypatch.setattr(scan_module, "SLICE_BYTES", 5000)
+    assert 4 <= steps(disk, RangeQuery(b"k", b"l")) <= 6
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"filters": Filters(1 << 40, 0, 0, 0)},
+        {"keys_only": True},
+        {"count_only": True},
+        {"limit": 1},
+        {"keys_only": True, "sort_target": VALUE, "sort_order": DESCEND},
+    ],
+)
+def test_values_that_are_read_and_not_returned_count_too(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
+) -> None:
+    """They are read to find out whether a key existed at an old revision, and what it was like."""
+    fill(disk, 20, b"v" * 1000)
+    revision = disk.store.current_revision
+    for _ in range(3):
+        fill(disk, 20)
+    monkeypatch.setattr(scan_module, "SLICE_BYTES", 5000)
+    monkeypatch.setattr(scan_module, "FEW_EVENTS", 0)
+    assert 4 <= steps(disk, RangeQuery(b"k", b"l", revision=revision, **options)) <= 6
+
+
+def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(disk, 100)
+    revision = disk.delete(b"k", b"l")
+    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    assert steps(disk, RangeQuery(b"k", b"l")) >= 10
+    assert steps(disk, RangeQuery(b"k", b"l", revision=revision - 1)) >= 10
+
+
+@pytest.mark.sources
+def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A queue may have thousands of them between any two keys that are left."""
+    monkeypatch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
+    passed = 0
+
+    def walk(*args: Any) -> Iterator[tuple[bytes, bytes]]:
+        nonlocal passed
+        for entry in userkeys_walk(*args):
+            passed += 1
+            yield entry
+
+    userkeys_walk = scan_module.walk
+    for module in (scan_module, pages):
+        monkeypatch.setattr(module, "SLICE_KEYS", 10)
+        monkeypatch.setattr(module, "walk", walk)
+    fill(disk, 300)
+    for number in range(0, 300, 15):
+        disk.delete(b"k%04d" % number, b"k%04d" % (number + 14))
+    query = RangeQuery(b"k", b"l")
+    assert steps(disk, query) == 31
+    assert len(disk.store.frame_cache) == 20
+    passed = 0
+    taken = steps(disk, query)
+    assert 0 < passed <= 10 * taken
+    with disk.read() as txn:
+        whole = disk.store.pages(query)
+        while not whole.done:
+            passed = 0
+            whole.next(txn)
+            assert passed <= 10
+    assert whole.returned == 20
+
+
+def test_a_scan_goes_on_in_another_transaction_of_the_same_snapshot(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(disk, 30)
+    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    first = disk.read()
+    scan = disk.store.scan(first, RangeQuery(b"k", b"l"))
+    scanning = scan.steps()
+    next(scanning)
+    pinned = disk.env.begin()
+    scan.txn = pinned
+    first.abort()
+    revision = disk.delete(b"k", b"l")
+    for _ in scanning:
+        pass
+    result = scan.result()
+    assert len(response(result).kvs) == 30
+    assert result.revision == revision - 1
+    pinned.abort()
+
+
+def test_rng18_an_empty_interval_is_no_error(disk: Disk) -> None:
+    fill(disk, 3)
+    assert steps(disk, RangeQuery(b"l", b"k")) == 1
+    assert disk.range(b"x", b"y").count == 0
+    assert disk.range(b"x").count == 0

@@ -1,0 +1,173 @@
+"""The compacted copy has the same content for every kind of table, and a failure leaves the store unchanged."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
+from raftkv.storage.backend.schema import DUP_TABLES, pack_revision
+from raftkv.storage.backend.snapshot import defragmentation
+from raftkv.storage.backend.snapshot.child_process import EndedBySignal
+from tests.unit.storage.backend import apart_support
+from tests.unit.storage.backend.support import Stores, content, fill
+
+
+def everything(backend: Backend) -> dict[str, tuple[dict[str, bool], list[tuple[bytes, bytes]]]]:
+    """Flags and entries of each table, duplicates included."""
+    with backend._env.begin() as txn:
+        return {
+            name: (dict(table.flags()), list(txn.cursor(table)))
+            for name, table in zip(Tables._fields, backend.tables, strict=True)
+        }
+
+
+def revisions(backend: Backend, counts: dict[bytes, int]) -> None:
+    """So many superseded revisions of each key, written in turns."""
+    txn = backend.begin_write()
+    for n in range(max(counts.values())):
+        for key, count in counts.items():
+            if n < count:
+                txn.put(key, pack_revision(n + 1, 0), db=backend.tables.history)
+    backend.commit()
+
+
+def defragment(backend: Backend) -> None:
+    job = backend.begin_defragment()
+    job.run()
+    backend.finish_defragment(job)
+
+
+@pytest.mark.parametrize(
+    "counts",
+    [
+        {b"k": 1},
+        {b"k": 300},
+        {b"k": 10_000},
+        {b"a": 1, b"b": 10_000, b"c": 2, b"d" * 400: 300, b"e": 1},
+        {b"%04d" % n: n % 7 + 1 for n in range(5000)},
+    ],
+    ids=["1", "300", "10000", "mixed", "many keys"],
+)
+def test_revisions_of_a_key_are_copied(tmp_path: Path, stores: Stores, counts: dict[bytes, int]) -> None:
+    """LMDB's own compacting copy crashes with a few hundred of them."""
+    backend = stores.open(tmp_path)
+    revisions(backend, counts)
+    before = everything(backend)
+    defragment(backend)
+    assert everything(backend) == before
+    assert len(before["history"][1]) == sum(counts.values())
+    revisions(backend, {b"k": 20_000})  # the copy takes writes as the store did
+
+
+def test_every_shape_of_entry_is_copied(tmp_path: Path, stores: Stores) -> None:
+    """Long keys, empty, small and large values; most tables are empty."""
+    backend = stores.open(tmp_path, map_size_bytes=128 << 20)
+    long_keys = {bytes([n]) * 480: b"%d" % n for n in range(1, 200)}
+    values = {b"v%03d" % n: b"x" * size for n, size in enumerate((0, 1, 2000, 2040, 4096, 100_000, 1_500_000))}
+    large = {b"w%03d" % n: b"%03d" % n * 300_000 for n in range(30)}
+    fill(backend, long_keys | values | large)
+    before = everything(backend)
+    defragment(backend)
+    assert everything(backend) == before
+
+
+def test_an_empty_store_is_copied(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path)
+    before = everything(backend)
+    defragment(backend)
+    assert everything(backend) == before
+    assert [name for name, (flags, _) in before.items() if flags["dupsort"]] == sorted(DUP_TABLES)
+
+
+def test_pages_are_filled_whole(tmp_path: Path, stores: Stores) -> None:
+    """Keys that came in any order leave pages half empty."""
+    backend = stores.open(tmp_path, map_size_bytes=128 << 20)
+    for first in range(7):
+        fill(backend, {b"%05d" % n: b"x" * 100 for n in range(first, 20_000, 7)})
+    defragment(backend)
+    with backend._env.begin() as txn:
+        stat = txn.stat(backend.tables.current)
+    entry_bytes = 2 + 8 + 5 + 1 + 100  # its pointer, its header, key, padding, value
+    assert stat["leaf_pages"] <= 20_000 / ((4096 - 16) // entry_bytes) + 1
+
+
+def test_a_large_store_is_copied_in_several_transactions(tmp_path: Path, stores: Stores) -> None:
+    """This limits the memory. The transactions free only a few pages."""
+    backend = stores.open(tmp_path, map_size_bytes=256 << 20)
+    for turn in range(4):
+        fill(backend, {b"%d-%04d" % (turn, n): b"x" * 10_000 for n in range(1000)})
+    assert backend.size_bytes > 2 * defragmentation.COMMIT_BYTES
+    before = everything(backend)
+    defragment(backend)
+    assert everything(backend) == before
+    assert backend.size_bytes - backend.in_use_bytes < 64 * 4096
+
+
+def test_a_copy_that_is_killed_leaves_nothing(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
+    backend = stores.open(tmp_path)
+    fill(backend, {b"k": b"v"})
+    names = set(tmp_path.iterdir())
+    job = backend.begin_defragment()
+    with monkeypatch.context() as patch:
+        patch.setattr(defragmentation, "copy_tables", apart_support.die)
+        with pytest.raises(EndedBySignal, match="the compacted copy was killed by signal 9"):
+            job.run()
+    backend.abandon_defragment(job)
+    assert set(tmp_path.iterdir()) == names
+    fill(backend, {b"k2": b"v2"})
+    defragment(backend)
+    assert content(backend) == {b"k": b"v", b"k2": b"v2"}
+
+
+@pytest.mark.parametrize("early", [False, True])
+def test_a_copy_can_be_given_up(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, early: bool) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
+    monkeypatch.setattr(defragmentation, "copy_tables", apart_support.wait)
+    backend = stores.open(tmp_path)
+    job = backend.begin_defragment()
+    timer = threading.Timer(0.5, job.give_up)
+    if early:
+        job.give_up()
+    else:
+        timer.start()
+    with pytest.raises(EndedBySignal):
+        job.run()
+    backend.abandon_defragment(job)
+
+
+def test_a_full_disk_refuses_the_copy(small_disk: Path, stores: Stores) -> None:
+    backend = stores.open(small_disk)
+    fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(6000)})
+    names = set(small_disk.iterdir())
+    job = backend.begin_defragment()
+    with pytest.raises(NoSpaceError, match="no room for a compacted copy"):
+        job.run()
+    backend.abandon_defragment(job)
+    assert set(small_disk.iterdir()) == names
+    assert len(content(backend)) == 6000
+
+
+def test_a_commit_beside_the_copy_is_noticed(tmp_path: Path, stores: Stores) -> None:
+    """Pages may have been overwritten while they were copied."""
+    backend = stores.open(tmp_path)
+    job = backend.begin_defragment()
+    fill(backend, {b"k": b"v"})
+    with pytest.raises(BackendError, match="another process wrote to it"):
+        job.run()
+
+
+def test_reads_go_on_beside_the_copy(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path)
+    revisions(backend, {b"k": 10_000})
+    job = backend.begin_defragment()
+    thread = threading.Thread(target=job.run)
+    thread.start()
+    txn: lmdb.Transaction[bytes] = backend.read()
+    assert txn.get(b"k", db=backend.tables.history) == pack_revision(1, 0)
+    thread.join()
+    assert job.done

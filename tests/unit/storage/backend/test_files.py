@@ -1,0 +1,318 @@
+"""The length of the store's files, and the disk blocks that they need."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
+from raftkv.storage.backend import Backend, NoSpaceError, install
+from raftkv.storage.backend.pins import MAX_PINS
+from raftkv.storage.backend.space import volume
+from raftkv.storage.backend.space.extents import blocks_end, has_shared_blocks
+from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
+
+MIB = 1 << 20
+
+
+def used_bytes(directory: Path) -> int:
+    return sum(path.stat().st_blocks * 512 for path in directory.iterdir())
+
+
+def length_bytes(directory: Path) -> int:
+    return (directory / "data.mdb").stat().st_size
+
+
+def test_a_new_store_is_small(tmp_path: Path) -> None:
+    """Its length and its blocks, with the room that is reserved ahead."""
+    backend = Backend.open(tmp_path)
+    Quota(backend, 2 << 30)
+    assert length_bytes(tmp_path) <= 16 * MIB
+    assert used_bytes(tmp_path) <= 16 * MIB
+    backend.close()
+    assert length_bytes(tmp_path) <= 16 * MIB
+
+
+def test_others_may_not_read_the_files(tmp_path: Path) -> None:
+    """Not even where somebody has opened the directory to them."""
+    umask = os.umask(0o022)
+    try:
+        Backend.open(tmp_path).close()
+    finally:
+        os.umask(umask)
+    assert [path.name for path in tmp_path.iterdir() if path.stat().st_mode & 0o077] == []
+
+
+def test_the_file_grows_with_its_content(tmp_path: Path) -> None:
+    backend = Backend.open(tmp_path)
+    quota = Quota(backend, 2 << 30)
+    for n in range(40):
+        backend.reserve_batch(4 * MIB, 100)
+        txn = backend.begin_write()
+        for part in range(3):
+            txn.put(b"%03d %d" % (n, part), os.urandom(MIB), db=backend.tables.current)
+        backend.commit()
+        quota.update()
+        assert backend.size_bytes < length_bytes(tmp_path) < 2 * backend.size_bytes + 160 * MIB
+    assert backend.size_bytes > 120 * MIB
+    backend.close()
+
+
+def test_a_file_as_long_as_the_map_shrinks_when_it_is_opened(tmp_path: Path, stores: Stores) -> None:
+    """The first version made all files so long, and a crash during the open can leave one."""
+    backend = stores.open(tmp_path)
+    fill(backend, {b"a": b"1"})
+    stores.close(backend)
+    os.truncate(tmp_path / "data.mdb", 64 << 30)
+    backend = stores.open(tmp_path)
+    assert length_bytes(tmp_path) <= 16 * MIB
+    assert content(backend) == {b"a": b"1"}
+
+
+def test_received_and_compacted_stores_are_as_short(tmp_path: Path) -> None:
+    source = Backend.open(tmp_path / "a")
+    copy = source.begin_copy()
+    with (tmp_path / "copy").open("wb") as file:
+        copy.write_to(file.fileno())
+    copy.close()
+    job = source.begin_defragment()
+    job.run()
+    source.finish_defragment(job)
+    install(tmp_path / "b", tmp_path / "copy")
+    other = Backend.open(tmp_path / "b")
+    for backend, name in ((source, "a"), (other, "b")):
+        assert length_bytes(tmp_path / name) <= 16 * MIB
+        fill(backend, {b"a": bytes(MIB)})
+        backend.close()
+
+
+def test_blocks_of_an_earlier_life_are_kept(tmp_path: Path) -> None:
+    """The disk may be full now, but replaying the log needs the room that was reserved for it."""
+    backend = Backend.open(tmp_path)
+    backend.reserve(40 * MIB)
+    before_bytes = (tmp_path / "data.mdb").stat().st_blocks
+    backend.close()
+    backend = Backend.open(tmp_path)
+    assert (tmp_path / "data.mdb").stat().st_blocks >= before_bytes
+    backend.close()
+
+
+def test_every_slot_of_the_reader_table_has_a_block(tmp_path: Path, stores: Stores) -> None:
+    """On a full disk, a slot without a block kills the process as soon as a snapshot uses it."""
+    backend = stores.open(tmp_path)
+    table = (tmp_path / "lock.mdb").stat()
+    assert table.st_blocks * 512 >= table.st_size >= (MAX_PINS + 24) * 64
+    job = backend.begin_defragment()
+    job.run()
+    backend.finish_defragment(job)
+    table = (tmp_path / "lock.mdb").stat()
+    assert table.st_blocks * 512 >= table.st_size
+
+
+_READ_ON_A_FULL_DISK = """
+import sys
+from pathlib import Path
+from raftkv.storage.backend import Backend, TooManyPinsError
+disk = Path(sys.argv[1])
+def eat():
+    with open(disk / "others", "ab", buffering=0) as file:
+        try:
+            while file.write(bytes(4096)): pass
+        except OSError: pass
+if sys.argv[2] == "before":
+    eat()
+backend = Backend.open(disk / "store", map_size_bytes=1 << 20, reserve_step_bytes=1 << 12)
+eat()
+pins = 0
+try:
+    while pins < 2000:
+        backend.pin()
+        pins += 1
+except TooManyPinsError:
+    pass
+print(pins)
+backend.close()
+"""
+
+
+@pytest.mark.parametrize(("when", "pins"), [("after", MAX_PINS), ("before", 38)])
+def test_snapshots_on_a_full_disk(small_disk: Path, when: str, pins: int) -> None:
+    """In an old directory the reader table has only one block, so fewer snapshots can be open at once."""
+    store = small_disk / "store"
+    Backend.open(store, map_size_bytes=1 << 20, reserve_step_bytes=1 << 12).close()
+    if when == "before":
+        first = (store / "lock.mdb").read_bytes()[:4096]
+        (store / "lock.mdb").write_bytes(first)
+        os.truncate(store / "lock.mdb", 65_664)
+    done = subprocess.run(
+        [sys.executable, "-c", _READ_ON_A_FULL_DISK, str(small_disk), when], capture_output=True, text=True
+    )
+    assert (done.returncode, done.stdout.strip()) == (0, str(pins)), done.stderr
+
+
+def test_growth_that_may_come_needs_room_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small store has not reserved blocks for it yet."""
+    backend = Backend.open(tmp_path)
+    free_bytes = AHEAD_BYTES
+    monkeypatch.setattr(backend._room, "_free_bytes", lambda: free_bytes)
+    backend.keep_ahead(AHEAD_BYTES)
+    free_bytes = AHEAD_BYTES // 2
+    with pytest.raises(NoSpaceError):
+        backend.keep_ahead(AHEAD_BYTES)
+    backend.close()
+
+
+def test_where_rewriting_takes_blocks_there_must_be_room_for_that(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = Backend.open(tmp_path)
+    fill(backend, {b"%d" % n: bytes(MIB) for n in range(100)})
+    free_bytes, copies = AHEAD_BYTES + 90 * MIB, False
+    monkeypatch.setattr(backend._room, "_free_bytes", lambda: free_bytes)
+    monkeypatch.setattr(backend._room, "_rewriting_takes_blocks", lambda: copies)
+    backend.keep_ahead(AHEAD_BYTES)
+    copies = True
+    with pytest.raises(NoSpaceError):
+        backend.keep_ahead(AHEAD_BYTES)
+    backend.check_batch(MIB, 100)  # what was promised by then
+    free_bytes, before_bytes = 2 * MIB, free_bytes
+    with pytest.raises(NoSpaceError):
+        backend.check_batch(MIB, 100)
+    free_bytes = before_bytes + 12 * MIB
+    with pytest.raises(NoSpaceError):
+        backend.keep_ahead(AHEAD_BYTES)  # a little more than enough: the answer must not change with every small file
+    free_bytes += 40 * MIB
+    backend.keep_ahead(AHEAD_BYTES)
+    backend.close()
+
+
+def test_blocks_that_are_there_are_not_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full XFS would refuse them, although they exist, and the log must be replayed."""
+    backend = Backend.open(tmp_path)
+    backend.reserve(20 * MIB)
+    backend.close()
+    with (tmp_path / "data.mdb").open("rb") as file:
+        if not blocks_end(file.fileno()):
+            pytest.skip("this file system does not tell which blocks a file has")
+
+    def no_space(_fd: int, _offset: int, _size: int) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "posix_fallocate", no_space)
+    backend = Backend.open(tmp_path)
+    backend.reserve_batch(20 * MIB, 0)
+    txn = backend.begin_write()
+    for n in range(18):
+        txn.put(b"%d" % n, bytes(MIB), db=backend.tables.current)
+    backend.close()
+
+
+def test_blocks_with_a_gap_end_there(tmp_path: Path) -> None:
+    with (tmp_path / "file").open("w+b") as file:
+        os.posix_fallocate(file.fileno(), 0, MIB)
+        os.posix_fallocate(file.fileno(), 3 * MIB, MIB)
+        os.truncate(tmp_path / "file", 9 * MIB)
+        assert blocks_end(file.fileno()) in (MIB, 0)  # 0: this file system does not tell
+        assert not has_shared_blocks(file.fileno())
+
+
+def test_a_store_that_was_not_closed_is_read_from_the_disk_again(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel may have failed to write a page, and keep it all the same."""
+    backend = stores.open(tmp_path)
+    fill(backend, {b"key": b"value"})
+    checkpoint(backend)
+    stores.drop(backend)
+    dropped = []
+    monkeypatch.setattr(
+        os, "posix_fadvise", lambda fd, *range_and_advice: dropped.append((os.fstat(fd).st_ino, *range_and_advice))
+    )
+    data = (tmp_path / "data.mdb").stat().st_ino
+    assert content(stores.open(tmp_path))[b"key"] == b"value"
+    assert dropped == [(data, 0, 0, os.POSIX_FADV_DONTNEED)]
+
+
+def test_a_mount_with_an_odd_name_does_not_keep_a_store_from_opening(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Any other volume of the machine may have one: in Latin-1, or with a character that ends a line elsewhere."""
+    mounts = tmp_path / "mountinfo"
+    mounts.write_bytes(
+        b"21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n"
+        b"22 21 8:2 / /media/Fotos_\xe4 rw,relatime shared:2 - ext4 /dev/sdb1 rw\n"
+        b"23 21 8:3 / /media/a\x0cb rw,relatime shared:3 - ext4 /dev/sdc1 rw\n"
+    )
+    monkeypatch.setattr(volume, "_MOUNTS", mounts)
+    Backend.open(tmp_path / "store").close()
+    mount = volume.mount_of(Path("/media/a\x0cb/store"))
+    assert mount is not None
+    assert mount.source == "/dev/sdc1"
+
+
+@pytest.mark.parametrize("code", [errno.EPERM, errno.EOPNOTSUPP])
+def test_a_file_system_without_hard_links(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def refused(*_: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "link", refused)
+    backend = stores.open(tmp_path)
+    for value in (b"1", b"2"):
+        fill(backend, {b"k": value})
+        checkpoint(backend)
+    stores.drop(backend)
+    assert content(stores.open(tmp_path)) == {b"k": b"2"}
+
+
+def test_a_system_that_allows_no_further_thread(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The store is replaced all the same, and copies of the old one end."""
+    backend = stores.open(tmp_path)
+    fill(backend, {b"k": b"v"})
+    copy = backend.begin_copy()
+    job = backend.begin_defragment()
+    job.run()
+
+    def refused(_thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refused)
+        backend.finish_defragment(job)
+        copy.close()
+    assert backend.pin_count == 0
+    assert content(backend) == {b"k": b"v"}
+
+
+def test_an_abandoned_copy_is_deleted_without_waiting(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The event loop would wait while the system frees its blocks."""
+    backend = stores.open(tmp_path)
+    job = backend.begin_defragment()
+    job.run()
+    last_closed_by = []
+    real = os.close
+    inode = job.path.stat().st_ino
+
+    def noted(fd: int) -> None:
+        if os.fstat(fd).st_ino == inode:
+            last_closed_by.append(threading.current_thread().name)
+        real(fd)
+
+    monkeypatch.setattr(os, "close", noted)
+    backend.abandon_defragment(job)
+    assert not job.path.exists()
+    for thread in threading.enumerate():
+        if thread.name == "free-blocks":
+            thread.join()
+    assert last_closed_by == ["free-blocks"]

@@ -1,0 +1,128 @@
+"""A store that was not closed still says how far it had applied the log, even with damaged pages."""
+
+import random
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftkv.storage.backend import Backend, Meta, forget_commits, last_applied
+from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
+from tests.unit.storage.backend.received_support import POSITION, SENDER_ID, all_of, behind, identify, receive, sender
+from tests.unit.storage.backend.support import Stores, checkpoint, fill
+
+PAGE_BYTES = 4096
+
+
+def apply(backend: Backend, index: int, keys: int = 20) -> None:
+    """One commit with a few values."""
+    txn = backend.begin_write()
+    for number in range(keys):
+        txn.put(b"key%03d" % (index * 7 + number), bytes(900), db=backend.tables.current)
+    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1), db=backend.tables.meta)
+    backend.commit()
+
+
+def test_the_newest_commit_counts_and_not_the_checkpoint(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path / "store")
+    apply(backend, 1)
+    checkpoint(backend)
+    for index in range(2, 40):
+        apply(backend, index)
+        assert last_applied(tmp_path / "store") == index
+    assert backend.durable_index < 39
+
+
+def test_what_the_store_was_before_it_was_restored_does_not_count(tmp_path: Path, stores: Stores) -> None:
+    """A restored store begins a new log, but one of its two meta pages is still an old one."""
+    backend = stores.open(tmp_path)
+    apply(backend, 107)
+    checkpoint(backend)
+    apply(backend, 1)
+    stores.close(backend)
+    assert last_applied(tmp_path) == 0
+    backend = stores.open(tmp_path)
+    assert last_applied(tmp_path) == 0
+    apply(backend, 2)
+    assert last_applied(tmp_path) == 2
+
+
+def test_no_store_says_nothing(tmp_path: Path, stores: Stores) -> None:
+    assert last_applied(tmp_path) == 0
+    (tmp_path / "data.mdb").write_bytes(b"")
+    assert last_applied(tmp_path) == 0
+    stores.open(tmp_path / "new")
+    assert last_applied(tmp_path / "new") == 0
+
+
+def test_what_the_sender_of_a_store_applied_later_does_not_count(tmp_path: Path, stores: Stores) -> None:
+    """The free pages of a copy may hold its later commits. After a power cut one of them can still be there in the
+    place of a page of ours."""
+    theirs = sender(stores, tmp_path / "theirs")
+    for index in range(81, 101):
+        apply(theirs, index, keys=1)
+        if index % 2:
+            checkpoint(theirs)
+    identify(theirs, POSITION, SENDER_ID)
+    copy = theirs.begin_copy()
+    for index in range(1000, 1030):
+        apply(theirs, index, keys=1)
+        if index % 7 == 0:
+            checkpoint(theirs)
+    data = all_of(copy)
+    copy.close()
+    store = tmp_path / "store"
+    ours = behind(stores, store)
+    ours.install(receive(store, data))
+    synced = (store / "data.mdb").read_bytes()
+    cut = tmp_path / "cut"
+    cut.mkdir()
+    shutil.copy(store / "checkpoint", cut)
+    for index in range(POSITION[0] + 1, POSITION[0] + 30):
+        apply(ours, index, keys=1)
+        now = (store / "data.mdb").read_bytes()
+        (cut / "data.mdb").write_bytes(now[: 2 * PAGE_BYTES] + synced[2 * PAGE_BYTES :])
+        assert last_applied(cut) <= index
+        assert last_applied(store) == index
+
+
+def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: Stores) -> None:
+    """Here the list of free pages is so long that it has pages of its own."""
+    backend = stores.open(tmp_path)
+    fill(backend, {b"%05d" % number: bytes(3000) for number in range(3000)})
+    for index in range(1, 30):
+        apply(backend, index)
+        checkpoint(backend)
+    txn = backend.begin_write()
+    for number in range(0, 3000, 2):
+        txn.delete(b"%05d" % number, db=backend.tables.current)
+    backend.commit()
+    stores.close(backend)
+    data = tmp_path / "data.mdb"
+    with SavedStore(data) as saved:
+        before = saved.crc()
+    assert data.read_bytes().count(Meta.CONSISTENT_INDEX) > 1
+    forget_commits(tmp_path)
+    assert data.read_bytes().count(Meta.CONSISTENT_INDEX) == 1
+    with SavedStore(data) as saved:
+        assert saved.crc() == before
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_damage_never_claims_more_than_was_true(tmp_path: Path, stores: Stores, seed: int) -> None:
+    rng = random.Random(seed)
+    backend = stores.open(tmp_path / "store")
+    for index in range(1, 12):
+        apply(backend, index)
+    damaged = tmp_path / "damaged"
+    damaged.mkdir()
+    whole = (tmp_path / "store" / "data.mdb").read_bytes()[: backend.size_bytes]
+    for _ in range(50):
+        disk = bytearray(whole)
+        for _ in range(rng.randrange(1, 6)):
+            at = rng.randrange(0, len(disk), 4096)
+            disk[at : at + 4096] = rng.choice((bytes(4096), rng.randbytes(4096)))
+        (damaged / "data.mdb").write_bytes(disk[: rng.randrange(len(disk))] if rng.random() < 0.2 else disk)
+        assert last_applied(damaged) <= 11
+    shutil.rmtree(damaged)

@@ -1,0 +1,158 @@
+"""Limits of the system, really set for the test, are never reported as damage."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from raftkv.storage.backend import Backend, DamagedError, LimitError
+from raftkv.storage.backend.snapshot.saved_store import check_by_reading
+from raftkv.storage.backend.space.map_size import MAX_BYTES, USUAL_BYTES, choose_map_size
+from tests.unit.storage.backend.support import Stores, content, fill, in_child
+
+GIB = 1 << 30
+
+
+def limited(limit: int, size: int, work: Callable[[], None]) -> None:
+    """Runs `work` in a process with a resource limit."""
+
+    def run() -> None:
+        resource.setrlimit(limit, (size, size))
+        work()
+
+    assert in_child(run) == 0
+
+
+def with_address_space(size: int, work: Callable[[], None]) -> None:
+    """Limits the address space to so much more than now, because earlier tests may have left maps."""
+    pages = int(Path("/proc/self/statm").read_text().split()[0])
+    limited(resource.RLIMIT_AS, pages * resource.getpagesize() + size, work)
+
+
+def test_the_map_holds_the_quota_and_free_pages_beside_it(tmp_path: Path) -> None:
+    assert choose_map_size(tmp_path, 2 * GIB, 0) == USUAL_BYTES
+    assert choose_map_size(tmp_path, 100 * GIB, 0) == 400 * GIB
+    assert choose_map_size(tmp_path, 2 * GIB, 100 * GIB) == 400 * GIB  # the quota was lowered
+    assert choose_map_size(tmp_path, 33 * GIB + 1, 0) % (1 << 20) == 0
+
+
+def test_without_a_quota_the_store_may_fill_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.storage.backend.space.map_size._disk_bytes", lambda _directory: 700 * GIB)
+    assert choose_map_size(tmp_path, None, 0) == 700 * GIB
+
+
+def test_a_limit_of_address_space_makes_the_map_smaller(tmp_path: Path) -> None:
+    def work() -> None:
+        backend = Backend.open(tmp_path, quota_bytes=2 * GIB)
+        assert backend._env.info()["map_size"] == 16 * GIB
+        fill(backend, {b"k": b"v"})
+        backend.close()
+
+    with_address_space(28 * GIB, work)
+
+
+def test_a_quota_that_no_address_space_is_left_for_is_refused(tmp_path: Path) -> None:
+    def work() -> None:
+        with pytest.raises(LimitError, match=r"cannot reserve 51 GiB of address space .* raise `ulimit -v`"):
+            Backend.open(tmp_path, quota_bytes=40 * GIB)
+
+    with_address_space(28 * GIB, work)
+
+
+def test_a_limit_of_file_sizes_counts_too(tmp_path: Path) -> None:
+    def work() -> None:
+        assert choose_map_size(tmp_path, 2 * GIB, 0) == 8 * GIB
+        with pytest.raises(LimitError, match="allows no file of 14 GiB"):
+            choose_map_size(tmp_path, 10 * GIB, 0)
+
+    limited(resource.RLIMIT_FSIZE, 9 * GIB, work)
+
+
+def test_a_disk_without_room_for_another_file_does_not_keep_a_store_from_opening(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All its own files are there already. The file system may have no inode left."""
+    backend = stores.open(tmp_path)
+    fill(backend, {b"k": b"v"})
+    stores.close(backend)
+
+    def full(*_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(tempfile, "TemporaryFile", full)
+        backend = Backend.open(tmp_path)
+    assert content(backend) == {b"k": b"v"}
+    backend.close()
+
+
+def test_a_disk_that_fails_during_the_opening_is_named(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stores.close(stores.open(tmp_path))
+
+    def broken(*_: object) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "ftruncate", broken)
+        with pytest.raises(OSError, match="Input/output"):
+            stores.open(tmp_path)
+    stores.open(tmp_path)
+
+
+def test_more_than_a_process_can_map_is_not_tried(tmp_path: Path) -> None:
+    """The largest map is tried; the system says whether it is possible."""
+    with pytest.raises(LimitError):
+        choose_map_size(tmp_path, MAX_BYTES, 0)
+
+
+def test_refused_address_space_is_no_damage(tmp_path: Path) -> None:
+    def work() -> None:
+        with pytest.raises(OSError, match="Cannot allocate memory") as raised:
+            Backend.open(tmp_path, map_size_bytes=64 * GIB)
+        assert raised.value.errno == errno.ENOMEM
+
+    with_address_space(28 * GIB, work)
+
+
+@pytest.mark.parametrize("spare", range(12))
+def test_too_many_open_files_are_no_damage(tmp_path: Path, stores: Stores, spare: int) -> None:
+    """At whatever step of the open the limit is reached."""
+    stores.close(stores.open(tmp_path))
+
+    def work() -> None:
+        with open("/dev/null") as next_free:
+            highest = next_free.fileno() + spare
+        resource.setrlimit(resource.RLIMIT_NOFILE, (highest, highest))
+        code: int | None = errno.EMFILE
+        try:
+            Backend.open(tmp_path, map_size_bytes=16 << 20)
+        except OSError as error:
+            code = error.errno
+        assert code == errno.EMFILE
+
+    assert in_child(work) == 0
+
+
+def test_a_reader_without_memory_is_no_damage(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path)
+    fill(backend, {b"%d" % n: bytes(1_000_000) for n in range(10)})
+    stores.close(backend)
+
+    def work() -> None:
+        try:
+            check_by_reading(tmp_path / "data.mdb")
+        except DamagedError as error:
+            raise AssertionError from error
+        except Exception:
+            return
+        raise AssertionError
+
+    limited(resource.RLIMIT_AS, 24 << 20, work)

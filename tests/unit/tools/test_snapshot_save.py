@@ -1,0 +1,209 @@
+"""Snapshots of a stopped member, and what is said of them."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.config import StartError
+from raftkv.pb import peer_pb2
+from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
+from raftkv.server.bootstrap.data_dir import DirectoryLock
+from raftkv.state.apply import encode_member_change
+from raftkv.state.etcdfiles.bbolt.writer import file_start
+from raftkv.state.mvcc.writer import Writer
+from raftkv.storage.backend import DamagedError
+from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
+from tests.support.stopped_member import booted
+from tests.unit.server.backup_support import NAMES, config, dump_backend, dump_file, live, put, requests
+
+
+@pytest.fixture
+def data_dir(tmp_path: Path) -> Iterator[Path]:
+    yield tmp_path / "data"
+    shutil.rmtree(tmp_path)  # preallocated segments are large
+
+
+# --- of a stopped member ----------------------------------------------------------------------------------------------
+
+
+def test_what_is_only_in_the_log_is_in_the_snapshot(data_dir: Path) -> None:
+    """RF-41: the store lags after a kill, and the commit index on disk lags behind what a lone voter acknowledged."""
+    settings = config(data_dir)
+    life = requests(100)
+    live(settings, life, applied=60, commit=80)
+    path = data_dir.parent / "backup.db"
+    told: list[tuple[int, int]] = []
+    saved = save_offline(data_dir, None, path, lambda *each: told.append(each))
+    assert (saved.applied, saved.replayed, saved.left_out) == (len(life), len(life) - 60, 0)
+    assert saved.size_bytes == path.stat().st_size - 32
+    assert told[-1] == (saved.size_bytes, saved.size_bytes)
+    with booted(settings) as member:  # it goes on as if it had been started
+        assert member.applier.index == len(life)
+        assert dump_backend(member.backend) == dump_file(path)
+        value = member.store.get(member.backend.read(), b"k019")
+        assert value is not None
+        assert value.value == b"v99"
+
+
+def test_an_interrupted_save_leaves_no_half_applied_entry(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ctrl-C may come at any moment. The store must not keep what the next start applies again."""
+    live(config(data_dir), requests(100), applied=60)
+    paths = [data_dir.parent / name for name in ("whole.db", "interrupted.db")]
+    shutil.copytree(data_dir, data_dir.parent / "other")
+    save_offline(data_dir.parent / "other", None, paths[0])
+    real, calls = Writer.put, 0
+
+    def put_and_stop(*args: Any) -> Any:
+        nonlocal calls
+        calls += 1
+        result = real(*args)
+        if calls == 20:
+            raise KeyboardInterrupt
+        return result
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Writer, "put", put_and_stop)
+        with pytest.raises(KeyboardInterrupt):
+            save_offline(data_dir, None, paths[1])
+    save_offline(data_dir, None, paths[1])
+    assert dump_file(paths[1]) == dump_file(paths[0])
+
+
+def test_of_a_stopped_member_in_the_format_of_etcd(data_dir: Path) -> None:
+    live(config(data_dir), requests(100), applied=60, commit=80)
+    own, of_etcd = data_dir.parent / "own.db", data_dir.parent / "etcd.db"
+    told: list[tuple[int, int]] = []
+    save_offline(data_dir, None, own)
+    saved = save_offline(data_dir, None, of_etcd, lambda *each: told.append(each), format_="etcd")
+    assert saved.size_bytes == of_etcd.stat().st_size - 32
+    assert told[-1] == (saved.size_bytes, saved.size_bytes)
+    assert of_etcd.read_bytes().startswith(file_start())
+    assert snapshot_hash(of_etcd) == snapshot_hash(own)
+
+
+def test_of_a_cluster_only_what_is_known_to_be_committed(data_dir: Path) -> None:
+    """RF-41: what only this member has may have been overwritten on the others."""
+    settings = config(data_dir, "m2", NAMES)
+    live(settings, [put(number) for number in range(20)], applied=5, commit=12)
+    path = data_dir.parent / "backup.db"
+    saved = save_offline(data_dir, None, path)
+    assert (saved.applied, saved.replayed, saved.left_out) == (13, 7, 8)
+    assert saved.last_term == 3, "the log of another member that is left may have more, or an older end"
+    assert snapshot_status(path).total_keys == 12
+    with booted(settings) as member:
+        assert (member.applier.index, member.storage.last_index()) == (13, 21)
+
+
+def test_a_lone_voter_speaks_for_itself_until_it_has_company(data_dir: Path) -> None:
+    settings = config(data_dir)
+    live(settings, [put(number) for number in range(4)], commit=2)
+    change = encode_member_change(1, 5, peer_pb2.MemberChange.ADD, 0xB, ["http://127.0.0.1:8001"])
+    with booted(settings) as member:
+        entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), Entry(3, 6), Entry(3, 7)]
+        member.wal.stage(None, entries)
+        member.wal.flush()
+    saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert (saved.applied, saved.left_out) == (5, 2)
+
+
+def test_company_counts_before_the_store_knows_of_it(data_dir: Path) -> None:
+    """After a kill the store may not have the change yet that is committed in the log."""
+    settings = config(data_dir)
+    live(settings, [put(number) for number in range(4)], applied=2)
+    change = encode_member_change(1, 5, peer_pb2.MemberChange.ADD, 0xB, ["http://127.0.0.1:8001"])
+    with booted(settings) as member:
+        entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), *(Entry(3, 6 + n) for n in range(3))]
+        member.wal.stage(HardState(3, member.member_id, 6), entries)
+        member.wal.flush()
+    saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert (saved.applied, saved.left_out) == (6, 2)
+
+
+def test_a_log_elsewhere(data_dir: Path) -> None:
+    wal_dir = data_dir.parent / "wal"
+    live(config(data_dir, wal_dir=wal_dir), [put(1)])
+    with pytest.raises(StartError, match=r"there is no log in .*data/member/wal"):
+        save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert save_offline(data_dir, wal_dir, data_dir.parent / "backup.db").applied == 1
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for another user")
+def test_what_root_makes_belongs_to_the_user_of_the_member(data_dir: Path) -> None:
+    """That user could not start the member otherwise."""
+    live(config(data_dir), [put(1)])
+    (data_dir / "member/snap/checkpoint.tmp").unlink()
+    for path in (data_dir, *data_dir.rglob("*")):
+        os.chown(path, 1234, 1235)
+    save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in data_dir.rglob("*")} == {(1234, 1235)}
+
+
+def test_there_is_no_member(data_dir: Path) -> None:
+    """Looking for one must not make one."""
+    with pytest.raises(StartError, match="there is no member to take a snapshot of"):
+        save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert list(data_dir.parent.iterdir()) == []
+
+
+def test_a_member_that_runs_is_left_alone(data_dir: Path) -> None:
+    """PY-36."""
+    live(config(data_dir), [put(1)])
+    lock = DirectoryLock(data_dir / "member")
+    try:
+        with pytest.raises(StartError, match="is in use by another raftkv"):
+            save_offline(data_dir, None, data_dir.parent / "backup.db")
+    finally:
+        lock.release()
+    assert list(data_dir.parent.glob("backup*")) == []
+
+
+def test_a_full_disk_leaves_neither_half_a_file_nor_a_lock(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    live(config(data_dir), [put(1)])
+
+    def no_space(_fd: int, _data: bytes) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as full:
+        full.setattr("raftkv.storage.backend.snapshot.snapshot_file.write_all", no_space)
+        with pytest.raises(OSError, match="No space left"):
+            save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert list(data_dir.parent.glob("backup*")) == []
+    assert save_offline(data_dir, None, data_dir.parent / "backup.db").applied == 1
+
+
+# --- what is in one ---------------------------------------------------------------------------------------------------
+
+
+def test_status(data_dir: Path) -> None:
+    """CT-21."""
+    live(config(data_dir), requests(100))
+    path = data_dir.parent / "backup.db"
+    save_offline(data_dir, None, path)
+    status = snapshot_status(path)
+    assert status.revision == 1 + 100 + 3  # a lease, a compaction and an alarm take none
+    assert status.compacted_revision == 5
+    assert status.total_keys == 40 + 2 - 1
+    assert status.size_bytes == path.stat().st_size - 32
+    assert status.version == "3.7.0"
+    assert status.verified
+    copy = data_dir.parent / "copy.db"
+    copy.write_bytes(path.read_bytes()[:-32])
+    assert snapshot_status(copy) == status._replace(verified=False)
+
+
+def test_status_of_a_damaged_one(data_dir: Path) -> None:
+    live(config(data_dir), [put(1)])
+    path = data_dir.parent / "backup.db"
+    save_offline(data_dir, None, path)
+    content = bytearray(path.read_bytes())
+    content[20_000] ^= 1
+    path.write_bytes(content)
+    with pytest.raises(DamagedError, match="damaged: the SHA-256 of its content is"):
+        snapshot_status(path)
