@@ -56,12 +56,12 @@ test-all: bytecode ## Run all tests: up to 40 minutes (some need Go, Docker or r
 bytecode: setup
 	@$(BIN)/python -m compileall -q raftkv  # tests start hundreds of members, also where PYTHONDONTWRITEBYTECODE is set
 
-compatibility: setup ## Test every rule of the etcd API; write docs/compatibility.md, and the evidence to build/
+compatibility: setup ## Test every rule of the etcd API; write docs/reference/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \
 	 mkdir -p build; \
 	 $(BIN)/python -m tests.support.compatibility_page evidence $(RULES) > build/compatibility.md || exit 1; \
 	 $(BIN)/python -m tests.support.compatibility_page page $(RULES) > $(RULES).md || exit 1; \
-	 mv $(RULES).md docs/compatibility.md; exit $$status
+	 mv $(RULES).md docs/reference/compatibility.md; exit $$status
 
 lint: setup     ## Check style, types and imports
 	@$(BIN)/ruff check .
@@ -79,7 +79,7 @@ proto: setup    ## Generate raftkv/pb from protos/
 bench: setup    ## Run the reference benchmark beside etcd: up to 20 minutes (needs Go; BENCH="--help" for more)
 	@$(BIN)/python -m bench $(BENCH)
 
-kubernetes: setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/kubernetes.md)
+kubernetes: setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/guide/kubernetes.md)
 	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench.kubernetes $(KUBERNETES)
 
 kubeadm: setup  ## Run kubeadm, real kubelets and the StatefulSet on the images (needs root on Debian; KUBEADM="--help" for more)
@@ -115,9 +115,9 @@ images:         ## Build the images raftkv:local and raftkv-etcd:local, and save
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
 	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
 
-docs: setup     ## Generate docs/configuration.md, docs/metrics.md and the dashboard
-	@$(BIN)/python -m raftkv.config.docs > docs/configuration.md
-	@$(BIN)/python -m raftkv.observability.metrics.docs > docs/metrics.md
+docs: setup     ## Generate docs/reference/configuration.md, docs/reference/metrics.md and the dashboard
+	@$(BIN)/python -m raftkv.config.docs > docs/reference/configuration.md
+	@$(BIN)/python -m raftkv.observability.metrics.docs > docs/reference/metrics.md
 	@$(BIN)/python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json
 
 clean:          ## Remove .venv and caches, but no data

@@ -1,4 +1,4 @@
-"""Benchmarks of raftkv beside etcd: see docs/benchmarks.md.
+"""Benchmarks of raftkv beside etcd: see docs/reference/benchmarks.md.
 
 `reference` is the suite behind all published figures, and `scenarios` has the optional ones. Both start their clusters
 with `harness`. `kubernetes` runs a real control plane.

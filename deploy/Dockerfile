@@ -1,4 +1,4 @@
-# Two images (docs/deploy.md). From the top of the checkout:
+# Two images (docs/operations/containers.md). From the top of the checkout:
 #   docker build -f deploy/Dockerfile -t raftkv .                       a member, with defaults for a container
 #   docker build -f deploy/Dockerfile -t raftkv-etcd --target etcd .    a drop-in for etcd's image
 
@@ -6,7 +6,7 @@ ARG BASE=python:3.11-slim-bookworm
 
 FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
-# For mypyc, which compiles raftkv's request path (docs/contributing.md).
+# For mypyc, which compiles raftkv's request path (docs/internals/contributing.md).
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends gcc libc6-dev \
  && rm -rf /var/lib/apt/lists/*

@@ -3,7 +3,7 @@
 # The same with Prometheus and Grafana:
 #   docker compose -f deploy/compose.yaml --profile monitoring up
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
-# only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/deploy.md.
+# only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
 #
 # Members advertise addresses that work on this machine. For clients in containers that ask members for their addresses, set
 # RAFTKV_ADDRESS_1=node1:2379 and so on.

@@ -21,7 +21,8 @@ def member_flags(command: list[str]) -> list[str]:
 
 def problem_of(page: str, flags: list[str]) -> str:
     """Why the check fails; empty if the member is healthy."""
-    from raftkv.config import StartError, load
+    from raftkv.config import load
+    from raftkv.errors import StartError
 
     try:
         config = load(flags, os.environ)

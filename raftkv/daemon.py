@@ -22,7 +22,7 @@ from raftkv.api.http.metrics_page import MetricsPage
 from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.server import Founding, Node, boot, find_founding
 from raftkv.server.bootstrap.etcd_data import is_conversion_committed
 from raftkv.server.bootstrap.force_new_cluster import is_due

@@ -15,7 +15,7 @@ from bench.reference.rows import Plan
 
 RESULTS: Final = Path("bench/results")
 PUBLISHED: Final = RESULTS / "reference.json"
-PAGE: Final = Path("docs/benchmarks.md")
+PAGE: Final = Path("docs/reference/benchmarks.md")
 README: Final = Path("README.md")
 CHART: Final = Path("docs/images/benchmark.svg")
 BEGIN: Final = "<!-- bench:begin -->"

@@ -1,6 +1,7 @@
 """The content of the dashboard: rows of panels with their queries. `make_dashboard` turns it into Grafana's JSON.
 
-$S stands for the selector of the chosen cluster and members. Queries use only metrics that are in docs/metrics.md.
+$S stands for the selector of the chosen cluster and members. Queries use only metrics that are in
+docs/reference/metrics.md.
 """
 
 from __future__ import annotations

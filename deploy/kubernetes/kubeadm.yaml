@@ -16,5 +16,5 @@ etcd:
     keyFile: /etc/kubernetes/pki/apiserver-etcd-client.key
 apiServer:
   extraArgs:
-    # The default. The --auto-compaction-retention of the members must be longer (docs/kubernetes.md).
+    # The default. The --auto-compaction-retention of the members must be longer (docs/guide/kubernetes.md).
     - {name: etcd-compaction-interval, value: 5m}

@@ -1,5 +1,5 @@
 # Only members may reach the peer port. Without TLS, every program that reaches it can act as a member
-# (docs/security.md).
+# (docs/operations/security.md).
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,5 @@
-"""Compiles the modules that puts, ranges and transactions pass, if RAFTKV_COMPILED=1 is set (docs/contributing.md).
+"""Compiles the modules that puts, ranges and transactions pass, if RAFTKV_COMPILED=1 is set
+(docs/internals/contributing.md).
 
 Without the variable the package is pure Python, and needs no compiler. Both contain all sources.
 """

@@ -2,7 +2,7 @@
 # `promtool test rules tests/*.yaml`.
 #
 # Each cluster needs its own job, with `etcd` or `raftkv` in the name: the rules find members that are down by the name
-# of their job. Severity: critical needs action at once, warning can wait until the morning. docs/operations.md explains
+# of their job. Severity: critical needs action at once, warning can wait until the morning. docs/operations/alerts.md explains
 # every alert, under its name in lower case.
 
 groups:
@@ -50,7 +50,7 @@ groups:
         annotations:
           summary: A member does not answer.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not answered Prometheus for three minutes."
-          runbook: docs/operations.md#raftkvmemberdown
+          runbook: docs/operations/alerts.md#raftkvmemberdown
       - alert: RaftkvQuorumLost
         expr: sum by (job) (up{job=~".*(etcd|raftkv).*"}) < (count by (job) (up{job=~".*(etcd|raftkv).*"}) + 1) / 2
         for: 1m
@@ -58,7 +58,7 @@ groups:
         annotations:
           summary: Less than a majority of the members answers.
           description: "Only {{ $value }} members of {{ $labels.job }} answer, so the cluster accepts no writes."
-          runbook: docs/operations.md#raftkvquorumlost
+          runbook: docs/operations/alerts.md#raftkvquorumlost
       - alert: RaftkvNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: A member has no leader.
           description: "{{ $labels.instance }} of {{ $labels.job }} has had no leader for a minute."
-          runbook: docs/operations.md#raftkvnoleader
+          runbook: docs/operations/alerts.md#raftkvnoleader
       - alert: RaftkvTwoLeaders
         expr: sum by (job) (etcd_server_is_leader) > 1
         for: 1m
@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: More than one member claims to be the leader.
           description: "{{ $value }} members of {{ $labels.job }} are leaders at once. Does the job have two clusters?"
-          runbook: docs/operations.md#raftkvtwoleaders
+          runbook: docs/operations/alerts.md#raftkvtwoleaders
       - alert: RaftkvLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total[15m])) >= 4
         for: 5m
@@ -84,7 +84,7 @@ groups:
           description: >-
             The leader of {{ $labels.job }} changed {{ $value | humanize }} times in 15 minutes. Likely causes are a slow disk, a
             slow or broken network, or too little CPU.
-          runbook: docs/operations.md#raftkvleaderchanges
+          runbook: docs/operations/alerts.md#raftkvleaderchanges
       - alert: RaftkvMemberBehind
         expr: >-
           max by (job) (etcd_server_proposals_committed_total)
@@ -96,7 +96,7 @@ groups:
           description: >-
             {{ $labels.instance }} of {{ $labels.job }} is {{ $value | humanize }} committed entries behind. The leader may
             no longer have all of them in memory, and then the member must fetch the whole store.
-          runbook: docs/operations.md#raftkvmemberbehind
+          runbook: docs/operations/alerts.md#raftkvmemberbehind
       - alert: RaftkvMemberCutOff
         expr: sum by (job, To) (rate(etcd_network_peer_sent_failures_total[5m])) > 0.01
         for: 10m
@@ -104,14 +104,14 @@ groups:
         annotations:
           summary: Other members cannot reach a member.
           description: "Messages of other members of {{ $labels.job }} to member {{ $labels.To }} are lost."
-          runbook: docs/operations.md#raftkvmembercutoff
+          runbook: docs/operations/alerts.md#raftkvmembercutoff
       - alert: RaftkvRestarts
         expr: changes(process_start_time_seconds{job=~".*(etcd|raftkv).*"}[15m]) > 2
         labels: {severity: critical}
         annotations:
           summary: A member restarts again and again.
           description: "{{ $labels.instance }} of {{ $labels.job }} started {{ $value }} times in 15 minutes. See its log for the reason."
-          runbook: docs/operations.md#raftkvrestarts
+          runbook: docs/operations/alerts.md#raftkvrestarts
 
   - name: raftkv.data
     rules:
@@ -123,14 +123,14 @@ groups:
           description: >-
             The data of member {{ $labels.server_id }} of {{ $labels.job }} differs from that of the majority. The member has
             stopped. Rebuild its store from another member with `raftkv rebuild`, then disarm the alarm.
-          runbook: docs/operations.md#raftkvcorrupt
+          runbook: docs/operations/alerts.md#raftkvcorrupt
       - alert: RaftkvStateDiffers
         expr: increase(raftkv_state_hash_differences_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: Two members have different data.
           description: "{{ $labels.instance }} of {{ $labels.job }} and another member do not have the same data."
-          runbook: docs/operations.md#raftkvstatediffers
+          runbook: docs/operations/alerts.md#raftkvstatediffers
       - alert: RaftkvStateUnchecked
         expr: >-
           increase(raftkv_state_hash_checks_total[15m]) == 0
@@ -140,7 +140,7 @@ groups:
         annotations:
           summary: A follower no longer compares its data with that of the leader.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not compared its data for half an hour."
-          runbook: docs/operations.md#raftkvstateunchecked
+          runbook: docs/operations/alerts.md#raftkvstateunchecked
       - alert: RaftkvNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: {severity: critical}
@@ -149,7 +149,7 @@ groups:
           description: >-
             Member {{ $labels.server_id }} of {{ $labels.job }} has reached its quota, or its disk is full. The alarm ends
             when there is space again.
-          runbook: docs/operations.md#raftkvnospace
+          runbook: docs/operations/alerts.md#raftkvnospace
       - alert: RaftkvDatabaseNearQuota
         expr: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota > 0.8
         for: 10m
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: The store has used 80 % of its quota.
           description: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          runbook: docs/operations.md#raftkvdatabasenearquota
+          runbook: docs/operations/alerts.md#raftkvdatabasenearquota
       - alert: RaftkvDatabaseNearQuota
         expr: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota > 0.95
         for: 5m
@@ -167,7 +167,7 @@ groups:
           description: >-
             The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota. At 100 % all writes are
             refused.
-          runbook: docs/operations.md#raftkvdatabasenearquota
+          runbook: docs/operations/alerts.md#raftkvdatabasenearquota
       - alert: RaftkvDatabaseGrows
         expr: >-
           predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes[4h], 4 * 3600) > (etcd_server_quota_backend_bytes > 0)
@@ -178,7 +178,7 @@ groups:
           description: >-
             If the store of {{ $labels.instance }} keeps growing as in the last four hours, it will have
             {{ $value | humanize1024 }}B in another four hours, which is more than its quota.
-          runbook: docs/operations.md#raftkvdatabasegrows
+          runbook: docs/operations/alerts.md#raftkvdatabasegrows
       - alert: RaftkvDatabaseFragmented
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes / etcd_mvcc_db_total_size_in_bytes < 0.5
@@ -190,7 +190,7 @@ groups:
           description: >-
             Only {{ $value | humanizePercentage }} of the store of {{ $labels.instance }} is in use. New data will use the free
             pages. Defragment only if the disk needs the space.
-          runbook: docs/operations.md#raftkvdatabasefragmented
+          runbook: docs/operations/alerts.md#raftkvdatabasefragmented
       - alert: RaftkvBackupMissing
         expr: >-
           sum by (job) (increase(raftkv_backups_total[26h])) == 0
@@ -200,7 +200,7 @@ groups:
         annotations:
           summary: There was no backup for a day.
           description: "No snapshot of {{ $labels.job }} was saved in the last 26 hours."
-          runbook: docs/operations.md#raftkvbackupmissing
+          runbook: docs/operations/alerts.md#raftkvbackupmissing
       - alert: RaftkvBackupBehind
         expr: >-
           raftkv_backup_behind_seconds > 600
@@ -210,7 +210,7 @@ groups:
         annotations:
           summary: A scheduled backup has stopped.
           description: "{{ $labels.instance }} has written nothing for ten minutes, or no longer answers."
-          runbook: docs/operations.md#raftkvbackupbehind
+          runbook: docs/operations/alerts.md#raftkvbackupbehind
       - alert: RaftkvBackupUnverified
         expr: >-
           raftkv_backup_verify_failed == 1
@@ -220,7 +220,7 @@ groups:
         annotations:
           summary: A scheduled backup is not known to restore.
           description: "The restore drill of {{ $labels.instance }} fails, or has not succeeded for two intervals."
-          runbook: docs/operations.md#raftkvbackupunverified
+          runbook: docs/operations/alerts.md#raftkvbackupunverified
 
   - name: raftkv.disk
     rules:
@@ -231,7 +231,7 @@ groups:
         annotations:
           summary: The disk of the log is slow.
           description: "One sync of the log in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}."
-          runbook: docs/operations.md#raftkvfsyncslow
+          runbook: docs/operations/alerts.md#raftkvfsyncslow
       - alert: RaftkvFsyncSlow
         expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > 1
         for: 10m
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: The disk of the log is so slow that the leader may be lost.
           description: "One sync of the log in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}."
-          runbook: docs/operations.md#raftkvfsyncslow
+          runbook: docs/operations/alerts.md#raftkvfsyncslow
       - alert: RaftkvCommitSlow
         expr: instance:etcd_disk_backend_commit_duration_seconds:p99_rate5m > 0.25
         for: 10m
@@ -249,7 +249,7 @@ groups:
           description: >-
             One commit in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}, and all requests wait
             for it. The machine may have too little memory for the store.
-          runbook: docs/operations.md#raftkvcommitslow
+          runbook: docs/operations/alerts.md#raftkvcommitslow
       - alert: RaftkvDiskFull
         expr: raftkv_disk_full == 1
         for: 1m
@@ -259,7 +259,7 @@ groups:
           description: >-
             {{ $labels.instance }} has no space for more data and lags behind the others. If they are no majority without it,
             the cluster accepts no writes.
-          runbook: docs/operations.md#raftkvdiskfull
+          runbook: docs/operations/alerts.md#raftkvdiskfull
       - alert: RaftkvCheckpointOld
         expr: raftkv_checkpoint_age_seconds > 60
         for: 5m
@@ -269,7 +269,7 @@ groups:
           description: >-
             The last checkpoint of {{ $labels.instance }} is {{ $value | humanizeDuration }} old. Nothing is lost,
             because the log has all writes. But the log grows, and a start after a crash takes longer.
-          runbook: docs/operations.md#raftkvcheckpointold
+          runbook: docs/operations/alerts.md#raftkvcheckpointold
 
   - name: raftkv.requests
     rules:
@@ -280,7 +280,7 @@ groups:
         annotations:
           summary: More than 1 % of requests fail.
           description: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of {{ $labels.grpc_method }}."
-          runbook: docs/operations.md#raftkvrequestsfail
+          runbook: docs/operations/alerts.md#raftkvrequestsfail
       - alert: RaftkvRequestsFail
         expr: instance_method:grpc_server_handled:failed_ratio_rate5m > 0.05
         for: 5m
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: More than 5 % of requests fail.
           description: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of {{ $labels.grpc_method }}."
-          runbook: docs/operations.md#raftkvrequestsfail
+          runbook: docs/operations/alerts.md#raftkvrequestsfail
       - alert: RaftkvRequestsSlow # needs --metrics=extensive
         expr: instance_method:grpc_server_handling_seconds:p99_rate5m > 0.15
         for: 10m
@@ -297,7 +297,7 @@ groups:
           summary: Requests are slow.
           description: >-
             One {{ $labels.grpc_method }} in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}.
-          runbook: docs/operations.md#raftkvrequestsslow
+          runbook: docs/operations/alerts.md#raftkvrequestsslow
       - alert: RaftkvSlowRequests
         expr: rate(raftkv_slow_requests_total[5m]) > 1
         for: 10m
@@ -305,7 +305,7 @@ groups:
         annotations:
           summary: Many requests take longer than --warning-unary-request-duration.
           description: "{{ $labels.instance }} has {{ $value | humanize }} slow requests a second. See its log for details."
-          runbook: docs/operations.md#raftkvslowrequests
+          runbook: docs/operations/alerts.md#raftkvslowrequests
       - alert: RaftkvProposalsFail
         expr: rate(etcd_server_proposals_failed_total[15m]) > 5
         for: 15m
@@ -313,14 +313,14 @@ groups:
         annotations:
           summary: Many writes fail.
           description: "{{ $value | humanize }} writes a second fail on {{ $labels.instance }}."
-          runbook: docs/operations.md#raftkvproposalsfail
+          runbook: docs/operations/alerts.md#raftkvproposalsfail
       - alert: RaftkvHandlerErrors
         expr: increase(raftkv_rpc_handler_errors_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: A request failed because of a bug in raftkv.
           description: "The traceback is in the log of {{ $labels.instance }}. Please report it."
-          runbook: docs/operations.md#raftkvhandlererrors
+          runbook: docs/operations/alerts.md#raftkvhandlererrors
       - alert: RaftkvWatchersBehind
         expr: raftkv_watch_lag_revisions > 10000
         for: 10m
@@ -330,7 +330,7 @@ groups:
           description: >-
             A watcher on {{ $labels.instance }} is {{ $value | humanize }} revisions behind. If a compaction deletes them
             first, the client must list everything again.
-          runbook: docs/operations.md#raftkvwatchersbehind
+          runbook: docs/operations/alerts.md#raftkvwatchersbehind
 
   - name: raftkv.network
     rules:
@@ -343,14 +343,14 @@ groups:
           description: >-
             One round trip in a hundred from {{ $labels.instance }} to member {{ $labels.To }} takes
             {{ $value | humanizeDuration }}.
-          runbook: docs/operations.md#raftkvpeerslow
+          runbook: docs/operations/alerts.md#raftkvpeerslow
       - alert: RaftkvConnectionsRefused
         expr: increase(raftkv_connections_refused_total[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: Connections are refused.
           description: "{{ $labels.instance }} has reached its limit of connections on its {{ $labels.port }} port."
-          runbook: docs/operations.md#raftkvconnectionsrefused
+          runbook: docs/operations/alerts.md#raftkvconnectionsrefused
       - alert: RaftkvAbuse
         expr: instance_port:raftkv_abuse:rate5m > 1
         for: 10m
@@ -360,7 +360,7 @@ groups:
           description: >-
             {{ $labels.instance }} closes or refuses {{ $value | humanize }} connections or requests a second on its
             {{ $labels.port }} port. See its log for the reason.
-          runbook: docs/operations.md#raftkvabuse
+          runbook: docs/operations/alerts.md#raftkvabuse
       - alert: RaftkvHandshakesFail
         expr: rate(raftkv_tls_handshakes_failed_total[5m]) > 0.1
         for: 10m
@@ -370,7 +370,7 @@ groups:
           description: >-
             {{ $value | humanize }} handshakes a second fail on the {{ $labels.port }} port of {{ $labels.instance }}: the
             other side has an expired or unknown certificate, or does not use TLS.
-          runbook: docs/operations.md#raftkvhandshakesfail
+          runbook: docs/operations/alerts.md#raftkvhandshakesfail
       - alert: RaftkvCertificateEnds
         expr: raftkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
@@ -379,14 +379,14 @@ groups:
           description: >-
             The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
             Replace the file; no restart is needed.
-          runbook: docs/operations.md#raftkvcertificateends
+          runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCertificateEnds
         expr: raftkv_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
         labels: {severity: critical}
         annotations:
           summary: A certificate expires within two days.
           description: "The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#raftkvcertificateends
+          runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCertificateUnusable
         expr: increase(raftkv_tls_reload_failures_total[1h]) > 0
         labels: {severity: critical}
@@ -395,7 +395,7 @@ groups:
           description: >-
             {{ $labels.instance }} keeps using the old {{ $labels.side }} certificate. See its log for what is wrong with the
             new one.
-          runbook: docs/operations.md#raftkvcertificateunusable
+          runbook: docs/operations/alerts.md#raftkvcertificateunusable
 
   - name: raftkv.process
     rules:
@@ -408,7 +408,7 @@ groups:
           description: >-
             {{ $labels.instance }} is delayed by up to {{ $value | humanizeDuration }}, which is a heartbeat or more. It has too
             little CPU, or requests are too large.
-          runbook: docs/operations.md#raftkvlooplag
+          runbook: docs/operations/alerts.md#raftkvlooplag
       - alert: RaftkvLoopLag
         expr: instance:raftkv_loop_lag_seconds:p99_rate5m > 0.5
         for: 5m
@@ -416,7 +416,7 @@ groups:
         annotations:
           summary: The event loop is so delayed that the leader may be lost.
           description: "{{ $labels.instance }} is delayed by up to {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#raftkvlooplag
+          runbook: docs/operations/alerts.md#raftkvlooplag
       - alert: RaftkvDescriptorsRunOut
         expr: os_fd_used / (os_fd_limit > 0) > 0.8
         for: 5m
@@ -424,4 +424,4 @@ groups:
         annotations:
           summary: Few file descriptors are left.
           description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit."
-          runbook: docs/operations.md#raftkvdescriptorsrunout
+          runbook: docs/operations/alerts.md#raftkvdescriptorsrunout

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
-from raftkv.api.leader_watch import HasLeader
+from raftkv.api.leader_watch import Member
 from raftkv.api.methods import MethodRow, OnLearner, Right, method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
@@ -28,13 +28,6 @@ _RIGHTS: Final[Mapping[Right, Callable[[AuthStore, Identity], None]]] = {
     Right.USER: AuthStore.check_authenticated,
     Right.ROOT: AuthStore.check_root,
 }
-
-
-class Member(HasLeader, Protocol):
-    """This member's place in the cluster."""
-
-    @property
-    def is_learner(self) -> bool: ...
 
 
 class Admission:

@@ -18,6 +18,13 @@ class HasLeader(Protocol):
         """0 while no leader is known."""
 
 
+class Member(HasLeader, Protocol):
+    """This member's role in the cluster."""
+
+    @property
+    def is_learner(self) -> bool: ...
+
+
 class LeaderWatch:
     """For one stream. `is_lost` is called at every tick."""
 

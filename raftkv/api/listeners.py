@@ -25,9 +25,9 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from raftkv.config import StartError
 from raftkv.config.lookup import look_up
 from raftkv.config.urls import is_wildcard
+from raftkv.errors import StartError
 from raftkv.observability.metrics import bounds
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.listener import BACKLOG, Listener, Scheduler

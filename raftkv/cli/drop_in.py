@@ -24,7 +24,7 @@ _UNSUPPORTED: Final[Mapping[str, Mapping[str, str]]] = {
         "completion": _COMPLETION,
     },
     "etcdutl": {
-        "migrate": "It rewrites etcd's own files. For raftkv's, see docs/upgrading.md",
+        "migrate": "It rewrites etcd's own files. For raftkv's, see docs/operations/upgrading.md",
         "completion": _COMPLETION,
     },
 }

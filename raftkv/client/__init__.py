@@ -6,8 +6,8 @@
 ...     print(client.get("greeting").text)
 hello
 
-`AsyncClient` is the same for asyncio: every method has the same name and is awaited. docs/client.md is the manual.
-Names that are not listed here, and modules whose name begins with an underscore, may change in any release.
+`AsyncClient` is the same for asyncio: every method has the same name and is awaited. docs/guide/client.md is the
+manual. Names that are not listed here, and modules whose name begins with an underscore, may change in any release.
 """
 
 from __future__ import annotations

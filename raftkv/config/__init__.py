@@ -2,7 +2,7 @@
 
     config = load(argv, environ)
 
-Owns names, defaults, checks, and the setup of logging. A `Config` is plain data and knows nothing of the server.
+Owns names, defaults and checks. A `Config` is plain data and knows nothing of the server.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -14,22 +14,18 @@ if TYPE_CHECKING:
     from raftkv.config.loader import load
     from raftkv.config.model import AuthToken, AutoCompaction, Config, Discovery, LogConfig, LogRotation, TlsFiles
     from raftkv.config.urls import Url
-    from raftkv.errors import ConfigError, StartError, UsageError
 
 __all__ = [
     "AuthToken",
     "AutoCompaction",
     "Capability",
     "Config",
-    "ConfigError",
     "Discovery",
     "LogConfig",
     "LogRotation",
     "Resolver",
-    "StartError",
     "TlsFiles",
     "Url",
-    "UsageError",
     "load",
     "parse_initial_cluster",
     "reach_same_place",
@@ -42,8 +38,7 @@ _MODULES = {
     "bootstrap": ("Resolver", "reach_same_place", "resolve", "same_places", "verify_bootstrap"),
     "capabilities": ("Capability",),
     "compound": ("parse_initial_cluster",),
-    "errors": ("ConfigError", "StartError", "UsageError"),
-    "loading": ("load",),
+    "loader": ("load",),
     "model": ("AuthToken", "AutoCompaction", "Config", "Discovery", "LogConfig", "LogRotation", "TlsFiles"),
     "urls": ("Url",),
 }

@@ -15,7 +15,7 @@ from raftkv.config.settings import MIB, Status
 from raftkv.config.tables import SETTINGS
 from raftkv.config.urls import Url, is_wildcard, join_urls, listen_problem
 from raftkv.errors import ConfigError
-from raftkv.rpc.tls.names import OPENSSL_NAMES, openssl_list, unknown_suites
+from raftkv.system.cipher_suites import OPENSSL_NAMES, openssl_list, unknown_suites
 
 MAX_ELECTION_MS: Final = 50_000
 LARGE_REQUEST_BYTES: Final = 10 * MIB

@@ -1,4 +1,4 @@
-"""Writes docs/configuration.md from the table of settings. `make docs` runs it."""
+"""Writes docs/reference/configuration.md from the table of settings. `make docs` runs it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _INTRODUCTION: Final = """\
 - **A file replaces everything else.** With a configuration file, all other flags and variables are ignored, and the log
   lists them.
 - **`RAFTKV_DEFAULTS` replaces built-in defaults.** It holds flags, separated by spaces, that yield to all three ways.
-  [The image](deploy.md#the-images) uses it.
+  [The image](../operations/containers.md#the-images) uses it.
 - **Nothing is ignored silently.** An unknown flag or an unknown key in the file is an error, which suggests the most
   similar name. Unknown `ETCD_*` variables are logged, and so are settings without effect in raftkv, with the reason.
 - **All problems are reported at once**, those in a file with their line.

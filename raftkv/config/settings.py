@@ -1,7 +1,7 @@
 """A setting: one row of the table of all settings, which is in `tables`.
 
-Flags, ETCD_* variables, YAML keys, the help and docs/configuration.md all come from this table. Names, defaults and
-aliases are those of etcd. `inputs` and `yamlfile` read the values; `checks` compares them.
+Flags, ETCD_* variables, YAML keys, the help and docs/reference/configuration.md all come from this table. Names,
+defaults and aliases are those of etcd. `inputs` and `yamlfile` read the values; `checks` compares them.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 ...     client.put("greeting", "hello")
 
 `Server` is one member, `Cluster` are several with links that can be cut. Each member is a process, `raftkv serve`, in a
-temporary directory. With pytest there are fixtures: see `pytest_plugin`. docs/testing.md is the manual.
+temporary directory. With pytest there are fixtures: see `pytest_plugin`. docs/guide/testing.md is the manual.
 
 Names that are not listed here, and modules whose name begins with an underscore, may change in any release.
 """

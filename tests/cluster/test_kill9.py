@@ -48,7 +48,7 @@ def test_kill9_under_load_loses_no_acknowledged_put(raftkv_server: Server) -> No
 
 
 def test_kill9_loses_no_put_of_a_client_that_is_alone(raftkv_server: Server) -> None:
-    """It is acknowledged before the store has it, and its log is synced in another way (docs/design.md)."""
+    """It is acknowledged before the store has it, and its log is synced in another way (docs/internals/design.md)."""
     if raftkv_server.program.kind == "etcd":
         pytest.skip("etcd 3.5.1 does lose acknowledged puts here (fixed in 3.5.3, etcd pull request 13908)")
     rng = _random()

@@ -33,7 +33,7 @@ CLIENTS = 20
 LIST_BYTES = 20_000_000
 VALUE = bytes(10_000)
 BESIDE_BYTES = 64 * MIB
-"""What a member may take beside the budget: see docs/limits.md, and what the allocator keeps."""
+"""What a member may take beside the budget: see docs/reference/limits.md, and what the allocator keeps."""
 
 
 @pytest.fixture

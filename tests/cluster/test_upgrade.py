@@ -53,7 +53,7 @@ def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
 
 
 def test_a_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_program: Program) -> None:
-    """Followers first, as docs/upgrading.md says. Between them one member of each release is killed."""
+    """Followers first, as docs/operations/upgrading.md says. Between them one member of each release is killed."""
     cluster, history = new_cluster(3, program=old_program).start(), History()
     first, second = cluster.followers()
     last = cluster.leader()
@@ -161,7 +161,7 @@ def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: Ne
 
 
 def test_an_upgraded_member_goes_back_without_loss(new_cluster: NewCluster, old_program: Program) -> None:
-    """The way that docs/upgrading.md describes, while a member of the first release still runs."""
+    """The way that docs/operations/upgrading.md describes, while a member of the first release still runs."""
     cluster = new_cluster(3, program=old_program).start()
     member = cluster.followers()[0]
     _upgrade(cluster, member)

@@ -59,7 +59,7 @@ def _parser() -> argparse.ArgumentParser:
         "--write",
         type=Path,
         metavar="PAGE",
-        help="write the result into this page (docs/reliability.md). If the hunt is interrupted, "
+        help="write the result into this page (docs/internals/reliability.md). If the hunt is interrupted, "
         "the same command continues it, also on another machine, as long as the sources are the same",
     )
     return parser

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.api.errors import status_of
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
-from raftkv.config import StartError, load
+from raftkv.config import load
+from raftkv.errors import StartError
 from raftkv.rpc.service import build_routes
 from raftkv.server import Node, boot, find_founding
 from tests.sim.disk import Disk

@@ -1,4 +1,5 @@
-"""What an operator does after a disaster, as docs/operations.md says it: then the cluster has the same data and serves.
+"""What an operator does after a disaster, as docs/operations/recovery.md says it: then the cluster has the same data
+and serves.
 
 It begins when all members have the same data. The power may fail while a tool works.
 """

@@ -1,4 +1,4 @@
-"""docs/compatibility.md, and the evidence behind it, written from what the tests said.
+"""docs/reference/compatibility.md, and the evidence behind it, written from what the tests said.
 
 `python -m tests.support.compatibility_page page RESULTS...` prints the page: differences and clients.
 `... evidence RESULTS...` prints what the tests say about each rule. RESULTS are files of --compatibility-report; of a

@@ -1,4 +1,4 @@
-"""Finds in audit logs which calls have changed a key (docs/security.md, "Audit log").
+"""Finds in audit logs which calls have changed a key (docs/operations/security.md, "Audit log").
 
 A member has its own log searched by a process of its own, because that may take seconds.
 """

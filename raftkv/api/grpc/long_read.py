@@ -1,4 +1,4 @@
-"""Reads with a large response: done in steps, within the budget of bytes in flight (docs/limits.md).
+"""Reads with a large response: done in steps, within the budget of bytes in flight (docs/reference/limits.md).
 
 Owns what happens to a Range, or to a Txn of ranges, after its first step: the share of the budget, the snapshot, the
 other steps, and the response in pieces. Knows nothing of requests: it is given a function that begins the scan again.

@@ -38,11 +38,13 @@ _TOO_SLOW: Final = "Try `raftkv endpoint health --cluster`, or wait longer: --co
 _FOR_MEMBERS: Final = "That is the address for other members. Clients have another one, usually with port 2379"
 _CLIENT_CERTIFICATE: Final = "It asks for a client certificate: add --cert and --key"
 _SERVER_EXPIRED: Final = (
-    "No data is lost: replace the certificate of that member (docs/security.md, 'When certificates have expired'). If "
-    "it is still valid, correct the clock of this machine"
+    "No data is lost: replace the certificate of that member (docs/operations/security.md, "
+    "'When certificates have expired'). If it is still valid, correct the clock of this machine"
 )
 _OWN_EXPIRED: Final = "The certificate that you show has expired. Give a new one with --cert and --key"
-_DOWNGRADE: Final = "etcd goes back by one minor version, raftkv in another way: docs/upgrading.md, 'Going back'"
+_DOWNGRADE: Final = (
+    "etcd goes back by one minor version, raftkv in another way: docs/operations/upgrading.md, 'Going back'"
+)
 _LOG_IN: Final = "Authentication is on: add --user NAME"
 
 _REMEDIES: Final = (

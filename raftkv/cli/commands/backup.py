@@ -45,7 +45,7 @@ Keeps a backup that is never more than seconds old, and restores any moment of i
   raftkv backup restore /backup/raftkv --to='2026-12-21 14:00' --data-dir=restored
 
 TARGET is a directory, or s3://BUCKET/PREFIX. For S3 set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and
-for another server than Amazon's AWS_ENDPOINT_URL. docs/s3.md has roles and the other settings.
+for another server than Amazon's AWS_ENDPOINT_URL. docs/operations/s3.md has roles and the other settings.
 """
 _RUN = """\
 Reads the log of a member and writes it to TARGET every second, until it is stopped. Begins with a copy of the store,

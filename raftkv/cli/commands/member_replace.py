@@ -1,7 +1,7 @@
 """`raftkv member replace`: from a lost machine to a complete cluster.
 
-The steps are those of docs/operations.md, "Replacing a lost member". Each looks first at what is already done, so the
-same command goes on after an interruption.
+The steps are those of docs/operations/members.md, "Replacing a lost member". Each looks first at what is already done,
+so the same command goes on after an interruption.
 """
 
 from __future__ import annotations

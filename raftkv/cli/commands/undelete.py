@@ -55,7 +55,7 @@ def undelete(session: Session) -> None:
                 _put_back(client, part, tally)
     except Compacted:
         moment = f"revision {revision}" if revision else "the revision of that time"
-        hint = "Take the keys from a backup: docs/backup.md, 'Bring back deleted keys'"
+        hint = "Take the keys from a backup: docs/operations/backup.md, 'Bring back deleted keys'"
         done = f" Keys put back before: {tally.back:,}." if tally.back and not given["dry-run"] else ""
         raise VerbError(f"{moment} is compacted, so its keys are gone.{done}", hint, EXIT_FAILED) from None
     except OutcomeUnknown as failure:

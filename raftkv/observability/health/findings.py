@@ -37,8 +37,8 @@ QUOTA_SHARE: Final = 0.8
 CERTIFICATE_DAYS: Final = 14
 SLOW_SYNC_S: Final = 0.5
 SLOW_TRIP_S: Final = 0.15
-MANUAL: Final = "docs/operations.md"
-EXPIRED: Final = "docs/security.md, 'When certificates have expired'"
+MANUAL: Final = "docs/operations"
+EXPIRED: Final = "docs/operations/security.md, 'When certificates have expired'"
 
 
 class Level(IntEnum):
@@ -108,7 +108,7 @@ def _no_majority(view: View, commands: Commands) -> Iterator[Finding]:
         which = f"{names} again, with its"
         if missing > 1:
             which = f"at least {missing} of {', '.join(each.name for each in lost)} again, with their"
-        remedy = f"Start {which} data. Only if that is impossible: {MANUAL}, 'When the majority is gone'."
+        remedy = f"Start {which} data. Only if that is impossible: {MANUAL}/recovery.md, 'When the majority is gone'."
         yield Finding(Level.DOWN, text, remedy, _start(stopped, commands), names, is_there=True)
     elif not view.leader_id:
         first = next((each for each in up if each.answer is not None), up[0])
@@ -155,7 +155,7 @@ def _alarms(view: View, commands: Commands) -> Iterator[Finding]:
             yield Finding(Level.DOWN, text, "Clear the alarm.", commands.client("alarm", "disarm"), name)
         else:
             text = "The data of the members differs, and it is not known whose is right."
-            remedy = f"Compare their hashes, then see {MANUAL}, 'RaftkvStateDiffers'."
+            remedy = f"Compare their hashes, then see {MANUAL}/alerts.md, 'RaftkvStateDiffers'."
             yield Finding(Level.DOWN, text, remedy, commands.client("endpoint", "hashkv", "--cluster"))
 
 
@@ -165,17 +165,21 @@ def _corrupt(view: View, seen: Seen, commands: Commands) -> Finding:
     stop = f"Stop {name}{_aside(commands.control('stop', name))}"
     disarm = f"clear the alarm: `{commands.client('alarm', 'disarm')}`"
     if len(view.members) == 1:
-        remedy = f"No other member has the data. {stop}, and restore a backup. See docs/backup.md, 'Restore'."
+        remedy = (
+            f"No other member has the data. {stop}, and restore a backup. See docs/operations/backup.md, 'Restore'."
+        )
         return Finding(Level.DOWN, f"{name} has the alarm CORRUPT.", remedy, "", name)
     if is_etcd(view):
         remedy = (
-            f"{stop}, and replace it by a member with an empty data directory. Then {disarm}. See {MANUAL}, "
+            f"{stop}, and replace it by a member with an empty data directory. Then {disarm}. "
+            f"See {MANUAL}/members.md, "
             "'Replacing a lost member'."
         )
         return Finding(Level.DOWN, text, remedy, _replace(seen, commands), name)
     remedy = (
         f"{stop}, and rebuild its store from a snapshot of another member. Then start it"
-        f"{_aside(commands.control('start', name))}, and {disarm}. See {MANUAL}, 'Rebuilding the store of a member'."
+        f"{_aside(commands.control('start', name))}, and {disarm}. "
+        f"See {MANUAL}/recovery.md, 'Rebuilding the store of a member'."
     )
     sources = (url for each in view.voters if each is not seen and each.answer for url in each.member.peerURLs)
     return Finding(Level.DOWN, text, remedy, commands.rebuild(name, next(sources, "PEER-URL")), name, is_there=True)
@@ -206,7 +210,7 @@ def _no_space(view: View, raiser: Seen | None, name: str, commands: Commands) ->
     if disks:
         name = name if name in disks else disks[0]
         text = f"The store of {name} has no space left, {effect}"
-        remedy = f"Free disk space on {', '.join(disks)}: {MANUAL}, 'A full disk'."
+        remedy = f"Free disk space on {', '.join(disks)}: {MANUAL}/maintenance.md, 'A full disk'."
         return Finding(Level.DOWN, text, remedy, commands.disk_usage(name), name, is_there=True)
     if raiser is not None and raiser.answer is None:
         text = f"{name} has raised the alarm NOSPACE and does not respond, {effect}"
@@ -236,7 +240,7 @@ def _of_member(view: View, seen: Seen, now_s: float, commands: Commands) -> Iter
         yield Finding(
             attention,
             f"The member {name} at {peer} was added, but has never started.",
-            f"Start it as `raftkv member add` said, or take it out: {MANUAL}, 'Changing the members'.",
+            f"Start it as `raftkv member add` said, or take it out: {MANUAL}/members.md, 'Changing the members'.",
             "",
             name,
         )
@@ -305,7 +309,7 @@ def _of_member(view: View, seen: Seen, now_s: float, commands: Commands) -> Iter
         yield Finding(
             attention,
             f"A certificate of {name} {verb} on {datetime.fromtimestamp(end_s, UTC):%Y-%m-%d}.",
-            "Replace its file. No restart is needed: docs/security.md, 'Renewing certificates'.",
+            "Replace its file. No restart is needed: docs/operations/security.md, 'Renewing certificates'.",
             "",
             name,
         )
@@ -386,7 +390,7 @@ def _strangers(view: View) -> Iterator[Finding]:
             Level.ATTENTION,
             f"{answer.endpoint} belongs to another cluster: its id is {other:x}, not {view.cluster_id:x}.",
             "If it should belong to this one, it was started with an empty directory or another --initial-cluster. "
-            f"Stop it, then see {MANUAL}, 'Replacing a lost member'.",
+            f"Stop it, then see {MANUAL}/members.md, 'Replacing a lost member'.",
         )
 
 
@@ -409,7 +413,7 @@ def _versions(view: View) -> Iterator[Finding]:
             yield Finding(
                 Level.ATTENTION,
                 f"{name} runs {version}, and other members {newest}.",
-                "Finish the upgrade: install the new release there and restart it. See docs/upgrading.md.",
+                "Finish the upgrade: install the new release there and restart it. See docs/operations/upgrading.md.",
                 "",
                 name,
             )

@@ -1,4 +1,4 @@
-"""Writes docs/metrics.md from the tables of metrics. `make docs` runs it, and a test compares the result."""
+"""Writes docs/reference/metrics.md from the tables of metrics. `make docs` runs it, and a test compares the result."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A metric family: one row in the tables of all metrics.
 
-The text format, the buckets of histograms and docs/metrics.md all come from these tables.
+The text format, the buckets of histograms and docs/reference/metrics.md all come from these tables.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Family(NamedTuple):
     bounds: tuple[float, ...] = ()
     """Upper bounds of the buckets of a histogram, without +Inf."""
     differs: str = ""
-    """How the figure differs from that of etcd, for docs/metrics.md; empty if it does not."""
+    """How the figure differs from that of etcd, for docs/reference/metrics.md; empty if it does not."""
 
 
 class Absent(NamedTuple):

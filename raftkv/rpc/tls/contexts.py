@@ -23,7 +23,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, ObjectIdentifier
 
-from raftkv.rpc.tls.names import ALPN_HTTP2, openssl_list
+from raftkv.rpc.tls.names import ALPN_HTTP2
+from raftkv.system.cipher_suites import openssl_list
 
 _log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import ConfState, HardState, Snapshot
 from raftkv.raft.codec import encode_conf_state

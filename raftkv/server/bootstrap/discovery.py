@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import ConfigError, StartError, Url, parse_initial_cluster, verify_bootstrap
+from raftkv.config import Url, parse_initial_cluster, verify_bootstrap
+from raftkv.errors import ConfigError, StartError
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
 from raftkv.rpc.codes import Code, RpcError

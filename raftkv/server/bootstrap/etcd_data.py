@@ -9,7 +9,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.state.etcdfiles.recognition import DATABASE, LOG, has_log, is_converted, is_etcd_directory, is_etcd_log
 from raftkv.system.paths import exists
 

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import StartError, Url, resolve, same_places
+from raftkv.config import Url, resolve, same_places
+from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.discovery import discovered

@@ -11,7 +11,7 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import ask_members

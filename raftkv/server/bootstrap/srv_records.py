@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError, Url, reach_same_place, resolve
+from raftkv.config import Url, reach_same_place, resolve
+from raftkv.errors import StartError
 
 if TYPE_CHECKING:
     from raftkv.config import Config, Resolver

@@ -1,4 +1,4 @@
-"""Decides when queued requests become log entries (docs/design.md).
+"""Decides when queued requests become log entries (docs/internals/design.md).
 
 A batch costs every member a message, a WAL record and an fsync, so larger batches are cheaper. There is no timer: the
 leader's requests gather while its last batch is in flight, that is, until that batch is applied.

@@ -1,4 +1,4 @@
-"""Limits how many bytes of large replies are in memory at a time (docs/limits.md).
+"""Limits how many bytes of large replies are in memory at a time (docs/reference/limits.md).
 
 Each large reply takes a share of the budget before it is read, and releases it when its last byte is with the kernel
 or the client is gone. Its size is an estimate while it is read: the share grows with it and is corrected at the

@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key, l
 from jwt import InvalidTokenError, PyJWS
 from jwt.algorithms import HMACAlgorithm
 
-from raftkv.config import StartError
 from raftkv.config.durations import parse_duration
 from raftkv.config.model import AuthToken
+from raftkv.errors import StartError
 from raftkv.server.errors import NodeError
 from raftkv.state.auth import Identity, InvalidAuthToken
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -5,7 +5,8 @@ or removal. So after any crash the segment names on disk have no gap, and every 
 header. All other files end in `.tmp` and can be deleted after a crash.
 
 The next segment is reserved and filled with zeros in advance, and old segments are used again. When such blocks are
-written, the file system need not update its metadata, so a sync of 20 kB is 1.5 to 2 times as fast (docs/design.md).
+written, the file system need not update its metadata, so a sync of 20 kB is 1.5 to 2 times as fast
+(docs/internals/design.md).
 """
 
 from __future__ import annotations

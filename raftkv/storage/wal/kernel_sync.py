@@ -2,7 +2,7 @@
 
 A Python thread that syncs needs the interpreter lock twice per flush: to start, and to report the end. Under load, each
 time it must wait until the event loop releases the lock. Linux (since 4.18) can do without: io_submit takes an FDSYNC
-request, a kernel thread works on it, and an eventfd becomes readable at the end (docs/design.md).
+request, a kernel thread works on it, and an eventfd becomes readable at the end (docs/internals/design.md).
 
 The system calls are made through ctypes, because the standard library does not have them. They may be unavailable: on
 another operating system or processor, or because a sandbox forbids them. Then `open` returns None, and the caller syncs

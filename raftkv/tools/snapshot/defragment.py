@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftkv.config import StartError, load
+from raftkv.config import load
+from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
 from raftkv.storage.backend import Backend

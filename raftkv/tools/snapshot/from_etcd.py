@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.auth import AuthStore
 from raftkv.state.etcdfiles.bbolt.reader import is_bbolt

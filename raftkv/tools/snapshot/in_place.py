@@ -23,7 +23,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import GENESIS, Ids
 from raftkv.server.bootstrap.etcd_data import STAGING, is_conversion_committed
 from raftkv.server.bootstrap.initial_cluster import Founding
@@ -133,7 +133,7 @@ def _several_members(config: Config, member_id: int, members: tuple[Member, ...]
         "3. Start raftkv here instead of etcd. "
         "4. For each other member in turn: move `member` out of its data directory; etcdctl member add NAME --learner "
         "--peer-urls=URL; start raftkv there with the --initial-cluster that this prints and "
-        '--initial-cluster-state=existing; etcdctl member promote ID. See "In place" in docs/migration.md',
+        '--initial-cluster-state=existing; etcdctl member promote ID. See "In place" in docs/guide/migration.md',
     )
 
 

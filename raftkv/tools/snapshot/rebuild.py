@@ -20,7 +20,7 @@ from collections.abc import Callable
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.raft import NOBODY, HardState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids

@@ -22,8 +22,8 @@ import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError
 from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.errors import StartError
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.data_dir import GENESIS, DirectoryLock, Ids, write_founding
 from raftkv.server.bootstrap.initial_cluster import found_cluster

@@ -12,7 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import StartError, load
+from raftkv.config import load
+from raftkv.errors import StartError
 from raftkv.raft import EntryType
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import refuse_etcd_data

@@ -12,11 +12,11 @@ import pytest
 
 from raftkv.cli.commands import serve
 from raftkv.cli.main import COMMANDS, run
-from raftkv.config import Config, StartError
+from raftkv.config import Config
 from raftkv.config.capabilities import UNSUPPORTED
 from raftkv.config.settings import Group
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
-from raftkv.errors import UsageError
+from raftkv.errors import StartError, UsageError
 from raftkv.system.compiled import IS_COMPILED
 
 Capture = pytest.CaptureFixture[str]

@@ -1,4 +1,4 @@
-"""The examples of docs/cli.md, run word for word on a new member."""
+"""The examples of docs/guide/cli.md, run word for word on a new member."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from tests.support.forked_cli import raftkv_script
 from tests.support.processes import RAFTKV, Server, clean_environment
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "cli.md"
+PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"
 
 
 class Example(NamedTuple):

@@ -1,4 +1,4 @@
-"""What the scripts of common installers ask of etcd's programs: docs/drop-in.md has the list."""
+"""What the scripts of common installers ask of etcd's programs: docs/guide/drop-in.md has the list."""
 
 import json
 import re

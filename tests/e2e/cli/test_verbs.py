@@ -166,7 +166,7 @@ def test_expired_certificates() -> None:
 def test_a_downgrade(run: Run) -> None:
     refused = run("downgrade", "enable", "3.6.0")
     assert refused.returncode == 1
-    assert b"docs/upgrading.md, 'Going back'" in refused.stderr
+    assert b"docs/operations/upgrading.md, 'Going back'" in refused.stderr
 
 
 def test_another_leader_while_a_member_is_down(cli: ForkedCli, run: Run, member: Server) -> None:

@@ -1,4 +1,4 @@
-"""The examples of docs/client.md do what the page says."""
+"""The examples of docs/guide/client.md do what the page says."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.client import Client
 
-PAGE = Path(__file__).parents[3] / "docs" / "client.md"
+PAGE = Path(__file__).parents[3] / "docs" / "guide" / "client.md"
 
 
 def examples() -> list[str]:

@@ -48,8 +48,12 @@ def test_the_lock_is_what_pyproject_asks_for(lock: str, table: str, key: str) ->
     assert wanted
     for each in wanted:
         version = pinned.get(canonicalize_name(each.name))
-        assert version is not None, f"{each} is not in deploy/{lock}: make it anew (docs/deploy.md, The pins)"
-        assert version in each.specifier, f"deploy/{lock} has {each.name} {version}: make it anew (docs/deploy.md)"
+        assert version is not None, (
+            f"{each} is not in deploy/{lock}: make it anew (docs/operations/containers.md, The pins)"
+        )
+        assert version in each.specifier, (
+            f"deploy/{lock} has {each.name} {version}: make it anew (docs/operations/containers.md)"
+        )
 
 
 def test_the_image_can_back_up_to_s3_and_encrypt() -> None:

@@ -1,4 +1,4 @@
-"""docs/operations.md explains every alert, and what to do about it."""
+"""docs/operations/alerts.md explains every alert, and what to do about it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import yaml
 
 ROOT = Path(__file__).parents[3]
 RULES = ROOT / "deploy" / "prometheus" / "raftkv.rules.yaml"
-PAGE = ROOT / "docs" / "operations.md"
+PAGE = ROOT / "docs" / "operations" / "alerts.md"
 PARTS = ("- **Means** ", "- **Look** ", "- **Do** ")
 
 
@@ -42,4 +42,4 @@ def test_every_alert_has_its_section_and_no_other() -> None:
 def test_a_section_says_what_it_means_and_what_to_do(alert: str) -> None:
     lines = sections()[alert].splitlines()
     assert [part for line in lines for part in PARTS if line.startswith(part)] == list(PARTS)
-    assert alerts()[alert] == f"docs/operations.md#{anchor(alert)}"
+    assert alerts()[alert] == f"docs/operations/alerts.md#{anchor(alert)}"

@@ -59,7 +59,7 @@ def test_an_alert_says_what_is_wrong_and_where_to_read_on(alert: dict[str, Any])
     assert told["summary"].endswith(".")
     assert "{{" not in told["summary"]
     assert "{{ $labels." in told["description"], "who it is about"
-    assert told["runbook"] == f"docs/operations.md#{alert['alert'].lower()}"
+    assert told["runbook"] == f"docs/operations/alerts.md#{alert['alert'].lower()}"
 
 
 def test_rules_ask_only_for_what_there_is() -> None:

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, StartError
+from raftkv.config import Config
+from raftkv.errors import StartError
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
 from raftkv.server import boot
 from raftkv.state.etcdfiles.directory import EtcdDirectory

@@ -1,4 +1,4 @@
-"""The procedures of "In place" in docs/migration.md, with the real etcd."""
+"""The procedures of "In place" in docs/guide/migration.md, with the real etcd."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_the_way_there_and_back(etcd: Program, member: Member) -> None:
     restart(member, CONVERTING)
     assert client.value(b"key") == b"of raftkv"
     member.terminate()
-    manual = (Path(__file__).parents[3] / "docs" / "migration.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "guide" / "migration.md").read_text()
     for command in re.findall(r"^# (mv \w+ \w+\.raftkv .*)$", manual, re.MULTILINE):
         subprocess.run(["sh", "-c", command], cwd=member.data_dir / "member", check=True)
     restart(member, etcd)

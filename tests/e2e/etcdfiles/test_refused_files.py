@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader

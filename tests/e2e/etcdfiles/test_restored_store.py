@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, StartError
+from raftkv.config import Config
+from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.mvcc import CompactedError
 from raftkv.tools.snapshot import restore as restore_module

@@ -1,4 +1,4 @@
-"""The drop-in image as kubeadm's own etcd: docs/kubernetes.md."""
+"""The drop-in image as kubeadm's own etcd: docs/guide/kubernetes.md."""
 
 import json
 
@@ -6,7 +6,7 @@ import yaml
 
 from tests.e2e.kubeadm.cluster import DROP_IN, ETCD, NEXT_DROP_IN, documented, image_settings, passed
 
-_PAGE = "docs/kubernetes.md"
+_PAGE = "docs/guide/kubernetes.md"
 _MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
 _PKI = "/etc/kubernetes/pki/etcd"
 _TLS = f"--cacert={_PKI}/ca.crt --cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"

@@ -1,4 +1,4 @@
-"""The first examples of docs/migration.md, run word for word with other addresses."""
+"""The first examples of docs/guide/migration.md, run word for word with other addresses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.forked_cli import raftkv_script
 from tests.support.processes import clean_environment
 from tests.support.terminal import on_terminal
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "migration.md"
+PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "migration.md"
 
 
 def _comparable(text: str) -> str:

@@ -1,4 +1,4 @@
-"""The examples of docs/testing.md do what they say."""
+"""The examples of docs/guide/testing.md do what they say."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
+PAGE = Path(__file__).parents[3] / "docs" / "guide" / "testing.md"
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
 SCRIPTS = [each for each in EXAMPLES if "raftkv.testing" in each]
 TESTS, CONFTEST = (each for each in EXAMPLES if each not in SCRIPTS)

@@ -38,4 +38,4 @@ def test_a_page_without_marks_is_refused_before_the_run(tmp_path: Path) -> None:
 
 
 def test_the_docs_have_the_marks() -> None:
-    record.check(REPOSITORY / "docs" / "reliability.md", 3)
+    record.check(REPOSITORY / "docs" / "internals" / "reliability.md", 3)

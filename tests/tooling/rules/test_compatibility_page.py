@@ -22,7 +22,7 @@ from tests.support.compatibility_page import (
 from tests.support.rule_list import STATUSES, Rule, RuleList, Section
 
 RULES = rule_list.load()
-PAGE = Path(__file__).parents[3] / "docs" / "compatibility.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "compatibility.md"
 _ROW = re.compile(r"^\| (?P<id>[A-Z0-9]+-T?\d+) \| (?P<says>.*?) \| (?P<by>.*?) \| (?P<result>.*) \|$", re.MULTILINE)
 _LINK = re.compile(r"\]\((?P<target>[^)#]+)")
 

@@ -200,7 +200,7 @@ def test_a_client_may_renew_all_its_leases_at_once(scene: Scene) -> None:
 
 
 def test_a_client_that_does_not_read_waits_for_its_next_answers(scene: Scene) -> None:
-    """Otherwise they would take more and more memory, for as long as it renews (docs/limits.md)."""
+    """Otherwise they would take more and more memory, for as long as it renews (docs/reference/limits.md)."""
     scene.call.room = 2
     scene.leader.prompt = True
     scene.ask(1, 2, 3, 4)

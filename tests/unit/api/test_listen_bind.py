@@ -12,7 +12,8 @@ import uvloop
 
 from raftkv.api import listeners
 from raftkv.api.listeners import BoundUrl, Purpose, Serving
-from raftkv.config import StartError, load
+from raftkv.config import load
+from raftkv.errors import StartError
 from raftkv.server.security.tls import MemberTls
 from raftkv.testing._ports import free_port
 

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import AutoCompaction, Capability, Config, ConfigError, StartError, UsageError, load
+from raftkv.config import AutoCompaction, Capability, Config, load
 from raftkv.config.capabilities import UNSUPPORTED
 from raftkv.config.settings import Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.errors import ConfigError, StartError, UsageError
 
 TLS = ["--cert-file=c", "--key-file=k"]
 HTTPS = ["--listen-client-urls=https://127.0.0.1:2379", "--advertise-client-urls=https://127.0.0.1:2379"]
@@ -454,7 +455,7 @@ def test_kubeadms_static_pod() -> None:
 def test_the_manuals_settings_for_kubernetes() -> None:
     """Quiet watches are told of new revisions as often as by kubeadm's etcd (F-80). And members compact too: on a full
     store the API servers cannot, because they write a key first (K8-18)."""
-    page = (Path(__file__).parents[3] / "docs/kubernetes.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guide/kubernetes.md").read_text()
     config = load([], dict(re.findall(r"^(ETCD_\w+)=(.*)$", page, re.MULTILINE)))
     assert config.watch_progress_notify_interval_s == 5.0
     assert config.auto_compaction == AutoCompaction(period_s=900.0)

@@ -6,10 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.config import ConfigError, UsageError, load
+from raftkv.config import load
 from raftkv.config.flags import read_flags
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.settings import env_name
+from raftkv.errors import ConfigError, UsageError
 
 
 def test_value_behind_a_space() -> None:

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, ConfigError, load
+from raftkv.config import Config, load
+from raftkv.errors import ConfigError
 
 SAMPLE = """
 name: 'default'

@@ -6,10 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.config import AuthToken, AutoCompaction, ConfigError, LogRotation, load
+from raftkv.config import AuthToken, AutoCompaction, LogRotation, load
 from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.kinds import parse_bool, parse_int, parse_list
 from raftkv.config.urls import Url, parse_urls
+from raftkv.errors import ConfigError
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,9 @@ import yaml
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftkv.config import Config, ConfigError, load
+from raftkv.config import Config, load
 from raftkv.config.yamlfile import MAX_FILE_BYTES, PLACES, read_yaml
+from raftkv.errors import ConfigError
 
 
 @pytest.fixture

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import LogConfig, LogRotation, StartError
+from raftkv.config import LogConfig, LogRotation
+from raftkv.errors import StartError
 from raftkv.observability.logging.files import LogFile, RotatingFile
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour
 

@@ -1,4 +1,4 @@
-"""The tables match the metrics of etcd and docs/metrics.md."""
+"""The tables match the metrics of etcd and docs/reference/metrics.md."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from raftkv.observability.metrics.etcd_families import ABSENT, ETCD_FAMILIES, GR
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 from tests.e2e.metrics.scrape_support import listed
 
-DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
+DOCS = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
 FROM_CLIENT_LIBRARY = {
     "process_cpu_seconds_total",
     "process_open_fds",

@@ -1,4 +1,4 @@
-"""The order in which committed entries are applied and their clients answered (docs/design.md)."""
+"""The order in which committed entries are applied and their clients answered (docs/internals/design.md)."""
 
 from __future__ import annotations
 

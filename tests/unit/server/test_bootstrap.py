@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import Config, StartError, load
+from raftkv.config import Config, load
+from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import StartError, load
+from raftkv.config import load
+from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Config, StartError, load
+from raftkv.config import Config, load
+from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change
 from raftkv.server.bootstrap.data_dir import GENESIS, Booted, boot

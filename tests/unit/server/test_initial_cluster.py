@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import Config, StartError, load
+from raftkv.config import Config, load
+from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener

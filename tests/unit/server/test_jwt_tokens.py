@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from raftkv.config import StartError
 from raftkv.config.compound import parse_auth_token
+from raftkv.errors import StartError
 from raftkv.server.security import jwt_tokens as module
 from raftkv.server.security.jwt_tokens import JwtTokens, VerifyOnly, load_jwt
 from raftkv.state.auth import Identity, InvalidAuthToken

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from raftkv.config import Config, StartError, load
+from raftkv.config import Config, load
+from raftkv.errors import StartError
 from raftkv.server.security.self_signed import keep_self_signed, make_self_signed
 from raftkv.server.security.tls import MemberTls, load_tls
 from tests.support.certificates import Authority, Pair

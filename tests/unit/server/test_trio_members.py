@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal

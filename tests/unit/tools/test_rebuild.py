@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import pytest
 
-from raftkv.config import Config, StartError, load
+from raftkv.config import Config, load
+from raftkv.errors import StartError
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import encode_conf_state

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import ConfigError, StartError
+from raftkv.errors import ConfigError, StartError
 from raftkv.raft import ConfState, Entry
 from raftkv.raft.codec import decode_conf_state
 from raftkv.server.bootstrap.data_dir import Booted, boot

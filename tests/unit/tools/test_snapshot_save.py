@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import StartError
+from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
 from raftkv.server.bootstrap.data_dir import DirectoryLock

@@ -89,7 +89,7 @@ def _credentials(given: Mapping[str, str]) -> dict[str, str]:
             return {}
         raise BackupError(
             f"{' and '.join(_KEYS)} are not set, and neither is a role",
-            "Set them, or AWS_EC2_METADATA_DISABLED=false to use the role of this EC2 instance (docs/s3.md)",
+            "Set them, or AWS_EC2_METADATA_DISABLED=false to use the role of this EC2 instance (docs/operations/s3.md)",
         )
     for name in source:
         if name not in given:

@@ -96,7 +96,7 @@ def test_pieces_of_a_sorted_range_are_bounded(
 
 
 def test_a_small_limit_keeps_little(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The estimate is small too, so such a range does not wait for memory (docs/limits.md)."""
+    """The estimate is small too, so such a range does not wait for memory (docs/reference/limits.md)."""
     monkeypatch.setattr(scan_module, "SLICE_KEYS", 8)
     for number in range(200):
         disk.put(b"k%03d" % number, bytes(1000))
