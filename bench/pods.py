@@ -31,7 +31,7 @@ _FIXED_SHARE: Final = 0.9
 _NAMESPACES: Final = 200
 _DISTINCT_BYTES: Final = 16_000_000
 """Total size of different objects. A compressor does not look back that far, and creating them takes half a second."""
-_MOST_DISTINCT: Final = 4096
+_MAX_DISTINCT: Final = 4096
 
 
 def key(number: int) -> bytes:
@@ -63,5 +63,5 @@ def pod(number: int, size_bytes: int, version: int = 0) -> bytes:
 @lru_cache(maxsize=4)
 def stock(size_bytes: int, version: int = 0) -> tuple[bytes, ...]:
     """Different objects, which keys use in turn: creating one for each key would take longer than storing it."""
-    count = min(max(_DISTINCT_BYTES // size_bytes, 1), _MOST_DISTINCT)
+    count = min(max(_DISTINCT_BYTES // size_bytes, 1), _MAX_DISTINCT)
     return tuple(pod(number, size_bytes, version) for number in range(count))

@@ -26,7 +26,7 @@ from raftkv.errors import StartError
 from raftkv.server import Founding, Node, boot, find_founding
 from raftkv.server.bootstrap.etcd_data import is_conversion_committed
 from raftkv.server.bootstrap.force_new_cluster import is_due
-from raftkv.server.bootstrap.peer_check import refuse_unless_alone
+from raftkv.server.bootstrap.peer_check import reject_unless_alone
 from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import MemberEnded, Removed
 from raftkv.server.security.tls import load_tls
@@ -180,7 +180,7 @@ async def _find_founding(config: Config, tls: Tls | None) -> Founding | None:
 
     Raises StartError also if --force-new-cluster must not be used."""
     if is_due(config):
-        await refuse_unless_alone(config, tls)
+        await reject_unless_alone(config, tls)
     return None if config.has_data() else await find_founding(config, tls)
 
 

@@ -26,7 +26,7 @@ from bench.kubernetes.controlplane import running_on
 from bench.kubernetes.kubelets import Kubelets
 
 NODES = 10
-MOST_PODS = 1000
+MAX_PODS = 1000
 """On each node."""
 
 
@@ -76,7 +76,7 @@ def _survive(built: programs.Programs, directory: Path, replicas: int) -> None:
         _say("three members of raftkv serve")
         with running_on(built, cluster, directory / "control-plane") as plane:
             _say("the control plane is ready")
-            with Kubelets(plane.client, NODES, MOST_PODS):
+            with Kubelets(plane.client, NODES, MAX_PODS):
                 Check(cluster, plane, _say).survive_the_leader(replicas)
     _say("everything has converged")
 
@@ -95,7 +95,7 @@ def _create_on(program: Program, built: programs.Programs, directory: Path, coun
         wait_leader(cluster)
         with (
             running_on(built, cluster, directory / "control-plane") as plane,
-            Kubelets(plane.client, max(NODES, count // MOST_PODS + 1), MOST_PODS),
+            Kubelets(plane.client, max(NODES, count // MAX_PODS + 1), MAX_PODS),
         ):
             return Check(cluster, plane, _quiet).create_pods(count)
 

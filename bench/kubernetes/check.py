@@ -100,19 +100,19 @@ class Check:
     def _wait(self, what: str, condition: Callable[[], bool]) -> None:
         """The API may refuse calls for a moment, while the store has no leader."""
         began_s = time.monotonic()
-        refusal = ""
+        rejection = ""
 
         def holds() -> bool:
-            nonlocal refusal
+            nonlocal rejection
             self._plane.check_running()
             try:
                 return condition()
             except ApiError as error:
-                refusal = f"; the last answer was {error}"
+                rejection = f"; the last answer was {error}"
                 return False
 
         if not wait_for(holds, CONVERGE_TIMEOUT_S):
-            raise CheckError(f"after {CONVERGE_TIMEOUT_S:g} s it is not true that {what}{refusal}")
+            raise CheckError(f"after {CONVERGE_TIMEOUT_S:g} s it is not true that {what}{rejection}")
         took_s = time.monotonic() - began_s
         if took_s > 1:
             self._say(f"{what} after {took_s:.1f} s")
@@ -131,10 +131,10 @@ async def _hashes(servers: tuple[Server, ...]) -> list[tuple[int, int]]:
         channels = await connect(HOST, server.port, 1)
         try:
             request = rpc_pb2.HashKVRequest(revision=found[0][0] if found else 0).SerializeToString()
-            answer = rpc_pb2.HashKVResponse.FromString(await channels[0].unary_future(_HASH_PATH, request))
+            response = rpc_pb2.HashKVResponse.FromString(await channels[0].unary_future(_HASH_PATH, request))
         finally:
             close(channels)
-        found.append((answer.hash_revision if not found else found[0][0], answer.hash))
+        found.append((response.hash_revision if not found else found[0][0], response.hash))
     return found
 
 

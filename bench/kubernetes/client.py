@@ -50,13 +50,13 @@ class ApiClient:
     def call(self, method: str, path: str, body: Json | None = None, kind: str = "application/json") -> Json:
         """Raises ApiError."""
         try:
-            answer = self._send(self._connection(), method, path, body, kind)
-            text = answer.read()
+            response = self._send(self._connection(), method, path, body, kind)
+            text = response.read()
         except (OSError, http.client.HTTPException) as error:
             self._forget()
             raise ApiError(0, f"{method} {path}: {error!r}") from error
-        if answer.status >= HTTPStatus.BAD_REQUEST:
-            raise ApiError(answer.status, f"{method} {path}: {text.decode('utf-8', 'replace').strip()}")
+        if response.status >= HTTPStatus.BAD_REQUEST:
+            raise ApiError(response.status, f"{method} {path}: {text.decode('utf-8', 'replace').strip()}")
         said: Json = json.loads(text) if text.startswith(b"{") else {"text": text.decode()}
         return said
 
@@ -65,10 +65,10 @@ class ApiClient:
         path = f"{path}?watch=true&allowWatchBookmarks=true&resourceVersion={revision}"
         connection = self._connect()
         try:
-            answer = self._send(connection, "GET", path, None, "")
-            if answer.status != HTTPStatus.OK:
-                raise ApiError(answer.status, f"watch {path}")
-            while line := answer.readline():
+            response = self._send(connection, "GET", path, None, "")
+            if response.status != HTTPStatus.OK:
+                raise ApiError(response.status, f"watch {path}")
+            while line := response.readline():
                 event: Json = json.loads(line)
                 if event["type"] == "ERROR":
                     raise ApiError(event["object"].get("code", 0), str(event["object"].get("message")))

@@ -76,20 +76,20 @@ async def connect(
     """Connects, and waits until the server answers a linearizable read. Raises LoadError."""
     loop = asyncio.get_running_loop()
     channels = [Channel(loop, host, port, user_agent="raftkv-bench", limits=limits) for _ in range(count)]
-    refusals = [""]
+    rejections = [""]
     try:
         async with asyncio.timeout(timeout_s):
-            await asyncio.gather(*(_wait_serving(channel, refusals) for channel in channels))
+            await asyncio.gather(*(_wait_serving(channel, rejections) for channel in channels))
     except TimeoutError:
         close(channels)
-        raise LoadError(f"{host}:{port} does not serve after {timeout_s:g} s: {refusals[-1]}") from None
+        raise LoadError(f"{host}:{port} does not serve after {timeout_s:g} s: {rejections[-1]}") from None
     except RpcError as error:
         close(channels)
         raise LoadError(f"{host}:{port} does not serve etcd v3: {error}") from None
     return channels
 
 
-async def _wait_serving(channel: Channel, refusals: list[str]) -> None:
+async def _wait_serving(channel: Channel, rejections: list[str]) -> None:
     """Retries until the server answers. Keeps the latest error in `refusals[-1]`."""
     request = rpc_pb2.RangeRequest(key=b"\0").SerializeToString()
     while True:
@@ -99,7 +99,7 @@ async def _wait_serving(channel: Channel, refusals: list[str]) -> None:
         except RpcError as error:
             if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
                 raise
-            refusals[-1] = str(error)
+            rejections[-1] = str(error)
         await asyncio.sleep(RETRY_S)
 
 

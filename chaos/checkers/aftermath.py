@@ -49,13 +49,13 @@ async def writes_again(
                     await asyncio.sleep(_AGAIN_S)
         return member, None, said
 
-    answers = await asyncio.gather(*(until_written(member) for member in members))
+    responses = await asyncio.gather(*(until_written(member) for member in members))
     faults = [
         f"{member} accepted no write within {within_s:g} s after the faults; last answer: {said}"
-        for member, took_s, said in answers
+        for member, took_s, said in responses
         if took_s is None
     ]
-    took = {member: took_s for member, took_s, _ in answers if took_s is not None}
+    took = {member: took_s for member, took_s, _ in responses if took_s is not None}
     checked = ", ".join(f"{member} {took_s:.1f} s" for member, took_s in took.items())
     law = f"every member accepts writes within {within_s:g} s after the faults"
     return Aftermath(tuple(took), checked, verdict("cluster", law, f"{len(members)} members", faults))

@@ -15,17 +15,17 @@ from chaos.history import Op, Outcome
 
 
 def check(workload: str, ops: Iterable[Op]) -> Verdict:
-    answers = [op for op in ops if op.outcome is Outcome.OK]
-    faults = [*_runs_back(answers), *_told_twice(answers), *_misdated(answers)]
-    return verdict(workload, "the revision never goes backwards", f"{len(answers):,} calls", faults)
+    responses = [op for op in ops if op.outcome is Outcome.OK]
+    faults = [*_runs_back(responses), *_told_twice(responses), *_misdated(responses)]
+    return verdict(workload, "the revision never goes backwards", f"{len(responses):,} calls", faults)
 
 
-def _runs_back(answers: list[Op]) -> list[str]:
+def _runs_back(responses: list[Op]) -> list[str]:
     faults = []
     highest: Op | None = None
     """The highest revision among calls that ended before the current one started."""
     ended: list[tuple[float, int, Op]] = []
-    for count, op in enumerate(sorted(answers, key=lambda each: each.called_s)):
+    for count, op in enumerate(sorted(responses, key=lambda each: each.called_s)):
         while ended and ended[0][0] < op.called_s:
             candidate = heapq.heappop(ended)[2]
             if highest is None or candidate.revision > highest.revision:
@@ -36,10 +36,10 @@ def _runs_back(answers: list[Op]) -> list[str]:
     return faults
 
 
-def _told_twice(answers: list[Op]) -> list[str]:
+def _told_twice(responses: list[Op]) -> list[str]:
     faults = []
     writers: dict[int, Op] = {}
-    for op in answers:
+    for op in responses:
         if op.took:
             first = writers.setdefault(op.revision, op)
             if first is not op:
@@ -47,12 +47,12 @@ def _told_twice(answers: list[Op]) -> list[str]:
     return faults
 
 
-def _misdated(answers: list[Op]) -> list[str]:
+def _misdated(responses: list[Op]) -> list[str]:
     """A read shows its key as it was at the revision that it names: clients watch from the next one on."""
     faults = []
     changed: dict[str, int] = {}
     """Key -> the last revision that is known to have changed it."""
-    for op in sorted(answers, key=lambda each: (each.revision, not each.took)):
+    for op in sorted(responses, key=lambda each: (each.revision, not each.took)):
         if op.took:
             changed[op.key] = op.revision
         elif op.seen_revision and not changed.get(op.key, 0) <= op.seen_revision <= op.revision:

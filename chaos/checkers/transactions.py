@@ -18,7 +18,7 @@ from chaos.checkers.verdict import Result, Verdict
 from chaos.history import NEVER, Kind, Op, Outcome
 
 LAW: Final = "every transaction happens at once"
-MOST_EVIDENCE: Final = 12
+MAX_EVIDENCE: Final = 12
 """Calls in the evidence."""
 
 
@@ -140,7 +140,7 @@ def _evidence(group: str, pairs: Sequence[tuple[Txn, Interval[Action]]]) -> tupl
     last = sorted((pairs[index][0] for index in before if index != culprit), key=lambda txn: txn.called_s)
     return (
         f"{group}: the last of these transactions fits no order of those before it ({len(before) - 1} in all):",
-        *(_line(txn) for txn in (*last[-MOST_EVIDENCE:], culprit_txn)),
+        *(_line(txn) for txn in (*last[-MAX_EVIDENCE:], culprit_txn)),
     )
 
 
@@ -149,9 +149,9 @@ def _line(txn: Txn) -> str:
     condition = " and ".join(f"{key} is at {revision}" for key, revision in txn.expected)
     until_s = "never" if txn.returned_s == NEVER else f"{txn.returned_s:.3f}"
     if txn.outcome is not Outcome.OK:
-        answer = f"{txn.outcome}: {txn.error}"
+        response = f"{txn.outcome}: {txn.error}"
     else:
         seen = ", ".join(f"{cell.key} = {cell.value} ({cell.revision})" for cell in txn.seen) or "no key"
-        answer = f"{'done' if txn.took else 'not done'} at revision {txn.revision}, then {seen}"
+        response = f"{'done' if txn.took else 'not done'} at revision {txn.revision}, then {seen}"
     when = f" if {condition}" if condition else ""
-    return f"{txn.member} {txn.client} {txn.called_s:.3f}..{until_s}  {asked}{when}: {answer}"
+    return f"{txn.member} {txn.client} {txn.called_s:.3f}..{until_s}  {asked}{when}: {response}"

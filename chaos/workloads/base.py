@@ -23,7 +23,7 @@ TIMEOUT_S: Final = 2.0
 """Of most calls: about the duration of an election."""
 THINK_S: Final = (0.010, 0.050)
 """Pause of a client between two calls, so that the machine is not overloaded."""
-MOST_THINKING_S: Final = 0.5
+MAX_THINKING_S: Final = 0.5
 PATIENCE_S: Final = (0.7, 2.2)
 """Timeout of calls. Every client has a different one, so that calls start at all times during a fault. Some then reach
 a member that was paused or cut off, before it learns what has happened meanwhile."""
@@ -67,7 +67,7 @@ class World(NamedTuple):
     """The revision before the first one of this part of the run."""
     visitor: Visitor | None = None
     """None: there are no users."""
-    most_clients: int | None = None
+    max_clients: int | None = None
     """Only so many of the places have clients. None: all."""
 
     def rng(self, client: str) -> random.Random:
@@ -100,7 +100,7 @@ class Workload(ABC):
     async def run(self) -> None:
         """Runs all clients until the world stops and the last calls have ended."""
         async with asyncio.TaskGroup() as clients:
-            for member in self.world.places[: self.world.most_clients]:
+            for member in self.world.places[: self.world.max_clients]:
                 for number in range(self.clients_per_member):
                     clients.create_task(self._client(f"{self.name}-{member}-{number}", member))
 
@@ -116,7 +116,7 @@ class Workload(ABC):
                 began_s = self.world.clock()
                 answered = await self.turn(name, member, client, rng, count)
                 # At most half of the time in calls: on a slow machine clients must leave the members some processor.
-                took_s = min(self.world.clock() - began_s, MOST_THINKING_S)
+                took_s = min(self.world.clock() - began_s, MAX_THINKING_S)
                 await asyncio.sleep(rng.uniform(*THINK_S) + took_s if answered else AFTER_FAILURE_S)
 
     @abstractmethod

@@ -86,13 +86,13 @@ class Lock(Workload):
             if renews and number % 3 == 2:
                 await self._renew(client, hold, lease)
             write = Op.put(f"{hold.lock}-guarded", f"{hold.client} {hold.fence} {number}")
-            answer = await client.txn().when(is_owner).then(write).commit()
+            response = await client.txn().when(is_owner).then(write).commit()
             self._count(None)
-            if not answer.succeeded:
+            if not response.succeeded:
                 hold.late += 1
                 hold.lost_s = self.world.clock()
                 return
-            hold.writes.append(answer.revision)
+            hold.writes.append(response.revision)
         if rng.random() < 0.5:
             hold.released_s = self.world.clock()
             await client.call("v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=key), lock_pb2.UnlockResponse)

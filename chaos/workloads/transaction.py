@@ -66,10 +66,10 @@ class Transaction(Workload):
         fits = (Key(key).mod_revision == revision for key, revision in txn.expected)
         writes = (TxnOp.put(key, value) for key, value in txn.writes)
         read = TxnOp.range(prefix=txn.group)
-        answer = await client.txn().when(*fits).then(*writes, read).otherwise(read).commit()
-        found = answer.results[-1]
+        response = await client.txn().when(*fits).then(*writes, read).otherwise(read).commit()
+        found = response.results[-1]
         assert isinstance(found, RangeResult)
-        txn.revision, txn.took = answer.revision, answer.succeeded
+        txn.revision, txn.took = response.revision, response.succeeded
         txn.seen = tuple(Cell(kv.key.decode(), kv.value.decode("utf-8", "replace"), kv.mod_revision) for kv in found)
 
     async def finish(self, alive: Sequence[str]) -> None:

@@ -50,7 +50,7 @@ class _Watcher:
     completed: int = 0
     """Highest revision whose events are complete."""
     moves: int = 0
-    refusals: list[str] = field(default_factory=list)
+    rejections: list[str] = field(default_factory=list)
     """Why a member has ended a watch. There must be none."""
     late: list[str] = field(default_factory=list)
     """Events that came after the member had said that it had sent all up to a later revision."""
@@ -113,7 +113,7 @@ class Watch(Workload):
                         await self._stay(watcher, member, client)
                 except Refused as error:
                     if _FOR_LEARNERS not in str(error):
-                        watcher.refusals.append(f"{member}: {error}")
+                        watcher.rejections.append(f"{member}: {error}")
                 except (TimeoutError, EtcdError):
                     pass
             watcher.moves += 1
@@ -131,22 +131,22 @@ class Watch(Workload):
                 if self.world.clock() - asked_s >= PROGRESS_EVERY_S:
                     watch.request_progress()
                     asked_s = self.world.clock()
-                answer = await watch.next_answer(PROGRESS_EVERY_S)
-                if answer is not None:
-                    self._on_answer(watcher, member, answer)
+                response = await watch.next_answer(PROGRESS_EVERY_S)
+                if response is not None:
+                    self._on_response(watcher, member, response)
 
-    def _on_answer(self, watcher: _Watcher, member: str, answer: WatchAnswer) -> None:
-        if answer.events:
-            first = answer.events[0].kv.mod_revision
+    def _on_response(self, watcher: _Watcher, member: str, response: WatchAnswer) -> None:
+        if response.events:
+            first = response.events[0].kv.mod_revision
             if first <= watcher.completed:
                 watcher.late.append(f"{member}: revision {first} came after {watcher.completed} was complete")
-            batch = Batch(self.world.clock(), member, answer.revision, tuple(map(_event, answer.events)))
+            batch = Batch(self.world.clock(), member, response.revision, tuple(map(_event, response.events)))
             watcher.batches.append(batch)
             watcher.unread += batch.events
             watcher.completed = max(watcher.completed, batch.events[-1].revision)
         else:
             # After a progress notification no event up to its revision may follow.
-            watcher.completed = max(watcher.completed, answer.revision)
+            watcher.completed = max(watcher.completed, response.revision)
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
@@ -233,15 +233,15 @@ class Watch(Workload):
 
     def verdicts(self, give_up_at: float) -> list[Verdict]:
         watched = [Watched(watcher.name, watcher.batches) for watcher in self._watchers]
-        refusals = [f"{w.name} was cancelled by {text}" for w in self._watchers for text in w.refusals]
+        rejections = [f"{w.name} was cancelled by {text}" for w in self._watchers for text in w.rejections]
         late = [f"{w.name} at {text}" for w in self._watchers for text in w.late]
         streams = f"{sum(watcher.moves for watcher in self._watchers)} moves"
-        result = Result.FAILED if refusals else Result.PASSED
+        result = Result.FAILED if rejections else Result.PASSED
         return [
             watches.check_order(self.name, watched),
             watches.check_agreement(self.name, watched, self._end_revision),
             watches.check_truth(self.name, watched, self.history.ops, self._past),
-            Verdict(self.name, "no watch is cancelled by a member", result, streams, tuple(refusals)),
+            Verdict(self.name, "no watch is cancelled by a member", result, streams, tuple(rejections)),
             Verdict(
                 self.name,
                 "no event comes after the news that all are there",

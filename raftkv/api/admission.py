@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, refuse, status_of
+from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, reject, status_of
 from raftkv.api.leader_watch import Member
 from raftkv.api.methods import MethodRow, OnLearner, Right, method_rows
 from raftkv.pb import rpc_pb2
@@ -71,7 +71,7 @@ class Admission:
 
         def admit(call: Call, message: bytes) -> None:
             if not member.leader_id and needs_leader and _wants_leader(call):
-                refuse(call, NO_LEADER)
+                reject(call, NO_LEADER)
                 return
             if auth.enabled and needs_identity:
                 identify(call, on_identified, (call, message))
@@ -79,7 +79,7 @@ class Admission:
             try:
                 request = parse(message)
             except Exception as damage:
-                context.refuse_malformed(call, damage)
+                context.reject_malformed(call, damage)
                 return
             if tallies:
                 call = traffic.counted(call, request)
@@ -103,8 +103,8 @@ class Admission:
 
         def admit(call: Call) -> StreamReceiver:
             if row.wants_leader and not self._member.leader_id and _wants_leader(call):
-                refuse(call, NO_LEADER)
-                return RefusedStream()
+                reject(call, NO_LEADER)
+                return RejectedStream()
             if not opens_with_request:
                 return handler(call)
             if traffic.tallies:
@@ -125,7 +125,7 @@ class Admission:
         denied = self._why_denied(row.right, found)
         if denied is None:
             return True
-        refuse(call, _why_invalid(row, message) or status_of(denied))
+        reject(call, _why_invalid(row, message) or status_of(denied))
         return False
 
     def _why_denied(self, right: Right, found: Identity | Exception) -> Exception | None:
@@ -135,8 +135,8 @@ class Admission:
         if check is not None:
             try:
                 check(self._context.auth, found)
-            except AuthError as refusal:
-                return refusal
+            except AuthError as rejection:
+                return rejection
         return None
 
     # --- learners -----------------------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class Admission:
 
         def admit_on_learner(call: Call, message: bytes) -> None:
             if self._member.is_learner and not (serves_some and _is_serializable(message)):
-                refuse(call, NOT_FOR_LEARNERS)
+                reject(call, NOT_FOR_LEARNERS)
             else:
                 admit(call, message)
 
@@ -163,8 +163,8 @@ class Admission:
         def admit_on_learner(call: Call) -> StreamReceiver:
             if not self._member.is_learner:
                 return admit(call)
-            refuse(call, NOT_FOR_LEARNERS)
-            return RefusedStream()
+            reject(call, NOT_FOR_LEARNERS)
+            return RejectedStream()
 
         return admit_on_learner
 
@@ -175,7 +175,7 @@ def _checked(check: Check, handler: Handler) -> Handler:
         if refused is None:
             handler(call, request, message)
         else:
-            refuse(call, refused)
+            reject(call, refused)
 
     return checked
 
@@ -203,7 +203,7 @@ def _is_serializable(message: bytes) -> bool:
         return True
 
 
-class RefusedStream:
+class RejectedStream:
     """Receives what a client still sends on a refused stream, and drops it."""
 
     def on_message(self, _message: bytes) -> None: ...

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.api import errors
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import reject, status_of
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
 from raftkv.pb.splice import varint
@@ -127,7 +127,7 @@ class ApiContext:
             size += _header_bytes(identity)
             kind, message = Kind.AS_USER, encode_as_user(identity, kind, message)
         if size > self._max_message_bytes:
-            refuse(call, errors.REQUEST_TOO_LARGE)
+            reject(call, errors.REQUEST_TOO_LARGE)
             return
         self._propose(kind, message, finish or self.finish, call)
 
@@ -148,16 +148,16 @@ class ApiContext:
             try:
                 check(self.identity(call))
             except AuthError:
-                self.authorise_up_to_date(call, check, self._propose_with_room, deletion)
+                self.authorise_up_to_date(call, check, self._propose_with_space, deletion)
                 return
-        self._propose_with_room(deletion)
+        self._propose_with_space(deletion)
 
-    def _propose_with_room(self, deletion: tuple[Call, int, bytes]) -> None:
+    def _propose_with_space(self, deletion: tuple[Call, int, bytes]) -> None:
         call, kind, message = deletion
-        if self._space.has_room_for(kind, message):
+        if self._space.has_space_for(kind, message):
             self.propose(call, kind, message)
         else:
-            self.refuse_no_space(call)
+            self.reject_no_space(call)
 
     def finish(self, call: Call, result: Result) -> None:
         """Send the response to an applied request, or its rejection."""
@@ -168,7 +168,7 @@ class ApiContext:
             else:
                 self._answer_large(call, header, body)
         else:
-            refuse(call, status_of(result))
+            reject(call, status_of(result))
 
     def _answer_large(self, call: Call, header: bytes, body: bytes) -> None:
         """The answer is in memory already. So it counts in the budget, but did not wait for it."""
@@ -193,8 +193,8 @@ class ApiContext:
         """False: the check says no, and the call is refused."""
         try:
             check(self.identity(call))
-        except AuthError as refusal:
-            refuse(call, status_of(refusal))
+        except AuthError as rejection:
+            reject(call, status_of(rejection))
             return False
         return True
 
@@ -205,7 +205,7 @@ class ApiContext:
 
         def on_confirmed(_call: Call, error: Exception | None) -> None:
             if error is not None:
-                refuse(call, status_of(error))
+                reject(call, status_of(error))
             else:
                 self.authorise(call, check, then, argument)
 
@@ -231,7 +231,7 @@ class ApiContext:
         """A signed token may still be as old as before: `check` decides whether it is good enough."""
         call, check, then, argument = waiting
         if isinstance(found, Exception):
-            refuse(call, status_of(found))
+            reject(call, status_of(found))
             return
         call.identity = found
         if self.permits(call, check):
@@ -244,19 +244,19 @@ class ApiContext:
         try:
             return read(message)
         except Exception as damage:
-            self.refuse_malformed(call, damage)
+            self.reject_malformed(call, damage)
             return None
 
-    def refuse_malformed(self, call: Call, damage: Exception) -> None:
+    def reject_malformed(self, call: Call, damage: Exception) -> None:
         """The wording is grpc-go's, so that tools show the same."""
         call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {damage}")
 
-    def refuse_no_space(self, call: Call) -> None:
+    def reject_no_space(self, call: Call) -> None:
         """The request is refused before it is proposed. The alarm tells the other members (AL-23). It stops the writes
         of everybody, so a caller without a login cannot raise it."""
         if self.permits(call, self.auth.check_authenticated):
             self._space.raise_alarm()
-            refuse(call, errors.NO_SPACE)
+            reject(call, errors.NO_SPACE)
 
 
 def _header_bytes(identity: Identity) -> int:

@@ -181,5 +181,5 @@ def _too_large(what: str, limit_bytes: int) -> Status:
     return Status(Code.RESOURCE_EXHAUSTED, f"raftkv: {what} would exceed {limit_bytes} bytes; {remedy}")
 
 
-def refuse(call: Call, status: Status) -> None:
+def reject(call: Call, status: Status) -> None:
     call.fail(status.code, status.text)

@@ -106,12 +106,12 @@ def bind(config: Config) -> list[BoundUrl]:
                 sock = _bound_socket(url, all_urls, config.socket_reuse_port)
             except OSError as failure:
                 close(bound_urls)
-                raise _refusal(purpose, url, failure) from failure
+                raise _rejection(purpose, url, failure) from failure
             bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, takes_plain))
     return bound_urls
 
 
-def _refusal(purpose: Purpose, url: Url, failure: OSError) -> StartError:
+def _rejection(purpose: Purpose, url: Url, failure: OSError) -> StartError:
     hint = f"Choose another address with {purpose.value}"
     if failure.errno == errno.EADDRINUSE:
         hint = f"Is another server running there? {hint}"
@@ -293,7 +293,7 @@ class Serving:
                 # Another server may have taken the port since `bind`. uvloop listens too, but hides the error.
                 bound.sock.listen(BACKLOG)
             except OSError as failure:
-                raise _refusal(purpose, bound.url, failure) from failure
+                raise _rejection(purpose, bound.url, failure) from failure
             await listener.start(bound.sock, self._tls_of(bound), takes_plain=bound.takes_plain)
 
     def _tls_of(self, bound: BoundUrl) -> Tls | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import reject, status_of
 from raftkv.server.errors import TooManyRequests
 from raftkv.state.apply.read_only_txn import TooManyRanges
 from raftkv.state.mvcc import MvccError
@@ -29,4 +29,4 @@ def rejecting(call: Call, job: Job) -> Job:
     except SchemaError:
         raise  # the store is corrupt, so the member must stop
     except (MvccError, BackendError, TooManyRanges, TooManyRequests) as error:
-        refuse(call, status_of(error))
+        reject(call, status_of(error))

@@ -85,7 +85,7 @@ class Services:
             node.applier,
             node.store,
             node.cluster_id,
-            node.peering.log_readers,
+            node.peer_manager.log_readers,
             node.linearizable,
             node.now,
         )

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from raftkv.rpc.service import Call, Release, StreamHandler, StreamReceiver
 
-MOST_NAMES: Final = 20_000
+MAX_NAMES: Final = 20_000
 """Prefixes and clients that one tally tells apart. The rest counts as one without a name."""
 BEGINNING_BYTES: Final = 64
 """The first so many bytes of an answer hold its header, and whether a transaction has succeeded."""
@@ -51,16 +51,16 @@ class Tally:
         self.prefixes: dict[bytes, Count] = {}
         self.clients: dict[Who, Count] = {}
 
-    def add(self, call: Call, request: Any, answer: bytes, answer_bytes: int) -> None:
+    def add(self, call: Call, request: Any, response: bytes, answer_bytes: int) -> None:
         """`answer`: its beginning."""
         host, _, port = call.peer.rpartition(":")
         identity = call.identity
         who = host, "" if identity is None else identity.user, call.tls_common_name or ""
         client = _count(self.clients, who, ("", "", ""))
-        if len(client.ports) < MOST_NAMES:
+        if len(client.ports) < MAX_NAMES:
             client.ports.add(port)
         if isinstance(request, rpc_pb2.TxnRequest):
-            operations = list(_operations(request.success if has_succeeded(answer) else request.failure))
+            operations = list(_operations(request.success if has_succeeded(response) else request.failure))
         elif isinstance(request, _READS + _WRITES):
             operations = [request]
         else:
@@ -91,7 +91,7 @@ _WRITES: Final = (rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest)
 def _count(counts: dict[K, Count], name: K, rest: K) -> Count:
     found = counts.get(name)
     if found is None:
-        found = counts.setdefault(name if len(counts) < MOST_NAMES else rest, Count())
+        found = counts.setdefault(name if len(counts) < MAX_NAMES else rest, Count())
     return found
 
 
@@ -138,9 +138,9 @@ class _CountedCall(ForwardedCall):
         self._count(b"".join(part[:BEGINNING_BYTES] for part in parts[:2]), sum(map(len, parts)))
         super().reply_in_parts(parts, release)
 
-    def _count(self, answer: bytes, size: int) -> None:
+    def _count(self, response: bytes, size: int) -> None:
         for tally in self._tallies:
-            tally.add(self, self._request, answer, size)
+            tally.add(self, self._request, response, size)
 
 
 class _CountedStream(WatchedCall):

@@ -66,7 +66,7 @@ class Parser(argparse.ArgumentParser):
         except _HelpPrinted:
             return None
         if unknown:
-            self._chosen(argv).refuse(unknown)
+            self._chosen(argv).reject(unknown)
         return arguments
 
     def read_verb(self, argv: Sequence[str]) -> argparse.Namespace | int:
@@ -127,7 +127,7 @@ class Parser(argparse.ArgumentParser):
         shown = (action for action in self._actions if action.help != argparse.SUPPRESS)
         return {name: action for action in shown for name in action.option_strings}
 
-    def refuse(self, unknown: Sequence[str]) -> NoReturn:
+    def reject(self, unknown: Sequence[str]) -> NoReturn:
         names = [name.lstrip("-") for name in self.options() if name.startswith("--")]
         match = nearest(unknown[0].partition("=")[0], names) if unknown[0].startswith("-") else ""
         hint = f"Did you mean --{match}?" if match else f"See `{self.prog} --help`"

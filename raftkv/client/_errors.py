@@ -135,7 +135,7 @@ def meaning_of(error: RpcError) -> Meaning:
     return Meaning.REFUSED
 
 
-def refusal(error: RpcError) -> Refused:
+def rejection(error: RpcError) -> Refused:
     """The exception for a request that the server refused."""
     if error.text == TEXT_COMPACTED:
         return Compacted(error.text, error.code)

@@ -33,7 +33,7 @@ class WatchReader:
         """The server has confirmed the watch. Before that it ignores requests for progress."""
         self.has_news = False
         """The server has reached the revision from which the stream was asked for."""
-        self.refusal: RpcError | Compacted | None = None
+        self.rejection: RpcError | Compacted | None = None
         """Why the server ended the watch."""
         self._pieces: list[Event] = []
         """Events of an answer that came in pieces and is not complete: a new stream sends them again."""
@@ -59,7 +59,7 @@ class WatchReader:
         """None for a message that says nothing new, or not yet all."""
         answer = rpc_pb2.WatchResponse.FromString(message)
         if answer.canceled:
-            self.refusal = self._refusal(answer)
+            self.rejection = self._rejection(answer)
             return None
         if answer.created:
             self.is_known = True
@@ -82,7 +82,7 @@ class WatchReader:
         self.next_revision = max(self.next_revision, events[-1].revision + 1)
         return news
 
-    def _refusal(self, answer: rpc_pb2.WatchResponse) -> RpcError | Compacted:
+    def _rejection(self, answer: rpc_pb2.WatchResponse) -> RpcError | Compacted:
         if answer.compact_revision:
             return Compacted(TEXT_COMPACTED, Code.OUT_OF_RANGE, answer.compact_revision)
         found = _GO_ERROR.fullmatch(answer.cancel_reason)

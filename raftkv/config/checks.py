@@ -48,7 +48,7 @@ class Subject:
     def notice(self, text: str, **fields: object) -> None:
         self._inputs.notices.append(Notice(text, fields))
 
-    def refuse(self, text: str, hint: str, *settings: str) -> None:
+    def reject(self, text: str, hint: str, *settings: str) -> None:
         """`settings`: what the problem is about, besides the flags that the text names."""
         self._inputs.problems.add(ConfigError(text, hint), *settings)
 
@@ -71,7 +71,7 @@ def _statuses(subject: Subject) -> None:
         status = setting.status(subject.unsupported)
         if status is Status.REFUSED:
             assert setting.needs is not None
-            subject.refuse(
+            subject.reject(
                 f"{given.origin} needs {setting.needs.value}, which this version of raftkv does not support",
                 subject.unsupported[setting.needs],
                 name,
@@ -99,22 +99,22 @@ def _encoding(subject: Subject) -> None:
     for name in ("name", "initial-cluster-token", "initial-cluster"):
         given = subject.given.get(name)
         if given is not None and any("\udc80" <= character <= "\udcff" for character in given.value):
-            subject.refuse(f"--{name} is not UTF-8", "Save the file that it comes from as UTF-8, or use ASCII letters.")
+            subject.reject(f"--{name} is not UTF-8", "Save the file that it comes from as UTF-8, or use ASCII letters.")
 
 
 def _timing(subject: Subject) -> None:
     heartbeat_ms = subject.values["heartbeat-interval"]
     election_ms = subject.values["election-timeout"]
     if heartbeat_ms <= 0:
-        subject.refuse(f"--heartbeat-interval is {heartbeat_ms} ms", "It must be more than 0; the default is 100.")
+        subject.reject(f"--heartbeat-interval is {heartbeat_ms} ms", "It must be more than 0; the default is 100.")
     elif election_ms < 5 * heartbeat_ms:
-        subject.refuse(
+        subject.reject(
             f"--election-timeout ({election_ms} ms) is less than 5 times --heartbeat-interval "
             f"({heartbeat_ms} ms): a single lost heartbeat could start an election",
             f"Set it to {5 * heartbeat_ms} or more; 10 heartbeats are usual.",
         )
     if election_ms > MAX_ELECTION_MS:
-        subject.refuse(
+        subject.reject(
             f"--election-timeout ({election_ms} ms) is more than {MAX_ELECTION_MS} ms: a cluster without a "
             "leader would be down for too long",
             f"Set it to {MAX_ELECTION_MS} or less.",
@@ -126,20 +126,20 @@ def _listen_hosts(subject: Subject) -> None:
         for url in subject.values[flag]:
             problem = listen_problem(url)
             if problem is not None:
-                subject.refuse(
+                subject.reject(
                     f"--{flag}: {problem}",
                     "Listen on the address of an interface (0.0.0.0 for all) and put the name into the "
                     "--advertise-* or --initial-advertise-* URLs.",
                 )
     for flag in ("listen-client-urls", "listen-peer-urls"):
         if not subject.values[flag]:
-            subject.refuse(f"--{flag} is empty", "Name at least one URL to listen on.")
+            subject.reject(f"--{flag} is empty", "Name at least one URL to listen on.")
 
 
 def _advertise_hosts(subject: Subject) -> None:
     if "listen-client-urls" in subject.given and "advertise-client-urls" not in subject.given:
         urls = join_urls(subject.values["listen-client-urls"])
-        subject.refuse(
+        subject.reject(
             "--listen-client-urls is given without --advertise-client-urls, so clients would be told the "
             "default address",
             f"Add --advertise-client-urls with the URLs that clients can reach, for example {urls}.",
@@ -147,10 +147,10 @@ def _advertise_hosts(subject: Subject) -> None:
     for flag in ADVERTISE_FLAGS:
         urls = subject.values[flag]
         if not urls:
-            subject.refuse(f"--{flag} is empty", "Give the URLs at which others reach this member.")
+            subject.reject(f"--{flag} is empty", "Give the URLs at which others reach this member.")
         for url in urls:
             if not url.is_unix and not url.host:
-                subject.refuse(f"--{flag}: URL {str(url)!r} has no host", "Write http://host:port.")
+                subject.reject(f"--{flag}: URL {str(url)!r} has no host", "Write http://host:port.")
             if is_wildcard(url):
                 subject.notice(
                     "an advertised URL has a wildcard address, which others cannot reach",
@@ -167,25 +167,25 @@ def _one_bootstrap(subject: Subject) -> None:
     chosen = [flag for flag in _BOOTSTRAP_FLAGS if flag in subject.given and subject.given[flag].value]
     if len(chosen) > 1:
         names = " and ".join(subject.given[flag].origin for flag in chosen)
-        subject.refuse(f"{names} both define the members of the cluster", "Use only one of them.", *chosen)
+        subject.reject(f"{names} both define the members of the cluster", "Use only one of them.", *chosen)
     values = subject.values
     if values["discovery-srv-name"] and not values["discovery-srv"]:
-        subject.refuse("--discovery-srv-name is given without --discovery-srv", "Add --discovery-srv with the domain.")
+        subject.reject("--discovery-srv-name is given without --discovery-srv", "Add --discovery-srv with the domain.")
     service = values["discovery-config"]
     if service is not None:
         if bool(service.token) != bool(service.endpoints):
-            subject.refuse(
+            subject.reject(
                 "one of --discovery-token and --discovery-endpoints is given without the other", "Give both."
             )
         if values["initial-cluster-state"] == "existing":
-            subject.refuse(
+            subject.reject(
                 "--discovery-endpoints is for a new cluster, but --initial-cluster-state is existing",
                 "Name the members with --initial-cluster, as `etcdctl member add` printed them.",
             )
         if bool(service.cert_file) != bool(service.key_file):
-            subject.refuse("one of --discovery-cert and --discovery-key is given without the other", "Give both.")
+            subject.reject("one of --discovery-cert and --discovery-key is given without the other", "Give both.")
         if bool(service.user) != bool(service.password):
-            subject.refuse("--discovery-user and --discovery-password: one of the two is missing", "Give both.")
+            subject.reject("--discovery-user and --discovery-password: one of the two is missing", "Give both.")
 
 
 def _duplicate_urls(subject: Subject) -> None:
@@ -193,7 +193,7 @@ def _duplicate_urls(subject: Subject) -> None:
     for name, urls in subject.values["initial-cluster"].items():
         for url in urls:
             if url in owners:
-                subject.refuse(
+                subject.reject(
                     f"--initial-cluster gives {url} to {owners[url]!r} and to {name!r}",
                     "Give every member its own peer URL.",
                 )
@@ -207,20 +207,20 @@ def _tls_pairs(subject: Subject) -> None:
         ("peer-", LISTEN_FLAGS[3:], values["peer-tls"]),
     ):
         if bool(tls.cert_file) != bool(tls.key_file):
-            subject.refuse(f"one of --{side}cert-file and --{side}key-file is given without the other", "Give both.")
+            subject.reject(f"one of --{side}cert-file and --{side}key-file is given without the other", "Give both.")
         if bool(tls.client_cert_file) != bool(tls.client_key_file):
-            subject.refuse(
+            subject.reject(
                 f"one of --{side}client-cert-file and --{side}client-key-file is given without the other",
                 "Give both.",
             )
         if tls.allowed_cns and tls.allowed_hostnames:
-            subject.refuse(
+            subject.reject(
                 f"--{side}cert-allowed-cn and --{side}cert-allowed-hostname are both given", "Give only one."
             )
         urls = [url for flag in listen_flags for url in values[flag]]
         secure = [url for url in urls if url.is_tls]
         if secure and tls.is_empty:
-            subject.refuse(
+            subject.reject(
                 f"{secure[0]} uses TLS, but no certificate is given",
                 f"Give --{side}cert-file and --{side}key-file, or --{side}auto-tls.",
                 *(flag for flag in listen_flags if secure[0] in values[flag]),
@@ -253,21 +253,21 @@ def _tls_pairs(subject: Subject) -> None:
 def _tls_versions(subject: Subject) -> None:
     oldest, newest = subject.values["tls-min-version"], subject.values["tls-max-version"]
     if newest and oldest > newest:
-        subject.refuse(f"--tls-min-version {oldest} is newer than --tls-max-version {newest}", "Swap them.")
+        subject.reject(f"--tls-min-version {oldest} is newer than --tls-max-version {newest}", "Swap them.")
     suites = subject.values["cipher-suites"]
     unknown = unknown_suites(suites)
     if unknown:
-        subject.refuse(
+        subject.reject(
             f"--cipher-suites: {unknown[0]!r} is not available in OpenSSL, or is not the name that Go uses",
             f"Choose from {', '.join(OPENSSL_NAMES)}.",
         )
     elif oldest == "TLS1.3" and suites:
-        subject.refuse(
+        subject.reject(
             "--cipher-suites is given, but --tls-min-version TLS1.3 leaves nothing to choose",
             "Remove one of the two: cipher suites can be chosen for TLS 1.2 only.",
         )
     elif suites and not openssl_list(suites):
-        subject.refuse(
+        subject.reject(
             "--cipher-suites has only suites of TLS 1.3, which cannot be chosen, and none for TLS 1.2",
             "To allow only TLS 1.3, use --tls-min-version=TLS1.3 instead.",
         )
@@ -289,20 +289,20 @@ def _grpcio_tls(subject: Subject) -> None:
         (len(addresses) != len(set(addresses)), "http and https on one port"),
     ):
         if unfit:
-            subject.refuse(f"--rpc-server=grpcio does not support {what}", "Use --rpc-server=native, or leave it out.")
+            subject.reject(f"--rpc-server=grpcio does not support {what}", "Use --rpc-server=native, or leave it out.")
 
 
 def _log_outputs(subject: Subject) -> None:
     outputs = subject.values["log-outputs"]
     if "default" in outputs and len(outputs) > 1:
-        subject.refuse("--log-outputs combines 'default' with other outputs", "Write stderr instead of default.")
+        subject.reject("--log-outputs combines 'default' with other outputs", "Write stderr instead of default.")
     elif "systemd/journal" in outputs:
-        subject.refuse(
+        subject.reject(
             "--log-outputs=systemd/journal is not supported",
             "Use stderr, which systemd puts into the journal.",
         )
     elif subject.values["enable-log-rotation"] and (len(outputs) != 1 or outputs[0] in ("default", "stderr", "stdout")):
-        subject.refuse(
+        subject.reject(
             f"--enable-log-rotation rotates one file, but --log-outputs is {','.join(outputs)!r}",
             "Name exactly one file in --log-outputs.",
         )
@@ -311,7 +311,7 @@ def _log_outputs(subject: Subject) -> None:
 def _gates(subject: Subject) -> None:
     gates = subject.values["feature-gates"]
     if gates["LeaseCheckpointPersist"] and not gates["LeaseCheckpoint"]:
-        subject.refuse(
+        subject.reject(
             "feature gate LeaseCheckpointPersist is on without LeaseCheckpoint",
             "Write --feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true.",
             "feature-gates",

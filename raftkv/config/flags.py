@@ -54,7 +54,7 @@ def read_flags(argv: Sequence[str]) -> FlagLine:
             continue
         spelling = SPELLINGS.get(name)
         if spelling is None:
-            _refuse_unknown(line, name)
+            _reject_unknown(line, name)
             if not equals and rest and not rest[-1].startswith("-"):
                 rest.pop()  # probably the value of the unknown flag
             continue
@@ -65,7 +65,7 @@ def read_flags(argv: Sequence[str]) -> FlagLine:
     return line
 
 
-def _refuse_unknown(line: FlagLine, name: str) -> None:
+def _reject_unknown(line: FlagLine, name: str) -> None:
     if " " in name:
         first, _, value = name.partition(" ")
         error = UsageError(

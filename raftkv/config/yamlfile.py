@@ -98,7 +98,7 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
         if place in RETIRED:
             _read_retired(inputs, place, value)
         elif place not in PLACES and place not in _MAPS:
-            _refuse_unknown(inputs, key, prefix)
+            _reject_unknown(inputs, key, prefix)
         elif value.tag == _NULL:
             continue
         elif place in PLACES:
@@ -110,7 +110,7 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
             inputs.problems.add_unread(ConfigError(f"{place} must be a map of settings"), *about, line=line)
 
 
-def _refuse_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:
+def _reject_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:
     siblings = {place.removeprefix(prefix).partition(".")[0] for place in PLACES if place.startswith(prefix)}
     where = f" in {prefix.removesuffix('.')}" if prefix else ""
     error = ConfigError(f"unknown setting {key.value!r}{where}", unknown_name_hint(key.value, siblings))

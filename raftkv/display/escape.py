@@ -10,7 +10,7 @@ _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u
 """What could move the cursor, change colours or reorder text: all but line feeds and tabs."""
 _SURROGATES: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
 """What JSON can write as half a character. A pair of them is sound, and found here too."""
-_MOST_SPACES: Final = 16 << 20
+_MAX_SPACES: Final = 16 << 20
 """Before the lines of a value that is shown with a line for each field."""
 
 
@@ -50,5 +50,5 @@ def _check_depth(found: Any) -> None:
             for inner in (each.values() if isinstance(each, dict) else each)
         ]
         spaces += 2 * depth * len(level)
-        if spaces > _MOST_SPACES:
+        if spaces > _MAX_SPACES:
             raise RecursionError

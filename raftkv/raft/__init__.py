@@ -25,12 +25,12 @@ from .errors import (
     BadConfig,
     BadMessage,
     Compacted,
-    LogDamaged,
     ProposalDropped,
     RaftError,
     SnapshotUnavailable,
     StorageError,
     Unavailable,
+    WalCorrupt,
 )
 from .progress import ProgressState
 from .rawnode import PeerStatus, RawNode, Status
@@ -77,7 +77,6 @@ __all__ = [
     "EntryType",
     "HardState",
     "Index",
-    "LogDamaged",
     "MemoryStorage",
     "Message",
     "MessageType",
@@ -99,6 +98,7 @@ __all__ = [
     "StorageError",
     "Term",
     "Unavailable",
+    "WalCorrupt",
     "decode_conf_change",
     "encode_conf_change",
 ]

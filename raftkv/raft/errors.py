@@ -5,7 +5,7 @@
      +- BadConfChange           the membership change is impossible now, or its bytes are invalid
      +- BadConfig               settings contradict each other
      +- BadMessage              a member sent something that no correct member sends; close the connection
-     +- LogDamaged              the log lacks committed entries or contradicts them; stop this member
+     +- WalCorrupt              the log lacks committed entries or contradicts them; stop this member
      +- StorageError            a Storage cannot answer
          +- Compacted           the entry is no longer in the log
          +- Unavailable         the entry is not in the log yet
@@ -37,7 +37,7 @@ class BadMessage(RaftError):
     """No correct member sends this message. Nothing of it has been used, except for its term."""
 
 
-class LogDamaged(RaftError):
+class WalCorrupt(RaftError):
     """The stored log lacks committed entries or contradicts them. The member must stop."""
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from .errors import Compacted, LogDamaged, StorageError, Unavailable
+from .errors import Compacted, StorageError, Unavailable, WalCorrupt
 from .storage import Storage, limit_size
 from .types import ENTRY_HEADER_SIZE_BYTES, Entry, Index, Snapshot, Term
 
@@ -138,14 +138,14 @@ class RaftLog:
     )
 
     def __init__(self, storage: Storage, committed: Index, applied: Index, max_applying_bytes: int) -> None:
-        """Raises LogDamaged if committed or applied entries are missing from the stored log."""
+        """Raises WalCorrupt if committed or applied entries are missing from the stored log."""
         first, last = storage.first_index(), storage.last_index()
         # The commit index on disk may be old. Applied entries were committed, and so were those before a snapshot.
         committed = max(committed, applied, first - 1)
         if committed > last:
-            raise LogDamaged(f"the log ends at entry {last}, but entries up to {committed} were committed")
+            raise WalCorrupt(f"the log ends at entry {last}, but entries up to {committed} were committed")
         if applied and applied < first - 1:
-            raise LogDamaged(f"the log begins at entry {first}, but only entries up to {applied} were applied")
+            raise WalCorrupt(f"the log begins at entry {first}, but only entries up to {applied} were applied")
         self.storage = storage
         self.unstable = Unstable(last + 1)
         self.committed: Index = committed
@@ -250,7 +250,7 @@ class RaftLog:
         """For followers: append entries after the entry (index, term). Returns None if the log has no such entry.
 
         Otherwise returns the index up to which the log now matches the leader's. Entries that are there already stay.
-        An entry that conflicts is removed, with all that follow it (Raft paper §5.3). Raises LogDamaged if it was
+        An entry that conflicts is removed, with all that follow it (Raft paper §5.3). Raises WalCorrupt if it was
         committed.
         """
         if not self.matches(index, term):
@@ -259,7 +259,7 @@ class RaftLog:
             skip = self._count_known(entries)
             if skip < len(entries):
                 if entries[skip].index <= self.committed:
-                    raise LogDamaged(
+                    raise WalCorrupt(
                         f"entry {entries[skip].index} from the leader differs from the committed one in this log "
                         f"(committed up to {self.committed})"
                     )
@@ -280,7 +280,7 @@ class RaftLog:
         if index <= self.committed:
             return False
         if index > self.last_index:
-            raise LogDamaged(f"entry {index} is committed, but the log ends at {self.last_index}: entries were lost")
+            raise WalCorrupt(f"entry {index} is committed, but the log ends at {self.last_index}: entries were lost")
         self.committed = index
         return True
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from .confchange import apply_change, check, decode_conf_change, encode_conf_change
 from .config import Config, Rng
-from .errors import BadConfChange, BadMessage, Compacted, LogDamaged, ProposalDropped, SnapshotUnavailable
+from .errors import BadConfChange, BadMessage, Compacted, ProposalDropped, SnapshotUnavailable, WalCorrupt
 from .log import RaftLog
 from .progress import Inflights, Progress, ProgressState, Tracker
 from .quorum import VoteResult
@@ -96,7 +96,7 @@ class Raft:
     )
 
     def __init__(self, config: Config, storage: Storage, rng: Rng) -> None:
-        """Raises BadConfig, and LogDamaged if the stored state contradicts itself."""
+        """Raises BadConfig, and WalCorrupt if the stored state contradicts itself."""
         config.validate()
         self.config = config
         self.id: NodeId = config.id
@@ -105,7 +105,7 @@ class Raft:
         try:
             check(conf)
         except BadConfChange as e:
-            raise LogDamaged(f"the stored configuration is invalid: {e}") from e
+            raise WalCorrupt(f"the stored configuration is invalid: {e}") from e
         self.log = RaftLog(storage, hard.commit, config.applied, config.max_committed_size_per_ready)
         self.term: Term = hard.term
         """Newest term seen. Never decreases. It is on disk before any message that depends on it is sent."""
@@ -178,7 +178,7 @@ class Raft:
     # -- messages and terms (Raft paper §5.1) --------------------------------------------------
 
     def step(self, message: Message) -> None:
-        """Handle a message. Raises BadMessage, LogDamaged, and ProposalDropped for a PROP."""
+        """Handle a message. Raises BadMessage, WalCorrupt, and ProposalDropped for a PROP."""
         if message.term:
             if message.term > self.term:
                 if not self._enter_newer_term(message):
@@ -557,7 +557,7 @@ class Raft:
         self._send(forwarded)
         forwarded.term = 0  # valid for the next leader too
 
-    def _refuse_proposal(self, message: Message) -> None:
+    def _reject_proposal(self, message: Message) -> None:
         raise ProposalDropped("no leader")
 
     # -- log replication, leader's side (Raft paper §5.3; pipelining: thesis §10.2.2) ----------
@@ -1068,12 +1068,12 @@ _HANDLERS: Final[Mapping[Role, Mapping[MessageType, Callable[[Raft, Message], No
     },
     Role.PRE_CANDIDATE: {
         **_ON_LEADER_MESSAGE,
-        MessageType.PROP: Raft._refuse_proposal,
+        MessageType.PROP: Raft._reject_proposal,
         MessageType.PRE_VOTE_RESP: Raft._on_vote_resp,
     },
     Role.CANDIDATE: {
         **_ON_LEADER_MESSAGE,
-        MessageType.PROP: Raft._refuse_proposal,
+        MessageType.PROP: Raft._reject_proposal,
         MessageType.VOTE_RESP: Raft._on_vote_resp,
     },
     Role.LEADER: {

@@ -76,7 +76,7 @@ class RawNode:
     __slots__ = ("_commit_overdue", "_hard", "_raft", "_saving", "_soft")
 
     def __init__(self, config: Config, storage: Storage, rng: Rng) -> None:
-        """Starts as a follower with the state in storage. Raises BadConfig and LogDamaged."""
+        """Starts as a follower with the state in storage. Raises BadConfig and WalCorrupt."""
         self._hard = storage.initial_state()[0]
         """As it was last handed out to be saved."""
         self._raft = Raft(config, storage, rng)
@@ -129,7 +129,7 @@ class RawNode:
     def step(self, message: Message) -> None:
         """Handle a message from another member.
 
-        Raises BadMessage (close the connection) and LogDamaged (stop this member).
+        Raises BadMessage (close the connection) and WalCorrupt (stop this member).
         """
         raft = self._raft
         if message.to != raft.id or message.sender in (NOBODY, raft.id):

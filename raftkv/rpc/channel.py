@@ -364,7 +364,7 @@ class Channel:
     def _give_up_handshake(self) -> None:
         layer, self._layer = self._layer, None
         if layer is not None:
-            layer.refuse("the attempt to connect was given up")
+            layer.reject("the attempt to connect was given up")
 
     def _set_state(self, state: ChannelState) -> None:
         if self._state is not state:

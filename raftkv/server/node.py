@@ -21,14 +21,14 @@ from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.cluster.leadership import Leadership
-from raftkv.server.cluster.peer_manager import Peering
+from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.consensus import apply_queue
 from raftkv.server.consensus.apply_queue import ApplyQueue
-from raftkv.server.consensus.apply_stage import Applying, ApplyMetrics
+from raftkv.server.consensus.apply_stage import ApplyMetrics, ApplyStage
 from raftkv.server.consensus.batcher import Batcher
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, Proposals
@@ -122,8 +122,8 @@ class Node:
         self._take_state(booted)
         self._make_raft()
         self._make_apply()
-        self._make_upkeep()
-        self._make_peering(booted, to_peers)
+        self._make_maintenance()
+        self._make_peer_manager(booted, to_peers)
         self._make_cluster(status_of)
         self._make_space_watch()
         self._make_ready_loop()
@@ -131,7 +131,7 @@ class Node:
         self.authenticator = Authenticator(
             loop, config, self.auth, self.applier, self.propose, self.linearizable, signed_tokens
         )
-        self._applying.applied.subscribe(self.authenticator.on_applied)
+        self._apply_stage.applied.subscribe(self.authenticator.on_applied)
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
 
     # --- building the parts -------------------------------------------------------------------------------------------
@@ -189,11 +189,11 @@ class Node:
         self.wake_watchers = watchers.wake
         policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
-        self._applying = Applying(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
-        self.applies = ApplyQueue(self.raft, self._applying, self._store_space, self.scheduler)
+        self._apply_stage = ApplyStage(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
+        self.applies = ApplyQueue(self.raft, self._apply_stage, self._store_space, self.scheduler)
         self._ticked.subscribe(self.list_budget.on_tick)
 
-    def _make_upkeep(self) -> None:
+    def _make_maintenance(self) -> None:
         config, backend, fail = self.config, self.backend, self.life.fail
         self.checkpoints = Checkpoints(
             self.loop, backend, self._wal, self.durations.apply, self.log.first_needed_on_disk, fail
@@ -217,25 +217,25 @@ class Node:
             checkpoints=config.feature_gates["LeaseCheckpoint"],
         )
         self.new_lease_id = self.lease_keeper.new_id
-        self._applying.applied.subscribe(lambda _index: self.compactor.wake())
-        free_memory = FreeMemory(self.loop.time(), self.store.frame_cache)
+        self._apply_stage.applied.subscribe(lambda _index: self.compactor.wake())
+        free_memory = FreeMemory(self.loop.time(), self.store.range_cache)
         self._ticked.subscribe(self.lease_keeper.on_tick, self.checkpoints.on_tick, free_memory.on_tick)
         if config.auto_compaction is not None:
             plan = make_plan(config.auto_compaction)
             self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.leads, self.propose).on_tick)
 
-    def _make_peering(self, booted: Booted, tls: Tls | None) -> None:
+    def _make_peer_manager(self, booted: Booted, tls: Tls | None) -> None:
         """The links to other members, and what uses nothing else."""
         config, raft = self.config, self.raft
-        peering = self.peering = Peering(raft, config, booted, self.durations.snapshot, tls)
-        links = peering.links
+        peer_manager = self.peer_manager = PeerManager(raft, config, booted, self.durations.snapshot, tls)
+        links = peer_manager.links
         self.installer = Installer(
-            peering.identity,
+            peer_manager.identity,
             self.backend,
             config.data_dir / "member" / "snap",
             self._pausables,
             self._exchange,
-            peering,
+            peer_manager,
             self.life.spawn,
             self.life.fail,
             tls,
@@ -245,18 +245,18 @@ class Node:
         self.timeout_errors = TimeoutErrors(
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
-        self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peering.clocks_ahead_s)
-        version = ClusterVersion(self.applier, lambda: self.leads, peering.cluster_versions, self.propose)
-        peering.store_replaced.subscribe(self._on_store_replaced)
-        self._applying.members_changed.subscribe(peering.on_members_changed)
-        self._applying.applied.subscribe(self.divergence.on_applied)
-        self._ticked.subscribe(peering.on_tick, self.leadership.on_tick, version.on_tick)
+        self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peer_manager.clocks_ahead_s)
+        version = ClusterVersion(self.applier, lambda: self.leads, peer_manager.cluster_versions, self.propose)
+        peer_manager.store_replaced.subscribe(self._on_store_replaced)
+        self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
+        self._apply_stage.applied.subscribe(self.divergence.on_applied)
+        self._ticked.subscribe(peer_manager.on_tick, self.leadership.on_tick, version.on_tick)
 
     def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
         """Membership changes, and calls that only the leader can serve."""
-        config, raft, links = self.config, self.raft, self.peering.links
+        config, raft, links = self.config, self.raft, self.peer_manager.links
         self.reconfiguration = Reconfiguration(
-            raft, self.members, links, self.timeout_errors, self.leadership, self.peering.own_removal, config
+            raft, self.members, links, self.timeout_errors, self.leadership, self.peer_manager.own_removal, config
         )
         self.promotions = Promotions(
             self.members,
@@ -286,7 +286,7 @@ class Node:
             self.reconfiguration,
             self.counters,
         )
-        self._applying.applied.subscribe(
+        self._apply_stage.applied.subscribe(
             self.leader_calls.on_applied, self.reconfiguration.on_applied, self._leader_changes.on_applied
         )
         self._ticked.subscribe(self.reconfiguration.propose_next, self.promotions.on_tick, self.leader_calls.on_tick)
@@ -297,7 +297,7 @@ class Node:
             rawnode=self.rawnode,
             applier=self.applier,
             members=self.members,
-            connected_since=self.peering.links.connected_since,
+            connected_since=self.peer_manager.links.connected_since,
             tell_leader=self.leader_calls.call,
             schedule=self.raft.wake,
             clock=self.loop.time,
@@ -316,26 +316,26 @@ class Node:
         )
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
         self.log_writer.flushed.subscribe(self._on_flushed)
-        self._applying.before_apply.subscribe(self.space.before_apply)
-        self._applying.before_respond.subscribe(self.space.after_apply)
+        self._apply_stage.before_apply.subscribe(self.space.before_apply)
+        self._apply_stage.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
 
     def _make_ready_loop(self) -> None:
-        raft, log, links = self.raft, self.log_writer, self.peering.links
+        raft, log, links = self.raft, self.log_writer, self.peer_manager.links
         batcher = Batcher(raft, log, self.applies, links, self._time_marks.before_own)
         self._ready_loop = ReadyLoop(raft, batcher, log, links, self.applies, self.installer.install)
         self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state)
         self._ticked.subscribe(batcher.on_tick)
 
     def _make_peer_service(self) -> None:
-        raft, log, peering = self.raft, self.log_writer, self.peering
+        raft, log, peer_manager = self.raft, self.log_writer, self.peer_manager
         forwarded = ForwardedProposals(
             raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
         )
-        self.inbox = Inbox(raft, log, peering, forwarded, self.installer, self.divergence, self.leader_calls)
-        self.peer_service = PeerService(peering, self.inbox, peering.copies)
-        peering.members_updated.subscribe(self.peer_service.check_streams)
-        peering.link_closed.subscribe(self.peer_service.drop)
+        self.inbox = Inbox(raft, log, peer_manager, forwarded, self.installer, self.divergence, self.leader_calls)
+        self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.copies)
+        peer_manager.members_updated.subscribe(self.peer_service.check_streams)
+        peer_manager.link_closed.subscribe(self.peer_service.drop)
 
     def _on_flushed(self, result: FlushResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
@@ -366,7 +366,7 @@ class Node:
         self.proposals.fail_in_flight(RequestTimedOut())
         self.reads.on_applied(self.applier.index)
         self.authenticator.on_applied(self.applier.index)
-        self.peering.update_links()
+        self.peer_manager.update_links()
         self.compactor.wake()
         self._converter.wake()
         self.wake_watchers()
@@ -379,9 +379,9 @@ class Node:
         The peer URLs must be served already. Raises what ended the member instead.
         """
         settle_flag(self.config)
-        self.peering.update_links()
+        self.peer_manager.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
-        self.peering.first_election.start()
+        self.peer_manager.first_election.start()
         self._loop_lag.start()
         self.log_writer.is_full()  # begins to allocate the next segment
         self.raft.wake()
@@ -395,14 +395,14 @@ class Node:
             ID=self.member_id,
             name=config.name,
             clientURLs=[str(url) for url in config.advertise_client_urls],
-            data_id=self.peering.identity.data_id,
+            data_id=self.peer_manager.identity.data_id,
         )
         publisher = Publisher(
             own,
             self.raft,
             self.applier,
             self.members,
-            self.peering.cluster_versions,
+            self.peer_manager.cluster_versions,
             lambda: self.space.is_left_behind,
             retry_s=config.heartbeat_interval_ms / 1000,
             repeat_s=config.election_timeout_ms / 1000,
@@ -424,7 +424,7 @@ class Node:
         self._fail_waiting()
         self.authenticator.close()
         self.peer_service.end_streams()
-        await self.peering.stop()
+        await self.peer_manager.stop()
         await self.defragmenter.settled()
         await self.checkpoints.stop()
         if not self.life.failed:
@@ -438,7 +438,7 @@ class Node:
         self._directory_lock.release()
 
     def _fail_waiting(self) -> None:
-        self.peering.own_removal.answer_all()
+        self.peer_manager.own_removal.answer_all()
         self.proposals.fail_all(Stopped())
         self.reads.fail_all(Stopped())
         self.reconfiguration.fail_all(Stopped())

@@ -63,14 +63,14 @@ def _watched(session: Session, key: bytes, oldest: int, newest: int, last: int) 
         while time.monotonic() - heard < silent_s:
             if is_told:
                 watch.request_progress()
-            answer = watch.next_answer(ASK_AGAIN_S if is_told else QUIET_S)
-            if answer is None:
+            response = watch.next_answer(ASK_AGAIN_S if is_told else QUIET_S)
+            if response is None:
                 if not last and not is_told:
                     return changes
                 continue
             heard = time.monotonic()
-            changes += [event for event in answer.events if event.revision <= newest]
-            has_all = not answer.events and answer.revision >= newest
+            changes += [event for event in response.events if event.revision <= newest]
+            has_all = not response.events and response.revision >= newest
             if has_all or (changes and changes[-1].revision >= (last or newest)):
                 return changes
     raise VerbError(f"the server has said nothing for {silent_s:g} seconds", "See `raftkv status`")

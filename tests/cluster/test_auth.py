@@ -13,7 +13,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from tests.support.auth_calls import AuthCalls, ChannelWithMetadata
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls
-from tests.support.member_client import TIMEOUT_S, Code, MemberClient, WatchStream, outcome, refusal_of, refused
+from tests.support.member_client import TIMEOUT_S, Code, MemberClient, WatchStream, outcome, refused, rejection_of
 from tests.support.waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -139,8 +139,8 @@ def _as_go_does(call: Callable[[], Any]) -> Any:
     while True:
         try:
             return call()
-        except grpc.RpcError as refusal:
-            if refusal_of(refusal) != OLD_REVISION:
+        except grpc.RpcError as rejection:
+            if rejection_of(rejection) != OLD_REVISION:
                 raise
 
 
@@ -282,7 +282,7 @@ def test_auth_outlives_the_whole_cluster(guarded: GuardedCluster) -> None:
         member.wait_serving()
     for member in cluster.members:
         with refused(USER_EMPTY):
-            wait_until("a leader is there", lambda member=member: _put_or_refusal(member))  # type: ignore[misc]
+            wait_until("a leader is there", lambda member=member: _put_or_rejection(member))  # type: ignore[misc]
             member.client.put(b"k")
         alice = guarded.client(member, guarded.token(member, "alice"))
         alice.put(b"k")
@@ -292,12 +292,12 @@ def test_auth_outlives_the_whole_cluster(guarded: GuardedCluster) -> None:
         assert guarded.root(member).users() == ["alice", "root"]
 
 
-def _put_or_refusal(member: Member) -> bool:
+def _put_or_rejection(member: Member) -> bool:
     """Whether the cluster decides about requests."""
     try:
         member.client.put(b"k")
-    except grpc.RpcError as refusal:
-        error: Any = refusal
+    except grpc.RpcError as rejection:
+        error: Any = rejection
         return bool(error.code() is Code.INVALID_ARGUMENT)
     return True
 

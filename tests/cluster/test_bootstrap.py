@@ -10,14 +10,14 @@ from tests.support.waiting import stays_true, wait_until
 
 NewCluster = Callable[..., Cluster]
 
-_REFUSED_S = 30.0
+_REJECTED_S = 30.0
 """A member that is to join asks several times before it gives up."""
 
 
-def _check_refuses_to_start(member: Member, *words: str) -> None:
+def _check_rejects_to_start(member: Member, *words: str) -> None:
     """The process ends by itself, not with success, and its log holds each of the words."""
     member.spawn()
-    code = member.wait_exit(_REFUSED_S)
+    code = member.wait_exit(_REJECTED_S)
     assert code > 0, f"ended with {code}\n{member.tail()}"
     text = member.log_text().lower()
     missing = [word for word in words if word.lower() not in text]
@@ -46,7 +46,7 @@ def test_a_member_that_was_not_added_cannot_join(shared_cluster: Cluster) -> Non
     stranger = cluster.new_member("stranger")
     cluster.use_initial_cluster([*cluster.members, stranger])
     stranger.state = EXISTING
-    _check_refuses_to_start(stranger, _say(cluster, "member count is unequal", "etcdctl member add"))
+    _check_rejects_to_start(stranger, _say(cluster, "member count is unequal", "etcdctl member add"))
     _check_serves(cluster)
 
 
@@ -56,7 +56,7 @@ def test_a_member_that_was_added_at_another_url_cannot_join(cluster: Cluster) ->
     when_healthy(lambda: cluster.leader().client.add_member("http://127.0.0.1:1", learner=True))
     cluster.use_initial_cluster([*cluster.members, stranger])
     stranger.state = EXISTING
-    _check_refuses_to_start(stranger, _say(cluster, "error validating peerURLs", "etcdctl member add"))
+    _check_rejects_to_start(stranger, _say(cluster, "error validating peerURLs", "etcdctl member add"))
 
 
 def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
@@ -64,10 +64,10 @@ def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
     cluster = new_cluster(2)
     member = cluster.members[0]
     member.state = EXISTING
-    _check_refuses_to_start(member, _say(cluster, "could not retrieve cluster information", "answers"))
+    _check_rejects_to_start(member, _say(cluster, "could not retrieve cluster information", "answers"))
     lone = cluster.new_member("lone")
     lone.state = EXISTING
-    _check_refuses_to_start(lone, _say(cluster, "could not retrieve cluster information", "other member"))
+    _check_rejects_to_start(lone, _say(cluster, "could not retrieve cluster information", "other member"))
 
 
 # --- strangers ----------------------------------------------------------------------------------------------
@@ -80,8 +80,8 @@ def _check_takes_no_part(cluster: Cluster, stranger: Member) -> None:
     stays_true("the others are not disturbed", lambda: cluster.leader_now() is not None, 3 * ELECTION_S)
     assert cluster.leader().client.status().raftTerm == term
     if stranger.is_running():
-        refusal = outcome(lambda: stranger.client.status(timeout_s=0.5))
-        assert refusal[0] in {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}, refusal
+        rejection = outcome(lambda: stranger.client.status(timeout_s=0.5))
+        assert rejection[0] in {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}, rejection
         stranger.kill9()
     cluster.leader().client.put(b"k")
 
@@ -143,31 +143,31 @@ def test_data_of_another_cluster_takes_no_part(new_cluster: NewCluster) -> None:
 # --- data that was lost -------------------------------------------------------------------------------------
 
 
-def test_a_member_without_its_data_is_refused_and_comes_back_as_a_new_one(cluster: Cluster) -> None:
+def test_a_member_without_its_data_is_rejected_and_comes_back_as_a_new_one(cluster: Cluster) -> None:
     """RF-72, F-71, CL-06: under its old id it would have forgotten its votes and what it acknowledged."""
     victim = cluster.followers()[0]
     cluster.leader().client.put(b"k", b"before")
     old_id = victim.id
     victim.kill9()
     victim.wipe()
-    _check_refuses_to_start(victim, "has already been bootstrapped", f"{old_id:x}")
+    _check_rejects_to_start(victim, "has already been bootstrapped", f"{old_id:x}")
     if cluster.program.kind == "raftkv":  # the error must say what to do
         assert f"etcdctl member remove {old_id:x}" in victim.log_text()
         assert f"etcdctl member add {victim.name} --peer-urls={victim.peer_url}" in victim.log_text()
         # It must be refused again, and not find a directory that a first try has left.
-        _check_refuses_to_start(victim, "has already been bootstrapped")
+        _check_rejects_to_start(victim, "has already been bootstrapped")
     cluster.leader().client.put(b"k", b"without it")
 
     leader = cluster.leader()
     leader.client.remove_member(old_id)
-    answer = when_healthy(lambda: leader.client.add_member(victim.peer_url))
-    assert old_id != answer.member.ID
+    response = when_healthy(lambda: leader.client.add_member(victim.peer_url))
+    assert old_id != response.member.ID
     victim.wipe()
     cluster.members.remove(victim)
-    cluster.admit(victim, answer)
+    cluster.admit(victim, response)
     victim.spawn()
     victim.wait_serving()
-    assert victim.id == answer.member.ID
+    assert victim.id == response.member.ID
     assert victim.client.value(b"k") == b"without it"
     _check_serves(cluster)
 
@@ -181,7 +181,7 @@ def test_a_member_without_its_data_cannot_join_under_its_old_id(cluster: Cluster
     victim.wipe()
     victim.state = EXISTING
     # The real etcd falls over a log that is shorter than the leader remembers; it, too, does not serve.
-    _check_refuses_to_start(victim, _say(cluster, "panic", f"etcdctl member remove {old_id:x}"))
+    _check_rejects_to_start(victim, _say(cluster, "panic", f"etcdctl member remove {old_id:x}"))
     cluster.leader().client.put(b"k2")
 
 
@@ -200,7 +200,7 @@ def test_a_member_without_its_data_that_starts_first_is_found_out_later(cluster:
     others = [member for member in cluster.members if member is not victim]
     # One of the two others alone would be a quorum with a member that has forgotten everything.
     others[0].spawn()
-    code = victim.wait_exit(_REFUSED_S)
+    code = victim.wait_exit(_REJECTED_S)
     assert code > 0, victim.tail()
     assert f"etcdctl member remove {old_id:x}" in victim.log_text(), victim.tail()
     others[1].spawn()

@@ -83,7 +83,7 @@ def test_torn_tail_is_cut_and_reported(raftkv_server: Server, tear: Callable[[Pa
 
 
 @pytest.mark.parametrize("part", [0.1, 0.5, 0.9])
-def test_damage_in_the_middle_refuses_to_start(raftkv_server: Server, part: float) -> None:
+def test_corruption_in_the_middle_rejects_to_start(raftkv_server: Server, part: float) -> None:
     history, last = _killed_after_load(raftkv_server)
     place = int(last.end_offset * part)
     before = last.file.read_bytes()
@@ -119,7 +119,7 @@ def test_log_cut_short_of_the_store_is_never_taken_for_a_torn_tail(raftkv_server
     check_nothing_lost(raftkv_server.endpoint, history)
 
 
-def test_second_process_on_the_data_directory_is_refused_by_name(raftkv_server: Server, tmp_path: Path) -> None:
+def test_second_process_on_the_data_directory_is_rejected_by_name(raftkv_server: Server, tmp_path: Path) -> None:
     second = Server(raftkv_server.program, tmp_path, data_dir=raftkv_server.data_dir)
     try:
         with pytest.raises(ServerNotServingError, match=r"exit code [1-9]"):

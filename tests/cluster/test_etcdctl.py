@@ -95,8 +95,8 @@ def _change(side: ClusterSide) -> None:
     cluster = side.cluster
     cluster.let_lead(side.ranked[0])
     newcomer = cluster.new_member("newcomer")
-    refused_at_first = "unhealthy cluster"
-    side.ctl_until("member add twin --peer-urls={peer2}", refused_at_first)
+    rejected_at_first = "unhealthy cluster"
+    side.ctl_until("member add twin --peer-urls={peer2}", rejected_at_first)
     side.ctl("member add newcomer")
     side.ctl("member add newcomer --peer-urls=nonsense")
     side.ctl("member remove 1234")
@@ -106,7 +106,7 @@ def _change(side: ClusterSide) -> None:
     side.ctl("member promote {id2}")
 
     side.announce(newcomer)
-    side.ctl_until("member add newcomer --learner --peer-urls={peer4}", refused_at_first)
+    side.ctl_until("member add newcomer --learner --peer-urls={peer4}", rejected_at_first)
     cluster.use_initial_cluster([*cluster.members, newcomer])
     newcomer.state = "existing"
     side.ctl("member list", ordered=False)
@@ -119,7 +119,7 @@ def _change(side: ClusterSide) -> None:
     side.ctl_until("member promote {id4}", "in sync with leader")
     side.ctl("member list -w table", ordered=False)
     side.ctl("member update {id4} --peer-urls={peer4}")
-    side.ctl_until("member remove {id4}", refused_at_first)
+    side.ctl_until("member remove {id4}", rejected_at_first)
     newcomer.wait_exit()
     side.ctl("member remove {id4}")
     side.ctl("member list -w simple")

@@ -28,7 +28,7 @@ _DISK_MIB = 320
 _LARGER_DISK_MIB = 1536
 _VALUE_REPEATS = 512
 """Values of some hundred KiB: the disk must be full within seconds."""
-_MOST_PUTS = 3000
+_MAX_PUTS = 3000
 _FURTHER_PUTS = 120
 """More than the log of a full member has room for."""
 _PATIENCE_S = 120
@@ -65,11 +65,11 @@ class _Writer:
         key = b"fill/%06d" % self._count
         client = self._members[self._count % 2].client
         self._count += 1
-        assert self._count < _MOST_PUTS, "the disk never got full"
-        answer = outcome(lambda: client.put(key, _value(key)))
-        if isinstance(answer, rpc_pb2.PutResponse):
-            self.acknowledged[key] = answer.header.revision
-        elif answer == NO_SPACE:
+        assert self._count < _MAX_PUTS, "the disk never got full"
+        response = outcome(lambda: client.put(key, _value(key)))
+        if isinstance(response, rpc_pb2.PutResponse):
+            self.acknowledged[key] = response.header.revision
+        elif response == NO_SPACE:
             # A leader that finds no successor for ten seconds stops all writes. On a busy machine that happens.
             wait_until("the others take writes again", lambda: client.put(b"again"))
 
@@ -81,16 +81,16 @@ class _Writer:
             self.put()
 
 
-def _wait_refused(writer: _Writer, victim: Member) -> None:
+def _wait_rejected(writer: _Writer, victim: Member) -> None:
     """A checkpoint of the full member may free what its log took: then that is filled, too."""
 
-    def is_refused() -> bool:
+    def is_rejected() -> bool:
         if outcome(lambda: victim.client.put(b"through the full one")) == NO_SPACE:
             return True
         writer.fill(victim)
         return False
 
-    wait_until("the full member refuses writes", is_refused, _PATIENCE_S)
+    wait_until("the full member refuses writes", is_rejected, _PATIENCE_S)
 
 
 def _check_all_there(member: Member, acknowledged: dict[bytes, int]) -> None:
@@ -123,7 +123,7 @@ def test_a_full_disk_of_one_member_does_not_stop_the_others(
     wait_until("there is no alarm", lambda: not cluster.leader().client.alarms())
     if cluster.program.kind == "raftkv":
         assert victim.client.value(b"fill/000000", serializable=True) == _value(b"fill/000000")
-        _wait_refused(writer, victim)
+        _wait_rejected(writer, victim)
     for member in cluster.others(victim):
         _check_all_there(member, writer.acknowledged)
 

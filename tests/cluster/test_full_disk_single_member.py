@@ -16,7 +16,7 @@ import pytest
 from raftkv.pb import rpc_pb2
 from tests.support.grpc_calls import Calls, connect
 from tests.support.load import value_of
-from tests.support.member_client import NO_SPACE, outcome, refusal_of
+from tests.support.member_client import NO_SPACE, outcome, rejection_of
 from tests.support.processes import Program, Server
 from tests.support.small_disk import small_file_system
 from tests.support.waiting import wait_until
@@ -44,7 +44,7 @@ def _fill(calls: Calls, acknowledged: dict[bytes, int]) -> None:
         try:
             response = calls.KV.Put(rpc_pb2.PutRequest(key=key, value=_value(key)), timeout=_TIMEOUT_S)
         except grpc.RpcError as error:
-            if refusal_of(error) != NO_SPACE:
+            if rejection_of(error) != NO_SPACE:
                 raise
             return
         acknowledged[key] = response.header.revision
@@ -57,7 +57,7 @@ def _check_all_there(calls: Calls, acknowledged: dict[bytes, int]) -> None:
         assert (_value(key), revision) == (kv.value, kv.mod_revision)
 
 
-def _check_refuses_writes(calls: Calls, acknowledged: dict[bytes, int]) -> None:
+def _check_rejects_writes(calls: Calls, acknowledged: dict[bytes, int]) -> None:
     """Each kind of write is refused, and an alarm says so.
 
     The first refusal comes before the alarm, and a checkpoint may free what the log took. So what is accepted is no
@@ -69,18 +69,18 @@ def _check_refuses_writes(calls: Calls, acknowledged: dict[bytes, int]) -> None:
         (calls.KV.Txn, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])),
         (calls.Lease.LeaseGrant, rpc_pb2.LeaseGrantRequest(TTL=60)),
     ):
-        _wait_refused(partial(call, request, timeout=_TIMEOUT_S), calls, acknowledged)
+        _wait_rejected(partial(call, request, timeout=_TIMEOUT_S), calls, acknowledged)
     wait_until("the alarm is raised", lambda: _alarms(calls) == [rpc_pb2.NOSPACE])
 
 
-def _wait_refused(write: Callable[[], object], calls: Calls, acknowledged: dict[bytes, int]) -> None:
-    def is_refused() -> bool:
+def _wait_rejected(write: Callable[[], object], calls: Calls, acknowledged: dict[bytes, int]) -> None:
+    def is_rejected() -> bool:
         if outcome(write) == NO_SPACE:
             return True
         _fill(calls, acknowledged)
         return False
 
-    wait_until("the write is refused", is_refused, _FULL_S)
+    wait_until("the write is refused", is_rejected, _FULL_S)
 
 
 def _alarms(calls: Calls) -> list[int]:
@@ -106,7 +106,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def test_full_disk_refuses_writes_and_loses_nothing(
+def test_full_disk_rejects_writes_and_loses_nothing(
     subject_program: Program, small_disk: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     if subject_program.kind == "etcd":
@@ -118,13 +118,13 @@ def test_full_disk_refuses_writes_and_loses_nothing(
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
             _fill(calls, acknowledged)
-            _check_refuses_writes(calls, acknowledged)
+            _check_rejects_writes(calls, acknowledged)
             _check_all_there(calls, acknowledged)
         server.kill9()
         server.start()
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
-            _check_refuses_writes(calls, acknowledged)
+            _check_rejects_writes(calls, acknowledged)
             _check_all_there(calls, acknowledged)
         server.terminate()
         subprocess.run(["mount", "-o", f"remount,size={_LARGER_DISK_MIB}m", str(small_disk)], check=True)
@@ -138,7 +138,7 @@ def test_full_disk_refuses_writes_and_loses_nothing(
         server.stop()
 
 
-def test_quota_refuses_writes_until_room_is_made(
+def test_quota_rejects_writes_until_room_is_made(
     subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     flags = (f"--quota-backend-bytes={_QUOTA_BYTES}",)
@@ -149,13 +149,13 @@ def test_quota_refuses_writes_until_room_is_made(
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
             _fill(calls, acknowledged)
-            _check_refuses_writes(calls, acknowledged)
+            _check_rejects_writes(calls, acknowledged)
             _check_all_there(calls, acknowledged)
         server.kill9()
         server.start()
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
-            _check_refuses_writes(calls, acknowledged)
+            _check_rejects_writes(calls, acknowledged)
             _check_all_there(calls, acknowledged)
             # The recipe of AL-27; deletes are allowed all the time (AL-26).
             everything = rpc_pb2.DeleteRangeRequest(key=b"fill/", range_end=b"fill0")

@@ -53,8 +53,8 @@ def test_every_member_is_replaced_by_a_new_one_under_load(cluster: Cluster) -> N
             via = cluster.leader()
             via.client.remove_member(old_id)
             cluster.members.remove(old)
-            new, answer = cluster.add(f"n{number}", cluster.leader())
-            assert old_id != answer.member.ID
+            new, response = cluster.add(f"n{number}", cluster.leader())
+            assert old_id != response.member.ID
             _start_joined(new)
             wait_until("it serves as a voter", lambda new=new: new.client.put(b"through the new member"))  # type: ignore[misc]
             if number + 1 < len(first):

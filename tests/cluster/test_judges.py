@@ -17,7 +17,7 @@ from tests.support.processes import RAFTKV, Program, Server, ServerNotServingErr
 from tests.support.waiting import WaitTimeoutError, stays_true, wait_until
 
 
-class _Refused(grpc.RpcError):  # type: ignore[misc]  # grpcio has no stubs
+class _Rejected(grpc.RpcError):  # type: ignore[misc]  # grpcio has no stubs
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
         self._answer = code, text
 
@@ -102,12 +102,12 @@ def test_waiting_for_unacknowledged_writes_fails() -> None:
         load.wait_more(1, timeout_s=0.01)
 
 
-def test_a_failed_wait_names_the_last_refusal() -> None:
-    def refuse() -> bool:
-        raise _Refused(Code.UNAVAILABLE, "etcdserver: no leader")
+def test_a_failed_wait_names_the_last_rejection() -> None:
+    def reject() -> bool:
+        raise _Rejected(Code.UNAVAILABLE, "etcdserver: no leader")
 
     with pytest.raises(WaitTimeoutError, match="pigs fly; last seen"):
-        wait_until("pigs fly", refuse, timeout_s=0.01)
+        wait_until("pigs fly", reject, timeout_s=0.01)
 
 
 def test_a_start_that_fails_leaves_no_process(tmp_path: Path) -> None:
@@ -118,9 +118,9 @@ def test_a_start_that_fails_leaves_no_process(tmp_path: Path) -> None:
 
 
 def test_a_condition_that_ceases_to_be_true_is_noticed() -> None:
-    answers = iter([True, True, False])
+    responses = iter([True, True, False])
     with pytest.raises(AssertionError, match="the sun shines"):
-        stays_true("the sun shines", lambda: next(answers), 10)
+        stays_true("the sun shines", lambda: next(responses), 10)
 
 
 def test_a_condition_is_looked_at_in_the_end_however_slow_the_machine_is(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,21 +137,21 @@ def test_a_condition_is_looked_at_in_the_end_however_slow_the_machine_is(monkeyp
         stays_true("the sun shines", look_slowly, 10)
 
 
-def test_a_change_is_asked_for_again_only_after_the_passing_refusal() -> None:
-    refusals = [_Refused(*UNHEALTHY), _Refused(*UNHEALTHY)]
+def test_a_change_is_asked_for_again_only_after_the_passing_rejection() -> None:
+    rejections = [_Rejected(*UNHEALTHY), _Rejected(*UNHEALTHY)]
 
     def change() -> str:
-        if refusals:
-            raise refusals.pop()
+        if rejections:
+            raise rejections.pop()
         return "done"
 
     assert when_healthy(change) == "done"
 
-    def refuse() -> str:
-        raise _Refused(Code.NOT_FOUND, "etcdserver: member not found")
+    def reject() -> str:
+        raise _Rejected(Code.NOT_FOUND, "etcdserver: member not found")
 
-    with pytest.raises(_Refused):
-        when_healthy(refuse)
+    with pytest.raises(_Rejected):
+        when_healthy(reject)
 
 
 # --- members that differ ------------------------------------------------------------------------------------

@@ -106,7 +106,7 @@ def _hash_compacted_at(member: Member, revision: int) -> rpc_pb2.HashKVResponse 
     return hashed if hashed.compact_revision == revision else None
 
 
-def test_every_member_refuses_a_transaction_that_reads_what_cannot_be_read(shared_cluster: Cluster) -> None:
+def test_every_member_rejects_a_transaction_that_reads_what_cannot_be_read(shared_cluster: Cluster) -> None:
     """TXN-42, TXN-47: the put beside such a range is done on no member."""
     cluster = shared_cluster
     leader = cluster.leader().client
@@ -114,11 +114,11 @@ def test_every_member_refuses_a_transaction_that_reads_what_cannot_be_read(share
     leader.compact(compacted)
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"half done"))
     for member in cluster.members:
-        for refusal, revision in ((FUTURE, compacted + 1000), (COMPACTED, compacted - 1)):
+        for rejection, revision in ((FUTURE, compacted + 1000), (COMPACTED, compacted - 1)):
             read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k", revision=revision))
             nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=[read]))
             for success in ([put, read], [put, nested]):
-                with refused(refusal):
+                with refused(rejection):
                     member.client.txn(rpc_pb2.TxnRequest(success=success))
     assert [member.client.value(b"half done") for member in cluster.members] == [None] * 3
     assert leader.revision() == compacted
@@ -141,8 +141,8 @@ def test_hashes_are_equal_while_members_compact(shared_cluster: Cluster) -> None
     for _turn in range(5):
         for member in cluster.members:
             wait_until(f"{member.name} has compacted", partial(_hash_compacted_at, member, middle))
-            answer = member.client.hash_kv(last)
-            seen.add((answer.hash, answer.compact_revision, answer.hash_revision))
+            response = member.client.hash_kv(last)
+            seen.add((response.hash, response.compact_revision, response.hash_revision))
     assert len(seen) == 1, "the members differ, or one of them changed its answer"
 
 

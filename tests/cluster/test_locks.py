@@ -14,7 +14,7 @@ import pytest
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from tests.support.cluster import ELECTION_S, Cluster, Member
 from tests.support.grpc_calls import Calls, connect
-from tests.support.member_client import HAS_LEADER, NO_LEADER, Code, refusal_of
+from tests.support.member_client import HAS_LEADER, NO_LEADER, Code, rejection_of
 from tests.support.waiting import stays_true, wait_until
 
 pytestmark = pytest.mark.crash
@@ -73,7 +73,7 @@ def test_a_lock_is_held_through_the_death_of_the_leader(cluster: Cluster) -> Non
         leader.kill9()
         with pytest.raises(grpc.RpcError) as raised:
             lost.result()
-        assert refusal_of(raised.value)[0] is Code.UNAVAILABLE
+        assert rejection_of(raised.value)[0] is Code.UNAVAILABLE
         cluster.leader()
         assert _claims(one) == [_key(lease) for lease in (holder, second, third)]
         assert _lock(other, holder).key == key, "it is held, and any member knows"
@@ -163,11 +163,11 @@ def test_a_member_without_a_quorum(cluster: Cluster) -> None:
         cluster.kill9(*gone)
         with pytest.raises(grpc.RpcError) as raised:
             next(asking)
-        assert refusal_of(raised.value) == NO_LEADER
+        assert rejection_of(raised.value) == NO_LEADER
         assert not waiting.done()
         with pytest.raises(grpc.RpcError) as raised:
             member.client.calls.Lock.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=20, metadata=HAS_LEADER)
-        assert refusal_of(raised.value) == NO_LEADER
+        assert rejection_of(raised.value) == NO_LEADER
         waiting.cancel()
         assert _claims(member, serializable=True) == [key, _key(other)]
         cluster.restart(gone[0])

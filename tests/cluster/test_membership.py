@@ -18,7 +18,7 @@ from tests.support.member_client import (
     UNHEALTHY,
     Code,
     MemberClient,
-    Refusal,
+    Rejection,
     Stream,
     WatchStream,
     outcome,
@@ -38,13 +38,13 @@ def _free_url() -> str:
     return f"http://127.0.0.1:{free_port()}"
 
 
-def _not_enough_started(program: Program) -> Refusal:
+def _not_enough_started(program: Program) -> Rejection:
     """G-58: etcd sends the code of an error that it does not know."""
     code = Code.UNKNOWN if program.kind == "etcd" else Code.FAILED_PRECONDITION
     return code, "etcdserver: re-configuration failed due to not enough started members"
 
 
-def _not_for_learners(program: Program) -> Refusal:
+def _not_for_learners(program: Program) -> Rejection:
     """G-30: 3.5 has another code than 3.6."""
     code = Code.UNAVAILABLE if program.kind == "etcd" else Code.FAILED_PRECONDITION
     return code, "etcdserver: rpc not supported for learner"
@@ -66,27 +66,27 @@ def test_a_voter_is_added_starts_and_holds_everything(cluster: Cluster) -> None:
     for number in range(50):
         leader.client.put(b"k%d" % number, b"v%d" % number)
     old = cluster.wait_same_members()
-    newcomer, answer = cluster.add("m3", via)
-    header = answer.header
+    newcomer, response = cluster.add("m3", via)
+    header = response.header
     assert (header.cluster_id, header.member_id, header.revision) == (via.client.status().header.cluster_id, via.id, 0)
     assert header.raft_term == leader.client.status().raftTerm
-    added = answer.member
+    added = response.member
     assert (list(added.peerURLs), added.name, list(added.clientURLs), added.isLearner) == (
         [newcomer.peer_url],
         "",
         [],
         False,
     )
-    assert list(answer.members) == sorted([*old, added], key=lambda member: member.ID)
+    assert list(response.members) == sorted([*old, added], key=lambda member: member.ID)
     for member in cluster.serving():
-        assert list(member.client.members().members) == list(answer.members)
+        assert list(member.client.members().members) == list(response.members)
     leader.client.put(b"while it is not started")
 
     newcomer.spawn()
     newcomer.wait_serving()
     members = cluster.wait_same_members()
     assert newcomer.id == added.ID
-    assert {each.ID for each in members} == {each.ID for each in answer.members}
+    assert {each.ID for each in members} == {each.ID for each in response.members}
     assert newcomer.client.value(b"k49") == b"v49"
     newcomer.client.put(b"through the newcomer")
     cluster.wait_same_hash()
@@ -105,8 +105,8 @@ def test_a_lone_member_grows_to_three(new_cluster: NewCluster) -> None:
     (first,) = cluster.members
     first.client.put(b"alone")
     second, _answer = cluster.add("m1", first)
-    refusal = outcome(lambda: first.client.put(b"no quorum", timeout_s=1.5))
-    assert refusal[0] in {Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE}, refusal
+    rejection = outcome(lambda: first.client.put(b"no quorum", timeout_s=1.5))
+    assert rejection[0] in {Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE}, rejection
     with refused(_not_enough_started(cluster.program)):  # started voters 1, quorum of three 2
         first.client.add_member(_free_url())
     with refused(_not_enough_started(cluster.program)):  # what remained would be a voter that never ran
@@ -122,7 +122,7 @@ def test_a_lone_member_grows_to_three(new_cluster: NewCluster) -> None:
     cluster.wait_same_hash()
 
 
-def test_what_member_add_refuses(cluster: Cluster) -> None:
+def test_what_member_add_rejects(cluster: Cluster) -> None:
     """CL-20, CL-21, CL-22, CL-24, by the leader and by a follower; nothing of it changes the list."""
     members = cluster.wait_same_members()
     for member in (cluster.leader(), cluster.followers()[0]):
@@ -199,11 +199,11 @@ def test_the_life_of_a_learner(cluster: Cluster) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     leader.client.put(b"k")
     lease = leader.client.grant(3600)
-    learner, answer = cluster.add("m3", follower, learner=True)
-    assert (answer.member.isLearner, answer.member.name) == (True, "")
+    learner, response = cluster.add("m3", follower, learner=True)
+    assert (response.member.isLearner, response.member.name) == (True, "")
     for via in (leader, follower):
         with refused(NOT_IN_SYNC):  # it was never started
-            via.client.promote_member(answer.member.ID)
+            via.client.promote_member(response.member.ID)
         with refused(NOT_A_LEARNER):
             via.client.promote_member(leader.id)
         with refused(MEMBER_NOT_FOUND):
@@ -253,7 +253,7 @@ def test_a_learner_counts_for_no_quorum(new_cluster: NewCluster) -> None:
 # --- updating -----------------------------------------------------------------------------------------------
 
 
-def test_what_member_update_refuses(shared_cluster: Cluster) -> None:
+def test_what_member_update_rejects(shared_cluster: Cluster) -> None:
     """CL-40, by the leader and by a follower."""
     cluster = shared_cluster
     members = cluster.wait_same_members()
@@ -263,9 +263,9 @@ def test_what_member_update_refuses(shared_cluster: Cluster) -> None:
         other = cluster.others(member)[0]
         with refused(PEER_URL_EXISTS):
             member.client.update_member(member.id, other.peer_url)
-        answer = member.client.update_member(member.id, member.peer_url)  # its own URL is no one else's
-        assert list(answer.members) == members
-        assert (answer.header.member_id, answer.header.revision) == (member.id, 0)
+        response = member.client.update_member(member.id, member.peer_url)  # its own URL is no one else's
+        assert list(response.members) == members
+        assert (response.header.member_id, response.header.revision) == (member.id, 0)
     assert cluster.wait_same_members() == members
 
 
@@ -285,8 +285,8 @@ def test_a_member_moves_to_another_address(cluster: Cluster) -> None:
     """CL-40, CL-53: the others find it at the URL that was announced before it moved."""
     mover, leader = cluster.followers()[0], cluster.leader()
     port = free_port()
-    answer = leader.client.update_member(mover.id, f"http://127.0.0.1:{port}")
-    announced = {each.ID: list(each.peerURLs) for each in answer.members}
+    response = leader.client.update_member(mover.id, f"http://127.0.0.1:{port}")
+    announced = {each.ID: list(each.peerURLs) for each in response.members}
     assert announced[mover.id] == [f"http://127.0.0.1:{port}"]
     mover.kill9()
     mover.peer_port, mover.peer_url = port, f"http://127.0.0.1:{port}"
@@ -323,11 +323,11 @@ def test_a_removed_follower_stops_and_never_comes_back(cluster: Cluster) -> None
     leader, (via, victim) = cluster.leader(), cluster.followers()
     leader.client.put(b"k")
     before, victim_id = cluster.wait_same_members(), victim.id
-    answer = cluster.remove(victim, via)
-    assert (answer.header.member_id, answer.header.revision) == (via.id, 0)
-    assert list(answer.members) == [member for member in before if victim_id != member.ID]
+    response = cluster.remove(victim, via)
+    assert (response.header.member_id, response.header.revision) == (via.id, 0)
+    assert list(response.members) == [member for member in before if victim_id != member.ID]
     _check_exits_as_removed(victim)
-    assert list(leader.client.members().members) == list(answer.members)
+    assert list(leader.client.members().members) == list(response.members)
     for member in cluster.members:
         with refused(MEMBER_NOT_FOUND):
             member.client.remove_member(victim_id)
@@ -357,8 +357,8 @@ def test_a_member_that_was_removed_while_it_was_down_stops_when_it_comes(cluster
     victim = cluster.followers()[0]
     victim_id = victim.id
     victim.kill9()
-    answer = cluster.leader().client.remove_member(victim_id)  # allowed at once: it is not connected
-    assert len(answer.members) == 2
+    response = cluster.leader().client.remove_member(victim_id)  # allowed at once: it is not connected
+    assert len(response.members) == 2
     cluster.members.remove(victim)
     victim.spawn()
     _check_exits_as_removed(victim)
@@ -370,8 +370,8 @@ def test_the_leader_is_removed(cluster: Cluster, itself: bool) -> None:
     """CL-35, CL-34: the answer still comes, it stops, another one leads."""
     leader, follower = cluster.leader(), cluster.followers()[0]
     leader.client.put(b"k")
-    answer = cluster.remove(leader, leader if itself else follower)
-    assert len(answer.members) == 2
+    response = cluster.remove(leader, leader if itself else follower)
+    assert len(response.members) == 2
     _check_exits_as_removed(leader)
     assert cluster.leader() in cluster.members
     follower.client.put(b"k2")
@@ -379,7 +379,7 @@ def test_the_leader_is_removed(cluster: Cluster, itself: bool) -> None:
     cluster.wait_same_hash()
 
 
-def test_what_member_remove_refuses(cluster: Cluster) -> None:
+def test_what_member_remove_rejects(cluster: Cluster) -> None:
     """CL-30, CL-32: with one of three away, neither of the other two may go; the one that is away may."""
     for member in (cluster.leader(), cluster.followers()[0]):
         with refused(MEMBER_NOT_FOUND):

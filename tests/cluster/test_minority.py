@@ -76,9 +76,9 @@ def _wait_leaderless(member: Member) -> None:
     wait_until(f"{member.name} knows no leader", lambda: member.client.status().leader == 0)
 
 
-def _check_took_the_request_timeout(answer: Answer, what: str) -> None:
+def _check_took_the_request_timeout(response: Answer, what: str) -> None:
     """Not less. That it was not much more shows in the answer, which is the member's and not the client's own."""
-    assert answer.took_s > REQUEST_S - 0.5, f"{what}: {answer} (G-50)"
+    assert response.took_s > REQUEST_S - 0.5, f"{what}: {response} (G-50)"
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
@@ -98,23 +98,23 @@ def test_writes_and_linearizable_reads_time_out(cluster: Cluster, pool: ThreadPo
     impatient = _begin(pool, lambda: client.put(b"new/impatient", timeout_s=1))
 
     assert impatient.result().outcome[0] is Code.DEADLINE_EXCEEDED, "the client's own deadline ends its wait (G-51)"
-    for answer in (each.result() for each in early):
+    for response in (each.result() for each in early):
         # Accepted while a leader was known, and not applied within the time (G-52).
-        assert answer.outcome in {TIMED_OUT, TIMED_OUT_CONNECTION_LOST}
-        _check_took_the_request_timeout(answer, "a write sent to a known leader")
+        assert response.outcome in {TIMED_OUT, TIMED_OUT_CONNECTION_LOST}
+        _check_took_the_request_timeout(response, "a write sent to a known leader")
     if early_read is not None:
         assert early_read.result().outcome in {TIMED_OUT, LEADER_CHANGED}, "RF-35"
-    for answer in (each.result() for each in late):
+    for response in (each.result() for each in late):
         # Never accepted: the wait for a leader ends with the plain words (G-51).
-        assert answer.outcome[1] == DEADLINE[1]
-        assert answer.outcome[0] is (Code.UNKNOWN if survivor.program.kind == "etcd" else DEADLINE[0])
-        _check_took_the_request_timeout(answer, "a write without a leader")
+        assert response.outcome[1] == DEADLINE[1]
+        assert response.outcome[0] is (Code.UNKNOWN if survivor.program.kind == "etcd" else DEADLINE[0])
+        _check_took_the_request_timeout(response, "a write without a leader")
     if late_read is not None:
         assert late_read.result().outcome == TIMED_OUT
         _check_took_the_request_timeout(late_read.result(), "a read without a leader")
-    for answer in (each.result() for each in leases):
-        assert answer.outcome in {NO_LEADER, TIMED_OUT}
-        _check_took_the_request_timeout(answer, "a lease request without a leader")
+    for response in (each.result() for each in leases):
+        assert response.outcome in {NO_LEADER, TIMED_OUT}
+        _check_took_the_request_timeout(response, "a lease request without a leader")
     # Not beside the reads above: whichever came second would have waited for the other one's round first.
     listed = outcome(lambda: client.members(timeout_s=3))
     assert listed[0] is Code.DEADLINE_EXCEEDED, "CL-10: it waits for a quorum, as a read does"
@@ -144,9 +144,9 @@ def _unary_calls_that_are_answered_in_spite_of_hasleader(client: MemberClient, l
 
     outcomes = {name: ask(*each) for name, each in requests.items()}
     return {
-        name: answer if isinstance(answer, tuple) else type(answer).__name__
-        for name, answer in outcomes.items()
-        if answer != NO_LEADER
+        name: response if isinstance(response, tuple) else type(response).__name__
+        for name, response in outcomes.items()
+        if response != NO_LEADER
     }
 
 
@@ -188,8 +188,8 @@ def test_what_needs_no_quorum_goes_on(cluster: Cluster, leads: bool) -> None:
 
         answered = _unary_calls_that_are_answered_in_spite_of_hasleader(client, lease)
         assert not answered, f"no leader is known, and these were not refused for it (G-20): {answered}"
-        with WatchStream(client, b"a", metadata=HAS_LEADER) as refused_watch:
-            assert refused_watch.wait_end() == NO_LEADER
+        with WatchStream(client, b"a", metadata=HAS_LEADER) as rejected_watch:
+            assert rejected_watch.wait_end() == NO_LEADER
         for stream in (strict, strict_lease):
             assert stream.wait_end() == NO_LEADER
             # Three checks, one per election timeout, after the leader was given up, of which the first may come at once
@@ -219,11 +219,11 @@ def test_a_write_that_a_dead_leader_took_along_times_out_with_its_reason(
         leader.kill9()
         cluster.leader()
         elected_s = time.monotonic() - asked_at
-        answer = put.result()
+        response = put.result()
         cluster.restart(leader)
-        if elected_s < 2 * ELECTION_S and not isinstance(answer.outcome, rpc_pb2.PutResponse):
-            assert answer.outcome == TIMED_OUT_LEADER_FAILED
-            _check_took_the_request_timeout(answer, "a write that was lost with its leader")
+        if elected_s < 2 * ELECTION_S and not isinstance(response.outcome, rpc_pb2.PutResponse):
+            assert response.outcome == TIMED_OUT_LEADER_FAILED
+            _check_took_the_request_timeout(response, "a write that was lost with its leader")
             return
     pytest.fail("in three attempts no write was lost with a leader that was replaced in time")
 
@@ -235,8 +235,8 @@ def test_health_is_answered_while_the_quorum_is_silent(cluster: Cluster) -> None
     def health() -> tuple[int, str]:
         with closing(http.client.HTTPConnection(leader.endpoint, timeout=60)) as connection:
             connection.request("GET", "/health")
-            answer = connection.getresponse()
-            return answer.status, json.loads(answer.read())["health"]
+            response = connection.getresponse()
+            return response.status, json.loads(response.read())["health"]
 
     for member in others:
         member.pause()

@@ -21,7 +21,7 @@ _SLOW_ELECTION = ("--heartbeat-interval=100", f"--election-timeout={int(_SLOW_EL
 """With these a leader that was not replaced by a transfer is missed for five seconds at least."""
 
 
-def test_what_move_leader_refuses(shared_cluster: Cluster) -> None:
+def test_what_move_leader_rejects(shared_cluster: Cluster) -> None:
     """MT-40, MT-41, MT-42."""
     cluster = shared_cluster
     leader, (one, other) = cluster.leader(), cluster.followers()

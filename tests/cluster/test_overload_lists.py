@@ -103,11 +103,11 @@ def test_a_large_answer_as_json(server: Server, client: MemberClient) -> None:
     """Written a part at a time, it is the same answer, and takes no more memory than that."""
     idle = memory(server.pid).anon_bytes
     asked = json.dumps({"key": b64encode(b"list/").decode(), "range_end": b64encode(b"list0").decode()}).encode()
-    with urllib.request.urlopen(f"http://{server.endpoint}/v3/kv/range", asked, timeout=60) as answer:
-        length = answer.headers["content-length"]
+    with urllib.request.urlopen(f"http://{server.endpoint}/v3/kv/range", asked, timeout=60) as response:
+        length = response.headers["content-length"]
         time.sleep(1)  # it waits for its client
         peak = memory(server.pid).anon_bytes
-        got = json.load(answer)
+        got = json.load(response)
     assert length is None
     assert peak - idle < LIST_BYTES + BESIDE_BYTES
     count = LIST_BYTES // len(VALUE)

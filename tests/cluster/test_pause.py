@@ -46,11 +46,11 @@ def test_a_deposed_leader_answers_no_linearizable_read_with_old_data(shared_clus
         old.resume()
         for read in reads:
             try:
-                answer = read.result()
+                response = read.result()
             except grpc.RpcError:
                 continue  # refused is not stale
-            if answer.kvs[0].value != value or answer.header.revision < revision:
-                stale.append((answer.header.revision, answer.kvs[0].value))
+            if response.kvs[0].value != value or response.header.revision < revision:
+                stale.append((response.header.revision, response.kvs[0].value))
         assert cluster.leader() is not old, "a deposed leader came back as the leader (RF-02)"
         wait_until("the deposed leader reads as the others do", lambda old=old, v=value: old.client.value(_KEY) == v)  # type: ignore[misc]
     assert not stale, f"{len(stale)} reads were stale: {stale[:5]}"
@@ -69,9 +69,9 @@ def test_a_deposed_leader_acknowledges_no_write_that_is_lost(shared_cluster: Clu
         new.client.put(_KEY, b"meanwhile")
         old.resume()
         for key, put in puts.items():
-            answer = outcome(put.result)
-            if isinstance(answer, rpc_pb2.PutResponse):
-                acknowledged[key] = answer.header.revision
+            response = outcome(put.result)
+            if isinstance(response, rpc_pb2.PutResponse):
+                acknowledged[key] = response.header.revision
         cluster.leader()
     for member in cluster.members:
         kvs = {kv.key: kv for kv in member.client.range(b"deposed/", b"deposed0").kvs}

@@ -25,7 +25,7 @@ NewCluster = Callable[..., Cluster]
 KEY, VALUE, WRONG = b"balance", b"1000 coins", b"9000 coins"
 
 
-def _damage(member: Member) -> None:
+def _corruption(member: Member) -> None:
     """Change a value in the store of a member that is stopped, as a bad memory module or a bug of ours might."""
     backend = Backend.open(member.data_dir / "member" / "snap")
     try:
@@ -65,7 +65,7 @@ def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) 
     victim = cluster.followers()[0]
     victim_id = victim.id
     assert victim.terminate() == 0
-    _damage(victim)
+    _corruption(victim)
     cluster.restart(victim)
     assert victim.client.value(KEY) == WRONG  # it serves what it has: nothing has been compared yet
 
@@ -89,7 +89,7 @@ def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) 
     cluster.wait_same_hash()
 
 
-def test_rebuild_is_refused_while_the_member_runs(cluster: Cluster) -> None:
+def test_rebuild_is_rejected_while_the_member_runs(cluster: Cluster) -> None:
     """PY-36."""
     member, other = cluster.followers()
     done = _rebuild(member.data_dir, other.peer_url)

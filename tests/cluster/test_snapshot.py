@@ -209,17 +209,17 @@ def test_serializable_reads_go_on_while_a_snapshot_is_installed(short_logs: Clus
         last = 0
         while not stop.is_set():
             try:
-                answer = away.client.range(b"k/", b"k0", serializable=True)
+                response = away.client.range(b"k/", b"k0", serializable=True)
             except grpc.RpcError as error:
                 failures.append(f"refused: {error}")
                 return
-            revisions = {kv.mod_revision for kv in answer.kvs}
-            together = len(answer.kvs) == len(small) and (len(revisions) == 1 or revisions == set(small.values()))
+            revisions = {kv.mod_revision for kv in response.kvs}
+            together = len(response.kvs) == len(small) and (len(revisions) == 1 or revisions == set(small.values()))
             if not together:
-                failures.append(f"a mix of times: {len(answer.kvs)} keys of {sorted(revisions)[:4]}...")
-            if answer.header.revision < last:
-                failures.append(f"revision {answer.header.revision} after {last}")
-            last = max(last, answer.header.revision)
+                failures.append(f"a mix of times: {len(response.kvs)} keys of {sorted(revisions)[:4]}...")
+            if response.header.revision < last:
+                failures.append(f"revision {response.header.revision} after {last}")
+            last = max(last, response.header.revision)
             seen.add(last)
 
     reader = threading.Thread(target=read)

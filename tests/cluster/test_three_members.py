@@ -97,8 +97,8 @@ def etcdctl(shared_members: Cluster, tmp_path: Path) -> Etcdctl:
     return Etcdctl(tool.path, shared_members, tmp_path)
 
 
-def _revision(answer: str) -> int:
-    return int(json.loads(answer)["header"]["revision"])
+def _revision(response: str) -> int:
+    return int(json.loads(response)["header"]["revision"])
 
 
 def test_etcdctl_reads_and_writes(etcdctl: Etcdctl) -> None:

@@ -113,8 +113,8 @@ def _ask_what_releases_answer_differently(member: Member) -> None:
     look = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"leased", keys_only=True))
     wrong = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"missing", lease=4711, ignore_value=True))
     follows_36 = _cluster_version(member) == "3.6"
-    answer = client.txn(rpc_pb2.TxnRequest(success=[write, look]))
-    assert bool(answer.responses[1].response_range.kvs[0].lease) is follows_36
+    response = client.txn(rpc_pb2.TxnRequest(success=[write, look]))
+    assert bool(response.responses[1].response_range.kvs[0].lease) is follows_36
     with pytest.raises(grpc.RpcError, match="key not found" if follows_36 else "lease not found"):
         client.txn(rpc_pb2.TxnRequest(success=[wrong]))
 

@@ -233,7 +233,7 @@ class Stream:
 
 
 class WatchStream(Stream):
-    """A Watch call. `until_refused_creation` makes silence visible without waiting for it."""
+    """A Watch call. `until_rejected_creation` makes silence visible without waiting for it."""
 
     def create(self, key: bytes, range_end: bytes = b"", **fields: Any) -> rpc_pb2.WatchResponse:
         """Ask for a watcher; its created response, which must be the next thing on the stream (W-08)."""
@@ -264,7 +264,7 @@ class WatchStream(Stream):
         assert len(found) == count
         return found
 
-    def until_refused_creation(self) -> list[rpc_pb2.WatchResponse]:
+    def until_rejected_creation(self) -> list[rpc_pb2.WatchResponse]:
         """Everything the server had sent or still sends before it reads one more request.
 
         A creation that must fail marks the place: requests of a stream are answered in order (W-20).

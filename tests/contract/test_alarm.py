@@ -30,8 +30,8 @@ _GET, _ACTIVATE, _DEACTIVATE = (
 _NONE, _NOSPACE_ALARM, _CORRUPT_ALARM = rpc_pb2.NONE, rpc_pb2.NOSPACE, rpc_pb2.CORRUPT
 
 
-def _listed(answer: rpc_pb2.AlarmResponse) -> list[tuple[int, int]]:
-    return sorted((each.memberID, each.alarm) for each in answer.alarms)
+def _listed(response: rpc_pb2.AlarmResponse) -> list[tuple[int, int]]:
+    return sorted((each.memberID, each.alarm) for each in response.alarms)
 
 
 @pytest.fixture
@@ -78,7 +78,7 @@ def test_status_lists_alarms(client: Client, alarmed: Callable[[int], int]) -> N
 
 
 @pytest.mark.parametrize("member_id", [None, 4711], ids=["own alarm", "AL-06: of another member"])
-def test_no_space_refuses_what_adds(
+def test_no_space_rejects_what_adds(
     client: Client, prefix: bytes, alarmed: Callable[[int], int], member_id: int | None
 ) -> None:
     """AL-25, AL-21: no revision is used up."""
@@ -108,7 +108,7 @@ def test_no_space_refuses_what_adds(
 
 
 @pytest.mark.beyond_etcd("AL-21: 3.5.1 does not count the puts of nested transactions")
-def test_no_space_refuses_nested_puts(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -> None:
+def test_no_space_rejects_nested_puts(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -> None:
     """AL-21, AL-25: wherever they are, and whether or not their branch is taken."""
     alarmed(_NOSPACE_ALARM)
     nested = txn_op([], [], [txn_op([], [put_op(prefix)])])
@@ -128,8 +128,8 @@ def test_no_space_allows_the_rest(client: Client, prefix: bytes, alarmed: Callab
         watch.create(prefix, prefix_end(prefix))
         assert client.range(prefix, prefix_end(prefix)).count == 4
         assert client.delete(prefix + b"a").deleted == 1
-        answer = client.txn(success=[delete_op(prefix + b"b"), txn_op([], [range_op(prefix + b"c")])])
-        assert answer.responses[1].response_txn.responses[0].response_range.count == 1
+        response = client.txn(success=[delete_op(prefix + b"b"), txn_op([], [range_op(prefix + b"c")])])
+        assert response.responses[1].response_txn.responses[0].response_range.count == 1
         keep_alive.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         assert keep_alive.next().TTL == 60
         revision = client.revoke(lease).header.revision
@@ -195,8 +195,8 @@ def _fill(client: Client) -> list[bytes]:
         key = b"fill/%04d" % len(keys)
         try:
             client.put(key, value)
-        except grpc.RpcError as refusal:
-            error: Any = refusal
+        except grpc.RpcError as rejection:
+            error: Any = rejection
             assert (error.code(), error.details()) == NO_SPACE
             return keys
         keys.append(key)

@@ -238,7 +238,7 @@ def _any_user(admin: Admin) -> str:
     return name
 
 
-def test_login_is_refused_while_auth_is_off(admin: Admin) -> None:
+def test_login_is_rejected_while_auth_is_off(admin: Admin) -> None:
     """AU-40, AU-11, AU-12: and turning it off again is no change."""
     user = _any_user(admin)
     for password in ("p", "wrong"):

@@ -41,7 +41,7 @@ VALUE_PROVIDED = (Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LATER = "a check that later patch releases have"
 
 
-def _refused_for(attempt: Callable[[], Any], status: tuple[grpc.StatusCode, str] | None) -> None:
+def _rejected_for(attempt: Callable[[], Any], status: tuple[grpc.StatusCode, str] | None) -> None:
     """Refused with this, or done."""
     if status is None:
         attempt()
@@ -82,7 +82,7 @@ def test_an_interval_is_allowed_when_grants_cover_all_of_it(
     user = guarded.new_user(*((kind, prefix + first, end and prefix + end) for kind, first, end in GRANTS))
     end = range_end if range_end in (b"", b"\0") else prefix + range_end
     for serializable in (False, True):
-        _refused_for(
+        _rejected_for(
             lambda serializable=serializable: user.range(prefix + key, end, serializable=serializable),  # type: ignore[misc]
             None if allowed else DENIED,
         )
@@ -115,7 +115,7 @@ def test_kinds_of_permissions(guarded: Guarded, prefix: bytes, kind: int) -> Non
         (lambda: user.delete(prefix), may_write),
     ):
         before = guarded.root.revision()
-        _refused_for(attempt, None if allowed else DENIED)
+        _rejected_for(attempt, None if allowed else DENIED)
         if not allowed:
             assert guarded.root.revision() == before
 
@@ -318,9 +318,9 @@ def test_a_watch_sees_what_its_user_may_read(guarded: Guarded, prefix: bytes) ->
             (b"", b""),
         ):
             stream.ask(key, range_end)
-            answer = stream.next()
-            assert (answer.created, answer.canceled, answer.cancel_reason) == (True, True, DENIED_REASON)
-            assert answer.header.revision == guarded.root.revision()
+            response = stream.next()
+            assert (response.created, response.canceled, response.cancel_reason) == (True, True, DENIED_REASON)
+            assert response.header.revision == guarded.root.revision()
         created = stream.create(prefix + b"a", prefix + b"c")
         assert not created.canceled
         guarded.root.put(prefix + b"b")
@@ -348,7 +348,7 @@ def test_a_right_that_is_lost_does_not_end_a_watch(guarded: Guarded, prefix: byt
 
 
 @pytest.mark.beyond_etcd("3.5.1 refuses in the name of the watch with id 0, and ends that one")
-def test_a_watch_that_is_refused_ends_no_other(guarded: Guarded, prefix: bytes) -> None:
+def test_a_watch_that_is_rejected_ends_no_other(guarded: Guarded, prefix: bytes) -> None:
     """W-23, W-25."""
     user = guarded.new_user((READ, prefix, b""))
     with user.watch() as stream:
@@ -360,7 +360,7 @@ def test_a_watch_that_is_refused_ends_no_other(guarded: Guarded, prefix: bytes) 
 
 
 @pytest.mark.beyond_etcd("3.5.1 says permission denied for all of them, with watch id 0")
-def test_why_a_watch_is_refused(guarded: Guarded, prefix: bytes) -> None:
+def test_why_a_watch_is_rejected(guarded: Guarded, prefix: bytes) -> None:
     """W-23, W-24: the Go client compares the whole text."""
     user = guarded.new_user()
     for client, code, text in (
@@ -370,9 +370,9 @@ def test_why_a_watch_is_refused(guarded: Guarded, prefix: bytes) -> None:
     ):
         with client.watch() as stream:
             stream.ask(prefix)
-            answer = stream.next()
-            assert (answer.watch_id, answer.created, answer.canceled) == (-1, True, True)
-            assert answer.cancel_reason == REASON.format(code, text)
+            response = stream.next()
+            assert (response.watch_id, response.created, response.canceled) == (-1, True, True)
+            assert response.cancel_reason == REASON.format(code, text)
 
 
 # --- administration ---------------------------------------------------------------------------------------------------
@@ -424,7 +424,7 @@ FOR_ROOT = {
 @pytest.mark.parametrize("method", FOR_ROOT)
 def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
     """CMP-10, AL-14, MT-26, MT-33, MT-45, CL-50."""
-    ask, answer = FOR_ROOT[method]
+    ask, response = FOR_ROOT[method]
     user = guarded.new_user((BOTH, b"\0", b"\0"))
     with refused(DENIED):
         ask(user)
@@ -433,7 +433,7 @@ def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
             ask(guarded.nobody)
         with refused(INVALID_TOKEN):
             ask(with_metadata(guarded.nobody, ("token", "of nobody.1")))
-    _refused_for(lambda: ask(guarded.root), answer)
+    _rejected_for(lambda: ask(guarded.root), response)
 
 
 @pytest.mark.beyond_etcd(LATER)

@@ -120,14 +120,14 @@ def test_checking_a_password_does_not_delay_other_calls(guarded: Guarded, prefix
     def log_in(number: int) -> tuple[int, Client | None]:
         try:
             return number, guarded.login(names[number % 4], "pass" if number % 3 else "wrong")
-        except grpc.RpcError as refusal:
-            error: Any = refusal
+        except grpc.RpcError as rejection:
+            error: Any = rejection
             assert (error.code(), error.details()) == AUTH_FAILED
             return number, None
 
     with ThreadPoolExecutor(8) as pool:
-        answers = list(pool.map(log_in, range(24)))
-    for number, client in answers:
+        responses = list(pool.map(log_in, range(24)))
+    for number, client in responses:
         assert (client is None) is (number % 3 == 0)
         if client is not None:
             client.put(prefix + b"%d" % (number % 4))

@@ -54,7 +54,7 @@ def test_every_entry_comes_once_and_a_stream_can_be_continued(fresh: Client) -> 
         assert b"between" in next(pieces).entries
 
 
-def test_a_position_that_the_log_does_not_have_is_refused(client: Client, key: bytes) -> None:
+def test_a_position_that_the_log_does_not_have_is_rejected(client: Client, key: bytes) -> None:
     client.put(key)
     with log_of(client) as pieces:
         now = next(pieces)

@@ -10,8 +10,8 @@ def test_history_before_the_revision_goes(client: Client, prefix: bytes, physica
     """CMP-01, CMP-02, CMP-04, CMP-07."""
     revisions = [client.put(prefix, b"%d" % number).header.revision for number in range(4)]
     client.delete(prefix)
-    answer = client.compact(revisions[2], physical)
-    assert answer.header.revision == revisions[3] + 1
+    response = client.compact(revisions[2], physical)
+    assert response.header.revision == revisions[3] + 1
     assert client.only(prefix, revision=revisions[2]).value == b"2"
     assert client.only(prefix, revision=revisions[3]).value == b"3"
     with refused(COMPACTED):
@@ -61,7 +61,7 @@ def test_the_newest_of_each_key_survives(client: Client, prefix: bytes) -> None:
     assert [(kv.value, kv.version) for kv in kvs] == [(b"%d" % number, 3) for number in range(30)]
 
 
-def test_hash_kv_refuses_what_it_cannot_see(client: Client, prefix: bytes) -> None:
+def test_hash_kv_rejects_what_it_cannot_see(client: Client, prefix: bytes) -> None:
     """MT-20."""
     client.put(prefix)
     now = client.put(prefix).header.revision
@@ -70,8 +70,8 @@ def test_hash_kv_refuses_what_it_cannot_see(client: Client, prefix: bytes) -> No
     client.compact(now)
     with refused(COMPACTED):
         client.hash_kv(now - 1)
-    answer = client.hash_kv()
-    assert (answer.compact_revision, answer.header.revision) == (now, now)
+    response = client.hash_kv()
+    assert (response.compact_revision, response.header.revision) == (now, now)
 
 
 @pytest.mark.beyond_etcd("MT-20: 3.5.1 refuses the compacted revision itself")

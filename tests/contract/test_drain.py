@@ -37,7 +37,7 @@ class Door:
     """One way to a member: which RPC server, over which transport."""
 
     def __init__(self, kind: str, server: Server, path: str = "") -> None:
-        self.also_refused_with = {Code.CANCELLED} if kind == "grpcio" else set()
+        self.also_rejected_with = {Code.CANCELLED} if kind == "grpcio" else set()
         """grpcio's own answer to a call that comes after it has begun to stop, and before its client knows."""
         self.server = server
         self._path = path
@@ -111,7 +111,7 @@ class Writers:
     def __init__(self, prefix: bytes, make_write: Callable[[], Callable[[bytes], None]]) -> None:
         self._prefix = prefix
         self.answered: set[bytes] = set()
-        self.refusals: list[Exception] = []
+        self.rejections: list[Exception] = []
         self._threads = [threading.Thread(target=self._run, args=(make_write(), n)) for n in range(_WRITERS)]
         for thread in self._threads:
             thread.start()
@@ -123,8 +123,8 @@ class Writers:
             key = self._prefix + b"%d-%d" % (name, number)
             try:
                 write(key)
-            except Exception as refusal:
-                self.refusals.append(refusal)
+            except Exception as rejection:
+                self.rejections.append(rejection)
                 return
             self.answered.add(key)
             number += 1
@@ -133,7 +133,7 @@ class Writers:
         for thread in self._threads:
             thread.join(TIMEOUT_S)
             assert not thread.is_alive()
-        assert len(self.refusals) == _WRITERS
+        assert len(self.rejections) == _WRITERS
 
 
 def stored(door: Door, prefix: bytes) -> set[bytes]:
@@ -183,7 +183,10 @@ def test_er_03_every_stream_is_closed_and_every_write_answered(door: Door) -> No
             writers = Writers(prefix, lambda: lambda key: client.put(key) and None)
             assert door.server.terminate() == 0
             writers.join()
-            assert {refusal.code() for refusal in writers.refusals} <= {Code.UNAVAILABLE, *door.also_refused_with}
+            assert {rejection.code() for rejection in writers.rejections} <= {
+                Code.UNAVAILABLE,
+                *door.also_rejected_with,
+            }
             for stream in (watch, keep_alive):
                 assert ended(stream) is Code.UNAVAILABLE
         idle.join()

@@ -147,7 +147,7 @@ def test_proclaiming(client: Client, election: Locks) -> None:
     assert client.only(leader.key).value == b"three"
 
 
-def test_proclaiming_what_is_refused(client: Client, election: Locks) -> None:
+def test_proclaiming_what_is_rejected(client: Client, election: Locks) -> None:
     """EL-04."""
     leader = election.campaign(election.lease(), b"one").leader
     before = client.revision()

@@ -59,9 +59,9 @@ class Others:
 
     def add_learner(self, client: Client) -> rpc_pb2.MemberAddResponse:
         request = rpc_pb2.MemberAddRequest(peerURLs=[_free_url()], isLearner=True)
-        answer = client.calls.Cluster.MemberAdd(request, timeout=TIMEOUT_S)
-        assert isinstance(answer, rpc_pb2.MemberAddResponse)
-        return answer
+        response = client.calls.Cluster.MemberAdd(request, timeout=TIMEOUT_S)
+        assert isinstance(response, rpc_pb2.MemberAddResponse)
+        return response
 
     def of_learner(self) -> Client:
         if "learner" not in self._clients:

@@ -314,14 +314,14 @@ def test_a_body_without_end(gateway_server: Server) -> None:
     ) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.sendall(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 100000000\r\n\r\n")
-        answer = b""
+        response = b""
         try:
             for _ in range(100):
                 connection.sendall(bytes(100_000))
         except OSError:
             pass
-        answer = connection.recv(100)
-        assert answer.startswith(b"HTTP/1.1 413 ")
+        response = connection.recv(100)
+        assert response.startswith(b"HTTP/1.1 413 ")
 
 
 def test_switched_off(start_server: StartServer) -> None:

@@ -68,7 +68,7 @@ def test_several_requests_in_one_body(gateway: Gateway, key: bytes, opened: Open
 
 
 @pytest.mark.beyond_etcd("3.5.1 takes the negative revision for the next one")
-def test_a_watch_that_is_refused(gateway: Gateway, opened: Opened) -> None:
+def test_a_watch_that_is_rejected(gateway: Gateway, opened: Opened) -> None:
     """W-22."""
     lines = opened(gateway.stream("watch", '{"create_request":{"key":"Zm9v","start_revision":"-1"}}'))
     result = lines.result()

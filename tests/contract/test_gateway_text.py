@@ -68,9 +68,9 @@ def test_transactions(text: Text, name: str) -> None:
     get = {"request_range": {"key": name}}
     compare = {"key": name, "target": "VALUE", "value": "old"}
     text("kv/put", {"key": name, "value": "old"})
-    answer = text("kv/txn", {"compare": [compare], "success": [put, get], "failure": []})
-    assert answer["succeeded"] is True
-    assert answer["responses"][1]["response_range"]["kvs"][0]["value"] == "new"
+    response = text("kv/txn", {"compare": [compare], "success": [put, get], "failure": []})
+    assert response["succeeded"] is True
+    assert response["responses"][1]["response_range"]["kvs"][0]["value"] == "new"
 
 
 def test_watches(text: Text, gateway: Gateway, name: str, opened: Opened) -> None:
@@ -135,7 +135,7 @@ def not_text(key: str) -> str:
 
 
 @pytest.mark.parametrize("size", [1, 50_000, 3_000_000])
-def test_a_value_that_is_no_text_is_refused(text: Text, gateway: Gateway, name: str, size: int) -> None:
+def test_a_value_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str, size: int) -> None:
     """Whole and by its name, also where the answer is long."""
     for number in range(3):
         text("kv/put", {"key": f"{name}{number}", "value": "t" * min(size, 1_000_000)})
@@ -145,16 +145,16 @@ def test_a_value_that_is_no_text_is_refused(text: Text, gateway: Gateway, name: 
     assert len(text("kv/range", {**request, "limit": 3})["kvs"]) == 3
 
 
-def test_a_key_that_is_no_text_is_refused(text: Text, gateway: Gateway, name: str) -> None:
+def test_a_key_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode() + BINARY)
-    refusal = text.refused("kv/range", {"key": name, "range_end": name[:-1] + "0"})
-    assert refusal == (400, 9, f'key "{name}\\xff\0" is not UTF-8: ask without bytes=utf-8 to get base64')
+    rejection = text.refused("kv/range", {"key": name, "range_end": name[:-1] + "0"})
+    assert rejection == (400, 9, f'key "{name}\\xff\0" is not UTF-8: ask without bytes=utf-8 to get base64')
 
 
-def test_a_write_that_is_done_is_not_refused_for_its_answer(text: Text, gateway: Gateway, name: str) -> None:
+def test_a_write_that_is_done_is_not_rejected_for_its_answer(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode(), BINARY)
-    answer = text("kv/put", {"key": name, "value": "text", "prev_kv": True})
-    assert (answer["prev_kv"]["key"], answer["prev_kv"]["value"]) == (name, {"base64": b64(BINARY)})
+    response = text("kv/put", {"key": name, "value": "text", "prev_kv": True})
+    assert (response["prev_kv"]["key"], response["prev_kv"]["value"]) == (name, {"base64": b64(BINARY)})
     assert text("kv/range", {"key": name})["kvs"][0]["value"] == "text"
 
 
@@ -172,8 +172,8 @@ def test_a_request_that_is_no_text(text: Text, body: Any, message: str) -> None:
 
 @pytest.mark.parametrize("given", ["latin-1", ""])
 def test_another_encoding(gateway: Gateway, name: str, given: str) -> None:
-    refusal = gateway.refused(f"kv/put?bytes={given}", {"key": name, "value": "x"})
-    assert refusal == (400, 3, f'bytes is "{given}" in the query, and can be base64 or utf-8')
+    rejection = gateway.refused(f"kv/put?bytes={given}", {"key": name, "value": "x"})
+    assert rejection == (400, 3, f'bytes is "{given}" in the query, and can be base64 or utf-8')
     assert "kvs" not in gateway("kv/range", {"key": b64(name.encode())})
 
 

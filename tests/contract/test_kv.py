@@ -125,8 +125,8 @@ def test_intervals(client: Client, prefix: bytes, start: bytes, end: bytes, insi
         client.put(prefix + key)
     wanted = [prefix + key for key in inside]
     range_end = prefix + end if end else b""
-    answer = client.range(prefix + start, range_end)
-    assert ([kv.key for kv in answer.kvs], answer.count, answer.more) == (wanted, len(wanted), False)
+    response = client.range(prefix + start, range_end)
+    assert ([kv.key for kv in response.kvs], response.count, response.more) == (wanted, len(wanted), False)
     compare = rpc_pb2.Compare(key=prefix + start, range_end=range_end, target=rpc_pb2.Compare.VERSION, version=1)
     assert client.holds(compare) is bool(wanted)
     deleted = client.delete(prefix + start, range_end, prev_kv=True)
@@ -167,7 +167,7 @@ def test_open_ended_intervals(client: Client) -> None:
         ),
     ],
 )
-def test_an_empty_key_is_refused(client: Client, call: Callable[[Client], Any]) -> None:
+def test_an_empty_key_is_rejected(client: Client, call: Callable[[Client], Any]) -> None:
     """KV-20."""
     before = client.revision()
     with refused(EMPTY_KEY):
@@ -190,7 +190,7 @@ _LEASE_PROVIDED = (Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
         pytest.param({"lease": 4711}, LEASE_NOT_FOUND, id="PUT-02: unknown lease"),
     ],
 )
-def test_refused_puts(
+def test_rejected_puts(
     client: Client, prefix: bytes, fields: dict[str, Any], status: tuple[Code, str], in_txn: bool
 ) -> None:
     before = client.revision()
@@ -203,7 +203,7 @@ def test_refused_puts(
     assert client.range(prefix).count == 0
 
 
-def test_the_order_of_reasons_to_refuse_a_put(client: Client, prefix: bytes) -> None:
+def test_the_order_of_reasons_to_reject_a_put(client: Client, prefix: bytes) -> None:
     """PUT-02 before PUT-03."""
     fields: dict[str, Any] = {"value": b"", "ignore_value": True, "lease": 4711}
     with refused(LEASE_NOT_FOUND):

@@ -17,10 +17,10 @@ _MAX_TTL_S = 9_000_000_000
 
 def _renew(stream: Stream, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
     stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
-    answer = stream.next()
-    assert isinstance(answer, rpc_pb2.LeaseKeepAliveResponse)
-    assert lease_id == answer.ID
-    return answer
+    response = stream.next()
+    assert isinstance(response, rpc_pb2.LeaseKeepAliveResponse)
+    assert lease_id == response.ID
+    return response
 
 
 # --- granting -----------------------------------------------------------------------------------------------
@@ -105,9 +105,9 @@ def test_revoke_deletes_in_one_sorted_revision(client: Client, prefix: bytes) ->
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))
         assert client.revoke(lease).header.revision == before + 1
-        answer = stream.next()
-    assert [event.kv.key for event in answer.events] == [prefix + tail for tail in sorted(tails)]
-    assert {(event.type, event.kv.mod_revision) for event in answer.events} == {(DELETE, before + 1)}
+        response = stream.next()
+    assert [event.kv.key for event in response.events] == [prefix + tail for tail in sorted(tails)]
+    assert {(event.type, event.kv.mod_revision) for event in response.events} == {(DELETE, before + 1)}
     with refused(LEASE_NOT_FOUND):
         client.revoke(lease)
     with refused(LEASE_NOT_FOUND):
@@ -125,9 +125,9 @@ def test_thousands_of_keys_on_one_lease(client: Client, prefix: bytes) -> None:
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))
         revision = client.revoke(lease).header.revision
-        answer = stream.next()
-    assert [event.kv.key for event in answer.events] == keys
-    assert {event.kv.mod_revision for event in answer.events} == {revision}
+        response = stream.next()
+    assert [event.kv.key for event in response.events] == keys
+    assert {event.kv.mod_revision for event in response.events} == {revision}
     assert client.range(prefix, prefix_end(prefix), count_only=True).count == 0
     assert client.range(prefix, prefix_end(prefix), count_only=True, revision=revision - 1).count == 3000
 
@@ -166,9 +166,9 @@ def test_time_to_live(client: Client, prefix: bytes) -> None:
     lease = client.grant(100).ID
     client.put(prefix + b"b", lease=lease)
     client.put(prefix + b"a", lease=lease)
-    answer = client.time_to_live(lease)
-    assert (answer.ID, answer.grantedTTL, list(answer.keys)) == (lease, 100, [])
-    assert 90 <= answer.TTL <= 100
+    response = client.time_to_live(lease)
+    assert (response.ID, response.grantedTTL, list(response.keys)) == (lease, 100, [])
+    assert 90 <= response.TTL <= 100
     assert sorted(client.time_to_live(lease, keys=True).keys) == [prefix + b"a", prefix + b"b"]
     client.revoke(lease)
     gone = client.time_to_live(lease, keys=True)
@@ -183,10 +183,10 @@ def test_keep_alive_answers_in_order(client: Client) -> None:
         asked = [lease, 987_654_321, lease, revoked, 0, lease]
         for lease_id in asked:
             stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
-        answers = [stream.next() for _ in asked]
-        assert [answer.ID for answer in answers] == asked
-        assert [answer.TTL for answer in answers] == [60, 0, 60, 0, 0, 60]
-        assert {answer.header.revision for answer in answers} == {client.revision()}
+        responses = [stream.next() for _ in asked]
+        assert [response.ID for response in responses] == asked
+        assert [response.TTL for response in responses] == [60, 0, 60, 0, 0, 60]
+        assert {response.header.revision for response in responses} == {client.revision()}
         stream.half_close()
         with pytest.raises(StopIteration):
             stream.next()
@@ -236,10 +236,10 @@ def test_a_restart_gives_the_full_time_again(
     server.kill9()
     server.start()
     client = connected(server)
-    answer = client.time_to_live(lease, keys=True)
-    assert (answer.grantedTTL, sorted(answer.keys)) == (100, [b"a", b"b"])
+    response = client.time_to_live(lease, keys=True)
+    assert (response.grantedTTL, sorted(response.keys)) == (100, [b"a", b"b"])
     start_s = time.monotonic() - killed_s
-    assert 99 - start_s <= answer.TTL, "more than was left, however long the start took"
+    assert 99 - start_s <= response.TTL, "more than was left, however long the start took"
     assert sorted(client.leases()) == sorted([other_id, 77])
     client.revoke(lease)
     assert client.range(b"a", b"z").count == 0

@@ -74,9 +74,9 @@ def test_reads_have_no_such_limit(client: Client) -> None:
 def test_a_message_above_the_receive_limit(client: Client, prefix: bytes) -> None:
     """LIM-03; the connection stays good for other calls."""
     client.put(prefix, b"before")
-    with pytest.raises(grpc.RpcError) as refusal:
+    with pytest.raises(grpc.RpcError) as rejection:
         _send(client, _put_of(prefix, _MAX_MESSAGE_BYTES + 1))
-    error: Any = refusal.value
+    error: Any = rejection.value
     assert error.code() is Code.RESOURCE_EXHAUSTED
     # Go's words and those of grpcio's core differ in their case and in the prefix "grpc: ".
     assert "received message larger than max" in error.details().lower()

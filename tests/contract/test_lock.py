@@ -294,7 +294,7 @@ def test_compaction_does_not_disturb_locks(client: Client, locks: Locks) -> None
 
 
 @pytest.mark.beyond_etcd("etcd waits for such calls to end by themselves")
-def test_waiting_locks_are_refused_when_the_member_stops(
+def test_waiting_locks_are_rejected_when_the_member_stops(
     start_server: Callable[..., Server], connected: Callable[[Server], Client]
 ) -> None:
     """ER-03: and takes the claim back; the lock itself outlives the restart."""

@@ -25,29 +25,29 @@ Connected = Callable[[Server], Client]
 
 
 def hash_of(client: Client) -> rpc_pb2.HashResponse:
-    answer = client.calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=TIMEOUT_S)
-    assert isinstance(answer, rpc_pb2.HashResponse)
-    return answer
+    response = client.calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=TIMEOUT_S)
+    assert isinstance(response, rpc_pb2.HashResponse)
+    return response
 
 
 def defragment(client: Client) -> rpc_pb2.DefragmentResponse:
-    answer = client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=TIMEOUT_S)
-    assert isinstance(answer, rpc_pb2.DefragmentResponse)
-    return answer
+    response = client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=TIMEOUT_S)
+    assert isinstance(response, rpc_pb2.DefragmentResponse)
+    return response
 
 
 def downgrade(client: Client, action: int, version: str = "") -> rpc_pb2.DowngradeResponse:
     request = rpc_pb2.DowngradeRequest(version=version)
     request.action = action  # type: ignore[assignment]  # a plain number
-    answer = client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
-    assert isinstance(answer, rpc_pb2.DowngradeResponse)
-    return answer
+    response = client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
+    assert isinstance(response, rpc_pb2.DowngradeResponse)
+    return response
 
 
 def move_leader(client: Client, target: int) -> rpc_pb2.MoveLeaderResponse:
-    answer = client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=target), timeout=TIMEOUT_S)
-    assert isinstance(answer, rpc_pb2.MoveLeaderResponse)
-    return answer
+    response = client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=target), timeout=TIMEOUT_S)
+    assert isinstance(response, rpc_pb2.MoveLeaderResponse)
+    return response
 
 
 # --- status ---------------------------------------------------------------------------------------------------------
@@ -194,8 +194,8 @@ def test_the_progress_of_a_compaction_does_not_change_the_hash(start_server: Sta
         client.delete(b"1")
         revision = client.put(b"last").header.revision
         client.compact(revision - 1)
-        answer = client.hash_kv()
-        hashes.add((answer.hash, answer.compact_revision, answer.header.revision))
+        response = client.hash_kv()
+        hashes.add((response.hash, response.compact_revision, response.header.revision))
     assert len(hashes) == 1
 
 
@@ -229,8 +229,8 @@ def test_the_same_history_has_the_same_hash(start_server: StartServer, connected
         client.put(b"k", lease=7)
         client.txn(success=[put_op(b"a"), put_op(b"b")])
         client.delete(b"a")
-        answer = client.hash_kv()
-        return answer.hash, answer.header.revision
+        response = client.hash_kv()
+        return response.hash, response.header.revision
 
     assert told() == told()
 
@@ -305,7 +305,7 @@ def test_a_target_that_is_not_one_below(client: Client, action: int, version: st
 
 @pytest.mark.beyond_etcd("MT-58: etcd has an older storage format, raftkv has one")
 @pytest.mark.parametrize("action", [VALIDATE, ENABLE])
-def test_a_target_one_below_is_refused(client: Client, action: int) -> None:
+def test_a_target_one_below_is_rejected(client: Client, action: int) -> None:
     """MT-58: and so no job is ever under way."""
     with refused(INVALID_TARGET):
         downgrade(client, action, "3.6.0")
@@ -315,9 +315,9 @@ def test_a_target_one_below_is_refused(client: Client, action: int) -> None:
 @pytest.mark.beyond_etcd("MT-56: 3.5 refuses it")
 def test_cancelling_what_is_not_under_way(client: Client) -> None:
     """MT-55, MT-56."""
-    answer = downgrade(client, CANCEL)
-    assert answer.version == "3.7"
-    assert answer.header.revision == client.revision()
+    response = downgrade(client, CANCEL)
+    assert response.version == "3.7"
+    assert response.header.revision == client.revision()
 
 
 def test_an_action_that_does_not_exist(client: Client) -> None:

@@ -30,7 +30,7 @@ _Create = rpc_pb2.WatchCreateRequest
 # --- writes ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_put_over_the_quota_is_refused_before_it_is_read(start_server: StartServer, connected: Connected) -> None:
+def test_a_put_over_the_quota_is_rejected_before_it_is_read(start_server: StartServer, connected: Connected) -> None:
     """PUT-09, AL-22, AL-23: whatever else is wrong with it; what costs nothing still goes."""
     client = connected(start_server("--quota-backend-bytes=1000000"))
     with refused(NO_SPACE):
@@ -69,8 +69,8 @@ def test_a_negative_revision_in_a_transaction_is_the_current_one(client: Client,
     """TXN-45, RNG-04: as outside."""
     client.put(prefix, b"v")
     client.compact(client.revision())
-    answer = client.txn(success=[range_op(prefix, revision=-5), put_op(prefix, b"w"), range_op(prefix, revision=-1)])
-    before, _put, after = answer.responses
+    response = client.txn(success=[range_op(prefix, revision=-5), put_op(prefix, b"w"), range_op(prefix, revision=-1)])
+    before, _put, after = response.responses
     assert [each.response_range.kvs[0].value for each in (before, after)] == [b"v", b"w"]
 
 
@@ -145,9 +145,9 @@ def test_what_waited_for_its_creation_is_cut_like_the_rest(client: Client, prefi
         sizes: list[int] = []
         told: list[int] = []
         while len(told) < 4:
-            answer = stream.next()
-            sizes.append(answer.ByteSize())
-            told += [event.kv.mod_revision for event in answer.events]
+            response = stream.next()
+            sizes.append(response.ByteSize())
+            told += [event.kv.mod_revision for event in response.events]
     assert told == list(range(start, start + 4))
     assert max(sizes) < 2 << 20
 

@@ -112,7 +112,7 @@ def _varints(field: int, value: int) -> bytes:
     return bytes(encoded)
 
 
-def test_a_refusal_is_a_code_and_a_text(shared_server: Server) -> None:
+def test_a_rejection_is_a_code_and_a_text(shared_server: Server) -> None:
     """PY-02: read without a client library, the text percent-encoded where it must be."""
     code, text = raw_h2.call(shared_server.endpoint, "/etcdserverpb.KV/Range", b"", [])
     assert (code, text) == (Code.INVALID_ARGUMENT.value[0], "etcdserver: key is not provided")

@@ -19,8 +19,8 @@ def _fill(client: Client, prefix: bytes, letters: bytes) -> int:
     return before
 
 
-def _letters(answer: rpc_pb2.RangeResponse) -> bytes:
-    return b"".join(kv.key[-1:] for kv in answer.kvs)
+def _letters(response: rpc_pb2.RangeResponse) -> bytes:
+    return b"".join(kv.key[-1:] for kv in response.kvs)
 
 
 def _all(client: Client, prefix: bytes, **fields: Any) -> rpc_pb2.RangeResponse:
@@ -52,8 +52,8 @@ def test_t1_order(
 ) -> None:
     """RNG-T1 and its neighbours: put b, a, c, d, c."""
     _fill(client, prefix, b"bacdc")
-    answer = _all(client, prefix, sort_target=target, sort_order=order, limit=limit)
-    assert (_letters(answer), answer.more, answer.count) == (letters, more, 4)
+    response = _all(client, prefix, sort_target=target, sort_order=order, limit=limit)
+    assert (_letters(response), response.more, response.count) == (letters, more, 4)
 
 
 def test_implicit_order_sorts_only_what_the_limit_left(client: Client, prefix: bytes) -> None:
@@ -79,17 +79,17 @@ def test_implicit_order_sorts_only_what_the_limit_left(client: Client, prefix: b
 def test_t2_filters(client: Client, prefix: bytes, bounds: dict[str, int], letters: bytes) -> None:
     """RNG-T2, RNG-10, RNG-12: filters leave the count alone."""
     base = _fill(client, prefix, b"abcde")
-    answer = _all(client, prefix, **{name: base + bound for name, bound in bounds.items()})
-    assert (_letters(answer), answer.count, answer.more) == (letters, 5, False)
+    response = _all(client, prefix, **{name: base + bound for name, bound in bounds.items()})
+    assert (_letters(response), response.count, response.more) == (letters, 5, False)
 
 
 def test_filters_come_before_the_limit(client: Client, prefix: bytes) -> None:
     """RNG-11, RNG-12."""
     base = _fill(client, prefix, b"abcde")
-    answer = _all(client, prefix, min_mod_revision=base + 3, limit=2)
-    assert (_letters(answer), answer.count, answer.more) == (b"cd", 5, True)
-    answer = _all(client, prefix, min_mod_revision=base + 3, limit=3)
-    assert (_letters(answer), answer.count, answer.more) == (b"cde", 5, False)
+    response = _all(client, prefix, min_mod_revision=base + 3, limit=2)
+    assert (_letters(response), response.count, response.more) == (b"cd", 5, True)
+    response = _all(client, prefix, min_mod_revision=base + 3, limit=3)
+    assert (_letters(response), response.count, response.more) == (b"cde", 5, False)
 
 
 def test_filters_look_at_the_read_revision(client: Client, prefix: bytes) -> None:
@@ -103,8 +103,8 @@ def test_filters_look_at_the_read_revision(client: Client, prefix: bytes) -> Non
 def test_t3_the_past(client: Client, prefix: bytes, ahead: int, letters: bytes) -> None:
     """RNG-T3, G-13."""
     base = _fill(client, prefix, b"abcde")
-    answer = _all(client, prefix, revision=base + ahead)
-    assert (_letters(answer), answer.count, answer.header.revision) == (letters, len(letters), base + 5)
+    response = _all(client, prefix, revision=base + ahead)
+    assert (_letters(response), response.count, response.header.revision) == (letters, len(letters), base + 5)
 
 
 @pytest.mark.parametrize(
@@ -113,8 +113,8 @@ def test_t3_the_past(client: Client, prefix: bytes, ahead: int, letters: bytes) 
 def test_t4_limit(client: Client, prefix: bytes, limit: int, letters: bytes, more: bool) -> None:
     """RNG-T4, RNG-07."""
     _fill(client, prefix, b"abc")
-    answer = _all(client, prefix, limit=limit)
-    assert (_letters(answer), answer.more, answer.count) == (letters, more, 3)
+    response = _all(client, prefix, limit=limit)
+    assert (_letters(response), response.more, response.count) == (letters, more, 3)
 
 
 # --- revisions ----------------------------------------------------------------------------------------------
@@ -164,8 +164,8 @@ def test_future_and_compacted_revisions(client: Client, prefix: bytes) -> None:
 def test_a_negative_limit_is_none(client: Client, prefix: bytes, limit: int) -> None:
     """RNG-06."""
     _fill(client, prefix, b"abc")
-    answer = _all(client, prefix, limit=limit)
-    assert (_letters(answer), answer.more) == (b"abc", False)
+    response = _all(client, prefix, limit=limit)
+    assert (_letters(response), response.more) == (b"abc", False)
 
 
 # --- what comes back ----------------------------------------------------------------------------------------
@@ -174,18 +174,18 @@ def test_a_negative_limit_is_none(client: Client, prefix: bytes, limit: int) -> 
 def test_count_only(client: Client, prefix: bytes) -> None:
     """RNG-08."""
     _fill(client, prefix, b"abc")
-    answer = _all(client, prefix, count_only=True, limit=1, min_mod_revision=2**60, sort_order=_Range.DESCEND)
-    assert (len(answer.kvs), answer.more, answer.count) == (0, False, 3)
+    response = _all(client, prefix, count_only=True, limit=1, min_mod_revision=2**60, sort_order=_Range.DESCEND)
+    assert (len(response.kvs), response.more, response.count) == (0, False, 3)
 
 
 def test_keys_only_blanks_after_sorting(client: Client, prefix: bytes) -> None:
     """RNG-09, RNG-11, RNG-17."""
     for key, value in ((b"a", b"2"), (b"b", b"3"), (b"c", b"1")):
         client.put(prefix + key, value)
-    answer = _all(client, prefix, keys_only=True, sort_target=_Range.VALUE, sort_order=_Range.DESCEND)
-    assert _letters(answer) == b"bac"
-    assert {kv.value for kv in answer.kvs} == {b""}
-    assert all(kv.version == 1 and kv.create_revision == kv.mod_revision > 1 for kv in answer.kvs)
+    response = _all(client, prefix, keys_only=True, sort_target=_Range.VALUE, sort_order=_Range.DESCEND)
+    assert _letters(response) == b"bac"
+    assert {kv.value for kv in response.kvs} == {b""}
+    assert all(kv.version == 1 and kv.create_revision == kv.mod_revision > 1 for kv in response.kvs)
 
 
 def test_values_sort_as_bytes(client: Client, prefix: bytes) -> None:
@@ -230,7 +230,7 @@ def test_a_response_above_the_receive_limit(client: Client, prefix: bytes) -> No
     value = bytes(20_000)
     for number in range(150):
         client.put(prefix + b"%04d" % number, value)
-    answer = _all(client, prefix)
-    assert (len(answer.kvs), answer.count) == (150, 150)
-    assert sum(len(kv.value) for kv in answer.kvs) == 3_000_000
+    response = _all(client, prefix)
+    assert (len(response.kvs), response.count) == (150, 150)
+    assert sum(len(kv.value) for kv in response.kvs) == 3_000_000
     client.delete(prefix, prefix_end(prefix))

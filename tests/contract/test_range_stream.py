@@ -140,7 +140,7 @@ def test_a_compaction_may_overtake_it(
     ],
     ids=str,
 )
-def test_what_is_refused(client: Client, fields: dict[str, Any], status: tuple[Any, str]) -> None:
+def test_what_is_rejected(client: Client, fields: dict[str, Any], status: tuple[Any, str]) -> None:
     """RNG-01, RNG-04, KV-20. UNIMPLEMENTED sends clients back to Range (K8-25)."""
     asked = {"key": b"a", "range_end": b"z"} | fields
     with refused(status):

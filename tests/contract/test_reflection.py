@@ -81,7 +81,7 @@ def test_every_kind_of_question(open_client: Client, version: str) -> None:
                 name for each in found for name in ("rpc.proto", "auth.proto", "kv.proto") if name.encode() in each[:20]
             ]
 
-        def refusal(**question: Any) -> int:
+        def rejection(**question: Any) -> int:
             return int(ask(**question).error_response.error_code)
 
         assert {each.name for each in ask(list_services="*").list_services_response.service} == _SERVICES
@@ -100,7 +100,7 @@ def test_every_kind_of_question(open_client: Client, version: str) -> None:
             {"all_extension_numbers_of_type": "x"},
             {"file_containing_extension": extension},
         ):
-            assert refusal(**question) == Code.NOT_FOUND.value[0]
+            assert rejection(**question) == Code.NOT_FOUND.value[0]
 
 
 def test_requests_that_ask_for_nothing(open_client: Client) -> None:

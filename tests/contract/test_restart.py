@@ -77,12 +77,12 @@ def test_everything_is_as_before(start_server: StartServer, connected: Connected
 
     def look(client: Client) -> list[object]:
         status, members = client.status(), client.members()
-        answers: list[object] = [
+        responses: list[object] = [
             client.range(*ALL, revision=revision).kvs for revision in (0, 20, 30, client.revision())
         ]
         hashed = client.hash_kv()
         return [
-            *answers,
+            *responses,
             (hashed.hash, hashed.compact_revision),
             (status.header.member_id, status.header.cluster_id, list(members.members)),
         ]

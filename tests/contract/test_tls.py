@@ -97,7 +97,7 @@ def test_tls_03_only_clients_with_a_certificate_of_the_ca(
         assert callers.known_as("other").only(b"k").value == b"v"
 
 
-def test_tls_04_revoked_certificates_are_refused(kind: list[str], new_server: NewServer) -> None:
+def test_tls_04_revoked_certificates_are_rejected(kind: list[str], new_server: NewServer) -> None:
     server = new_server(*kind)
     lost, kept = server.authority.client("lost"), server.authority.client("kept")
     crl = server.authority.revoke(lost.serial)

@@ -48,8 +48,8 @@ def test_a_taken_id(client: Client, prefix: bytes) -> None:
     """W-21: the watcher that has it is untouched."""
     with client.watch() as stream:
         stream.create(prefix, watch_id=7)
-        refusal = stream.create(prefix, watch_id=7)
-        assert (refusal.watch_id, refusal.canceled, refusal.cancel_reason) == (-1, True, _DUPLICATE)
+        rejection = stream.create(prefix, watch_id=7)
+        assert (rejection.watch_id, rejection.canceled, rejection.cancel_reason) == (-1, True, _DUPLICATE)
         revision = client.put(prefix).header.revision
         seen = stream.next()
         assert (seen.watch_id, seen.events[0].kv.mod_revision) == (7, revision)
@@ -92,13 +92,13 @@ def test_a_taken_id(client: Client, prefix: bytes) -> None:
 def test_failed_creations(client: Client, key: bytes, end: bytes, fields: dict[str, Any], reason: str) -> None:
     """The stream stays open."""
     with client.watch() as stream:
-        refusal = stream.create(key, end, **fields)
-        assert (refusal.watch_id, refusal.canceled, refusal.cancel_reason) == (-1, True, reason)
-        assert refusal.compact_revision == 0
+        rejection = stream.create(key, end, **fields)
+        assert (rejection.watch_id, rejection.canceled, rejection.cancel_reason) == (-1, True, reason)
+        assert rejection.compact_revision == 0
         assert not stream.create(b"k").canceled
 
 
-def test_an_id_in_use_is_the_last_reason_to_refuse(client: Client) -> None:
+def test_an_id_in_use_is_the_last_reason_to_reject(client: Client) -> None:
     """W-21 comes after W-20."""
     with client.watch() as stream:
         stream.create(b"a", watch_id=7)
@@ -142,9 +142,9 @@ def test_watchers_of_one_stream_are_independent(client: Client, prefix: bytes) -
         for start in (0, now, now + 1, 0):
             stream.create(prefix, prefix_end(prefix), start_revision=start)
         revision = client.put(prefix + b"k").header.revision
-        answers = [stream.next() for _ in range(4)]
-    assert sorted(answer.watch_id for answer in answers) == [0, 1, 2, 3]
-    assert {answer.events[0].kv.mod_revision for answer in answers} == {revision}
+        responses = [stream.next() for _ in range(4)]
+    assert sorted(response.watch_id for response in responses) == [0, 1, 2, 3]
+    assert {response.events[0].kv.mod_revision for response in responses} == {revision}
 
 
 def test_a_start_in_the_future(client: Client, prefix: bytes) -> None:
@@ -170,7 +170,7 @@ def test_cancel(client: Client, prefix: bytes) -> None:
         assert (canceled.watch_id, canceled.canceled, canceled.created) == (5, True, False)
         assert (canceled.cancel_reason, canceled.header.revision) == ("", now)
         client.put(prefix)
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
 
 
 def test_what_gets_no_answer(client: Client, prefix: bytes) -> None:
@@ -180,7 +180,7 @@ def test_what_gets_no_answer(client: Client, prefix: bytes) -> None:
         stream.cancel(99)
         stream.cancel(-1)
         stream.send(rpc_pb2.WatchRequest())
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
         client.put(prefix)
         assert len(stream.events(1)) == 1
 
@@ -261,10 +261,10 @@ def test_a_revision_arrives_whole(client: Client, prefix: bytes, past: bool) -> 
         stream.create(prefix, prefix_end(prefix), start_revision=start)
         if not past:
             client.txn(success=ops)
-        answer = stream.next()
-    assert [event.kv.key for event in answer.events] == keys
-    assert {event.kv.mod_revision for event in answer.events} == {start}
-    assert answer.header.revision == start
+        response = stream.next()
+    assert [event.kv.key for event in response.events] == keys
+    assert {event.kv.mod_revision for event in response.events} == {start}
+    assert response.header.revision == start
 
 
 def test_a_live_watcher_gets_one_response_for_each_revision(client: Client, prefix: bytes) -> None:
@@ -272,9 +272,9 @@ def test_a_live_watcher_gets_one_response_for_each_revision(client: Client, pref
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))
         revisions = [client.put(prefix + b"%d" % (number % 3)).header.revision for number in range(20)]
-        answers = [stream.next() for _ in revisions]
-    assert [answer.header.revision for answer in answers] == revisions
-    assert [[event.kv.mod_revision for event in answer.events] for answer in answers] == [
+        responses = [stream.next() for _ in revisions]
+    assert [response.header.revision for response in responses] == revisions
+    assert [[event.kv.mod_revision for event in response.events] for response in responses] == [
         [revision] for revision in revisions
     ]
 
@@ -292,12 +292,12 @@ def test_history_comes_in_order_and_never_cuts_a_revision(client: Client, prefix
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix), start_revision=start)
         while len(told) < len(wanted):
-            answer = stream.next()
-            revisions = [event.kv.mod_revision for event in answer.events]
+            response = stream.next()
+            revisions = [event.kv.mod_revision for event in response.events]
             assert len(set(revisions)) <= 1000
-            assert revisions[-1] <= answer.header.revision <= now
+            assert revisions[-1] <= response.header.revision <= now
             assert not told or told[-1][0] < revisions[0]
-            told += [(event.kv.mod_revision, event.kv.key) for event in answer.events]
+            told += [(event.kv.mod_revision, event.kv.key) for event in response.events]
     assert told == wanted
 
 
@@ -342,10 +342,10 @@ def test_a_compacted_start(client: Client, prefix: bytes, physical: bool) -> Non
     client.compact(revisions[2], physical)
     with client.watch() as stream:
         assert not stream.create(prefix, start_revision=revisions[1], watch_id=3).canceled
-        answer = stream.next()
-        assert (answer.watch_id, answer.canceled, answer.created) == (3, True, False)
-        assert (answer.compact_revision, answer.cancel_reason) == (revisions[2], "")
-        assert (len(answer.events), answer.header.revision) == (0, 0)
+        response = stream.next()
+        assert (response.watch_id, response.canceled, response.created) == (3, True, False)
+        assert (response.compact_revision, response.cancel_reason) == (revisions[2], "")
+        assert (len(response.events), response.header.revision) == (0, 0)
         stream.create(prefix, start_revision=revisions[2])
         assert [event.kv.value for event in stream.events(2)] == [b"2", b"3"]
 

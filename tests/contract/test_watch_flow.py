@@ -39,12 +39,12 @@ def test_no_progress_without_watchers(client: Client, prefix: bytes) -> None:
     """W-71."""
     with client.watch() as stream:
         stream.ask_progress()
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
         watch_id = stream.create(prefix).watch_id
         stream.cancel(watch_id)
         assert stream.next().canceled
         stream.ask_progress()
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
 
 
 @pytest.mark.beyond_etcd("W-70: since 3.6.2")
@@ -54,10 +54,10 @@ def test_no_progress_before_the_start_revision(client: Client, prefix: bytes) ->
     with client.watch() as stream:
         stream.create(prefix, start_revision=now + 2)
         stream.ask_progress()
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
         for _ in range(2):
             client.put(prefix + b"elsewhere")
-        assert stream.until_refused_creation() == []
+        assert stream.until_rejected_creation() == []
         stream.ask_progress()
         assert stream.next().header.revision == now + 2
 
@@ -74,13 +74,13 @@ def test_progress_never_overtakes_events(client: Client, prefix: bytes) -> None:
         seen, progress = first - 1, 0
         while seen < first + count - 1:
             stream.ask_progress()
-            answer = stream.next()
-            if answer.events:
-                assert [event.kv.mod_revision for event in answer.events] == [seen + 1]
+            response = stream.next()
+            if response.events:
+                assert [event.kv.mod_revision for event in response.events] == [seen + 1]
                 seen += 1
             else:
                 progress += 1
-                assert answer.header.revision <= seen
+                assert response.header.revision <= seen
         writer.join()
     assert progress
 
@@ -114,8 +114,8 @@ def test_progress_notify_keeps_order(client: Client, prefix: bytes) -> None:
     with client.watch() as stream:
         stream.create(prefix, progress_notify=True)
         revision = 0
-        for answer, _ in zip(_answers(stream, lambda: client.put(prefix)), range(6), strict=False):
-            revisions = [event.kv.mod_revision for event in answer.events] or [answer.header.revision]
+        for response, _ in zip(_answers(stream, lambda: client.put(prefix)), range(6), strict=False):
+            revisions = [event.kv.mod_revision for event in response.events] or [response.header.revision]
             assert revision <= revisions[0]
             revision = revisions[-1]
 
@@ -189,8 +189,8 @@ def test_a_live_revision_in_fragments(client: Client, prefix: bytes) -> None:
         revision = client.txn(success=ops).header.revision
         pieces: dict[int, list[rpc_pb2.WatchResponse]] = {4: [], 5: []}
         while not all(each and not each[-1].fragment for each in pieces.values()):
-            answer = stream.next()
-            pieces[answer.watch_id].append(answer)
+            response = stream.next()
+            pieces[response.watch_id].append(response)
     _check_cut(pieces[4])
     assert [len(piece.events) for piece in pieces[4]] == [2, 2]
     assert len(pieces[5]) == 1  # W-82: whole, whatever its size
@@ -208,9 +208,9 @@ def test_one_event_is_never_cut(client: Client, prefix: bytes) -> None:
     with client.watch() as stream:
         stream.create(prefix, fragment=True, prev_kv=True)
         client.put(prefix, value)
-        answer = stream.next()
-    assert (answer.fragment, len(answer.events)) == (False, 1)
-    assert answer.ByteSize() > _LIMIT_BYTES
+        response = stream.next()
+    assert (response.fragment, len(response.events)) == (False, 1)
+    assert response.ByteSize() > _LIMIT_BYTES
 
 
 # --- slow readers -------------------------------------------------------------------------------------------
@@ -244,12 +244,12 @@ def test_a_slow_reader_is_overtaken_by_a_compaction(client: Client, slow_client:
         revisions = _put_many(client, prefix, 400, 100_000)
         client.compact(revisions[-1])
         told: list[int] = []
-        while not (answer := stream.next()).canceled:
-            told += [event.kv.mod_revision for event in answer.events]
+        while not (response := stream.next()).canceled:
+            told += [event.kv.mod_revision for event in response.events]
             assert len(told) < len(revisions)
         assert told == revisions[: len(told)]
-        assert answer.compact_revision == revisions[-1]
-        assert (answer.cancel_reason, answer.header.revision) == ("", 0)
+        assert response.compact_revision == revisions[-1]
+        assert (response.cancel_reason, response.header.revision) == ("", 0)
 
 
 @pytest.mark.parametrize("spread", [1, 7, 40])
@@ -268,9 +268,9 @@ def test_watchers_that_join_while_others_write(client: Client, prefix: bytes, sp
             stream.ask(prefix, prefix_end(prefix), start_revision=start, watch_id=number + 1)
             starts[number + 1] = start
         while len(told) < len(starts) or any(revisions[-1] < last for revisions in told.values()):
-            answer = stream.next()
-            told.setdefault(answer.watch_id, [starts[answer.watch_id] - 1])
-            told[answer.watch_id] += [event.kv.mod_revision for event in answer.events]
+            response = stream.next()
+            told.setdefault(response.watch_id, [starts[response.watch_id] - 1])
+            told[response.watch_id] += [event.kv.mod_revision for event in response.events]
         writer.join()
     for watch_id, start in starts.items():
         assert told[watch_id][1:] == list(range(start, last + 1))
@@ -283,8 +283,8 @@ def test_a_thousand_watchers_on_one_stream(client: Client, prefix: bytes) -> Non
         revisions = [client.put(prefix).header.revision for _ in range(3)]
         told: dict[int, list[int]] = {}
         while sum(map(len, told.values())) < 3000:
-            answer = stream.next()
-            told.setdefault(answer.watch_id, []).extend(event.kv.mod_revision for event in answer.events)
+            response = stream.next()
+            told.setdefault(response.watch_id, []).extend(event.kv.mod_revision for event in response.events)
     assert set(told) == set(range(1000))
     assert all(each == revisions for each in told.values())
 
@@ -302,13 +302,13 @@ def test_expiry_is_one_response_in_key_order(client: Client, prefix: bytes) -> N
     before = client.revision()
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix), prev_kv=True)
-        answer = stream.next()
+        response = stream.next()
         assert time.monotonic() - granted_at >= 2
-    assert [event.kv.key for event in answer.events] == [
+    assert [event.kv.key for event in response.events] == [
         prefix + tail for tail in (b"a", b"a/", b"b", b"c", b"k" * 600, b"\xff")
     ]
-    assert {(event.type, event.kv.mod_revision) for event in answer.events} == {(1, before + 1)}
-    assert {event.prev_kv.lease for event in answer.events} == {lease.ID}
+    assert {(event.type, event.kv.mod_revision) for event in response.events} == {(1, before + 1)}
+    assert {event.prev_kv.lease for event in response.events} == {lease.ID}
     assert client.time_to_live(lease.ID).TTL == -1
 
 

@@ -81,12 +81,12 @@ def test_answers_without_a_header(fresh: Client) -> None:
 @pytest.mark.parametrize("linearizable", [False, True])
 def test_member_list(client: Client, shared_server: Server, linearizable: bool) -> None:
     """G-15, CL-01, CL-02, CL-10."""
-    answer = client.members(linearizable)
+    response = client.members(linearizable)
     status = client.status()
-    assert answer.header == rpc_pb2.ResponseHeader(
+    assert response.header == rpc_pb2.ResponseHeader(
         cluster_id=status.header.cluster_id, member_id=status.header.member_id, raft_term=status.raftTerm
     )
-    (member,) = answer.members
+    (member,) = response.members
     assert (member.ID, member.name, member.isLearner) == (status.header.member_id, "default", False)
     assert list(member.peerURLs) == [shared_server.peer_url]
     assert list(member.clientURLs) == [f"http://{shared_server.endpoint}"]
@@ -138,8 +138,8 @@ def test_status_of_36(client: Client) -> None:
 def test_metadata_that_changes_nothing(client: Client, prefix: bytes, metadata: Any) -> None:
     put = rpc_pb2.PutRequest(key=prefix, value=b"v")
     revision = client.calls.KV.Put(put, timeout=20, metadata=metadata).header.revision
-    answer = client.calls.KV.Range(rpc_pb2.RangeRequest(key=prefix), timeout=20, metadata=metadata)
-    assert answer.kvs[0].mod_revision == revision
+    response = client.calls.KV.Range(rpc_pb2.RangeRequest(key=prefix), timeout=20, metadata=metadata)
+    assert response.kvs[0].mod_revision == revision
     with client.watch(metadata) as stream:
         stream.create(prefix, start_revision=revision)
         assert len(stream.events(1)) == 1
@@ -181,7 +181,7 @@ _UNARY = [
     "Maintenance/Status",
     "Maintenance/HashKV",
 ]
-_DAMAGED = [
+_CORRUPT = [
     pytest.param(b"\x0a\xff", id="length beyond the end"),
     pytest.param(b"\x08", id="varint without an end"),
     pytest.param(b"\xff" * 20, id="endless tag"),
@@ -189,9 +189,9 @@ _DAMAGED = [
 ]
 
 
-@pytest.mark.parametrize("message", _DAMAGED)
+@pytest.mark.parametrize("message", _CORRUPT)
 @pytest.mark.parametrize("method", _UNARY)
-def test_a_damaged_request(client: Client, method: str, message: bytes) -> None:
+def test_a_corrupt_request(client: Client, method: str, message: bytes) -> None:
     """WS-02: refused by the protobuf layer; nothing reaches the log."""
     index = client.status().raftIndex
     with pytest.raises(grpc.RpcError) as raised:
@@ -203,7 +203,7 @@ def test_a_damaged_request(client: Client, method: str, message: bytes) -> None:
 
 
 @pytest.mark.parametrize("method", ["Watch/Watch", "Lease/LeaseKeepAlive"])
-def test_a_damaged_message_ends_its_stream_only(client: Client, prefix: bytes, method: str) -> None:
+def test_a_corrupt_message_ends_its_stream_only(client: Client, prefix: bytes, method: str) -> None:
     call = client.channel.stream_stream(f"/etcdserverpb.{method}")
     with client.watch() as other:
         other.create(prefix)
@@ -220,10 +220,10 @@ def test_unknown_fields_are_ignored(client: Client, prefix: bytes) -> None:
     unknown = b"\xba\x06\x03xyz" + b"\xc0\x06\x2a"  # fields 103 (bytes) and 104 (varint)
     put = rpc_pb2.PutRequest(key=prefix, value=b"v").SerializeToString()
     client.raw("/etcdserverpb.KV/Put", unknown + put + unknown)
-    answer = rpc_pb2.RangeResponse.FromString(
+    response = rpc_pb2.RangeResponse.FromString(
         client.raw("/etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=prefix).SerializeToString() + unknown)
     )
-    assert [kv.value for kv in answer.kvs] == [b"v"]
+    assert [kv.value for kv in response.kvs] == [b"v"]
 
 
 def test_fields_in_any_order_and_twice(client: Client, prefix: bytes) -> None:
@@ -240,8 +240,8 @@ def test_an_empty_range_end_is_no_range_end(client: Client, prefix: bytes) -> No
     client.put(prefix)
     client.put(prefix + b"x")
     request = rpc_pb2.RangeRequest(key=prefix).SerializeToString() + b"\x12\x00"
-    answer = rpc_pb2.RangeResponse.FromString(client.raw("/etcdserverpb.KV/Range", request))
-    assert answer.count == 1
+    response = rpc_pb2.RangeResponse.FromString(client.raw("/etcdserverpb.KV/Range", request))
+    assert response.count == 1
     deleted = rpc_pb2.DeleteRangeResponse.FromString(client.raw("/etcdserverpb.KV/DeleteRange", request))
     assert deleted.deleted == 1
 

@@ -21,12 +21,12 @@ def _value() -> None:
 
 def _text() -> None:
     """One refusal has another text."""
-    refuse: Callable[..., Any] = errors.refuse
+    reject: Callable[..., Any] = errors.reject
 
     def faulty(call: Any, status: errors.Status) -> Any:
-        return refuse(call, errors.Status(status.code, status.text.replace("is not provided", "is missing")))
+        return reject(call, errors.Status(status.code, status.text.replace("is not provided", "is missing")))
 
-    errors.refuse = faulty
+    errors.reject = faulty
 
 
 def _event() -> None:

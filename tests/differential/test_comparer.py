@@ -95,8 +95,8 @@ def test_every_field_of_a_key_is_seen(sides: tuple[Side, Side], field: str, valu
 
 
 def test_codes_and_texts_are_seen(sides: tuple[Side, Side]) -> None:
-    refusals = Answer(3, "one", None), Answer(11, "other", None)
-    differences = _compare("KV.Range", rpc_pb2.RangeRequest(), *refusals, sides)
+    rejections = Answer(3, "one", None), Answer(11, "other", None)
+    differences = _compare("KV.Range", rpc_pb2.RangeRequest(), *rejections, sides)
     assert differences == [("code", 3, 11), ("text", "one", "other")]
     fine = rpc_pb2.PutResponse(header=_header(sides[1]))
     assert _compare("KV.Put", rpc_pb2.PutRequest(), Answer(3, "no", None), fine, sides)[0] == ("code", 3, 0)

@@ -16,7 +16,7 @@ from tests.differential.differ.client import ranked
 from tests.differential.differ.ops import Call, Op, Script, WatchCreate
 from tests.differential.differ.pair import PairOptions, start_clusters
 from tests.differential.differ.shrink import shrink
-from tests.differential.differ.strategies.script import LEAST_OPS, UnknownFamilyError, chosen, script_of
+from tests.differential.differ.strategies.script import MIN_OPS, UnknownFamilyError, chosen, script_of
 from tests.differential.differ.watching import StreamHalf
 from tests.support.cluster import Cluster
 from tests.support.processes import Program
@@ -96,7 +96,7 @@ def test_a_seed_is_a_script() -> None:
 def test_scripts_are_long_and_of_many_kinds() -> None:
     families = chosen(None, frozenset())
     scripts = [script_of(seed, families) for seed in range(40)]
-    assert all(len(script.ops) >= LEAST_OPS for script in scripts)
+    assert all(len(script.ops) >= MIN_OPS for script in scripts)
     kinds = {getattr(op, "method", type(op).__name__) for script in scripts for op in script.ops}
     assert {"KV.Range", "KV.Txn", "KV.Compact", "WatchCreate", "KeepAlive", "Lock.Lock", "Auth.AuthEnable"} <= kinds
     fields = {name for script in scripts for op in script.ops if isinstance(op, WatchCreate) for name in op.fields}
@@ -172,7 +172,7 @@ def test_wrong_usage_and_a_missing_etcd(capsys: pytest.CaptureFixture[str]) -> N
 
 def test_a_script_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--print", "--families", "kv"]) == 0
-    assert capsys.readouterr().out.count("KV.") >= LEAST_OPS
+    assert capsys.readouterr().out.count("KV.") >= MIN_OPS
 
 
 # --- a subject that is wrong ------------------------------------------------------------------------------------------

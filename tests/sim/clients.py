@@ -29,10 +29,10 @@ class Credentials:
             return ()
         if not self._token:
             request = rpc_pb2.AuthenticateRequest(name=ROOT, password=PASSWORD).SerializeToString()
-            answer = await channel.unary_future(b"/etcdserverpb.Auth/Authenticate", request, TOKEN_WITHIN_S)
-            self._token = rpc_pb2.AuthenticateResponse.FromString(answer).token
+            response = await channel.unary_future(b"/etcdserverpb.Auth/Authenticate", request, TOKEN_WITHIN_S)
+            self._token = rpc_pb2.AuthenticateResponse.FromString(response).token
         return (("token", self._token),)
 
-    def on_refused(self, code: Code) -> None:
+    def on_rejected(self, code: Code) -> None:
         if code is Code.UNAUTHENTICATED:
             self._token = ""

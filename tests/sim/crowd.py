@@ -102,9 +102,9 @@ class Crowd:
         try:
             async with client.watch(prefix=PREFIX, revision=self._next_revision) as watch:
                 while self._simulation.world.now_s < until_s and not self._is_over():
-                    answer = await watch.next_answer(LOOK_S)
-                    if answer is not None:
-                        self._check(answer.events)
+                    response = await watch.next_answer(LOOK_S)
+                    if response is not None:
+                        self._check(response.events)
                     self._next_revision = watch.revision
         except Compacted:
             self._next_revision, self._version = 0, None

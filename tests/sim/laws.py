@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.sim.machine import Machine
 
 
-MOST_BYTES: Final = 1 << 20
+MAX_BYTES: Final = 1 << 20
 
 
 class Broken(AssertionError):
@@ -110,7 +110,7 @@ class Laws:
     def _check_changes(self, name: str, log: RaftLog) -> None:
         """A change of the membership may begin when the last one is applied."""
         first = max(self.newest + 1, log.first_index)
-        entries = log.entries(first, MOST_BYTES) if first <= log.last_index else []
+        entries = log.entries(first, MAX_BYTES) if first <= log.last_index else []
         if sum(entry.type is EntryType.CONF_CHANGE for entry in entries) > 1:
             raise Broken(f"{name} has begun two changes of the membership at once")
 

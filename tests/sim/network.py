@@ -31,7 +31,7 @@ _TYPE_AT: Final = 5
 """Offset of the type in a sealed message of Raft."""
 _NEVER_TWICE: Final = int(MessageType.PROP)
 """A forwarded proposal that came twice would be two proposals."""
-MOST_UNREAD: Final = 2
+MAX_UNREAD: Final = 2
 """With so many messages on their way to a client, its stream takes no more. So watchers often have to wait."""
 FARTHEST_S: Final = 0.2
 _NEVER_LOST: Final = int(MessageType.SNAP)
@@ -376,9 +376,9 @@ class Channel:
         network, here, there = self.network, self.process.name, self.address.partition(":")[0]
         if (here, there) not in network.cut and (there, here) not in network.cut:
             trip_s = network.delay(here, there) + network.delay(there, here)
-            network.world.after(trip_s, self._on_answer, self._attempt)
+            network.world.after(trip_s, self._on_response, self._attempt)
 
-    def _on_answer(self, attempt: int) -> None:
+    def _on_response(self, attempt: int) -> None:
         if not self.process.ended:
             self.loop.call_soon(self._on_connected, attempt)
 
@@ -532,7 +532,7 @@ class ServerCall:
             return True
         self._unread += 1
         self._connection.to_client.send(self._on_arrived, message)
-        return self._unread < MOST_UNREAD
+        return self._unread < MAX_UNREAD
 
     def _on_arrived(self, message: bytes) -> None:
         self._connection.to_server.send(self._on_read)
@@ -540,7 +540,7 @@ class ServerCall:
 
     def _on_read(self) -> None:
         self._unread -= 1
-        if self._unread == MOST_UNREAD - 1 and not self.ended:
+        if self._unread == MAX_UNREAD - 1 and not self.ended:
             self.receiver.on_writable()
 
     def send_counted(self, message: bytes, release: Callable[[int], None]) -> bool:

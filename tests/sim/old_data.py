@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 ARCHIVE: Final = Path(__file__).parents[1] / "e2e" / "releases" / "data-1-fa5b51d.tar.xz"
 _STORE: Final = "data/member/snap/data.mdb"
-_MOST_BYTES: Final = 4 << 20
+_MAX_BYTES: Final = 4 << 20
 """More than the store has. The rest of the file is a hole of 64 GiB."""
 
 
@@ -38,7 +38,7 @@ def _snapshot() -> bytes:
         stored = next(each for each in archive if each.name.removeprefix("./") == _STORE)
         file = archive.extractfile(stored)
         assert file is not None
-        content = file.read(_MOST_BYTES)
+        content = file.read(_MAX_BYTES)
     metas = parse_metas(content)
     assert metas is not None
     store = content[: metas.size_bytes]

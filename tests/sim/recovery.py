@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.sim.upkeep import Upkeep
 
 AGAIN_S: Final = 0.05
-MOST_CALLS: Final = 150
+MAX_CALLS: Final = 150
 """A tool makes fewer system calls that change something."""
 
 
@@ -54,7 +54,7 @@ class Recovery:
         await self._stop(survivor)
         settings = survivor.settings
         survivor.settings = (*settings, "--force-new-cluster")
-        survivor.disk.calls_left = self._rng.randint(0, MOST_CALLS)  # it may never get so far
+        survivor.disk.calls_left = self._rng.randint(0, MAX_CALLS)  # it may never get so far
         survivor.start()
         await self._write(survivor)
         written = await self._hash(survivor)
@@ -95,7 +95,7 @@ class Recovery:
 
     async def _use(self, machine: Machine, tool: Callable[[], object]) -> None:
         """Until it succeeds. The first time, the power may fail in the middle."""
-        machine.disk.calls_left = self._rng.randint(0, MOST_CALLS)
+        machine.disk.calls_left = self._rng.randint(0, MAX_CALLS)
         while not await machine.use(tool):
             machine.disk.calls_left = -1
         machine.disk.calls_left = -1

@@ -196,7 +196,7 @@ class Simulation:
             stopping,
             since=since,
             visitor=visitor,
-            most_clients=scenario.clients,
+            max_clients=scenario.clients,
         )
         self.workloads = [WORKLOADS[name](world) for name in scenario.work]
         working = asyncio.gather(*(each.run() for each in self.workloads))

@@ -9,14 +9,14 @@ from typing import Any, Final
 from tests.sim.scenario import Scenario
 from tests.sim.simulation import Outcome, run
 
-MOST_RUNS: Final = 300
+MAX_RUNS: Final = 300
 
 
 def shrink(outcome: Outcome, say: Callable[[str], None] = lambda _text: None) -> Outcome:
     """A failed run with less of everything. Each attempt is a run."""
     shrinker = _Shrinker(outcome, say)
     before = None
-    while shrinker.scenario != before and shrinker.runs < MOST_RUNS:
+    while shrinker.scenario != before and shrinker.runs < MAX_RUNS:
         before = shrinker.scenario
         shrinker.end_sooner()
         shrinker.leave_out("faults")
@@ -39,7 +39,7 @@ class _Shrinker:
 
     def _fails(self, **changes: Any) -> bool:
         """Try it with these changes, and keep them if it still fails."""
-        if self.runs >= MOST_RUNS:
+        if self.runs >= MAX_RUNS:
             return False
         self.runs += 1
         outcome = run(replace(self.scenario, **changes))

@@ -63,19 +63,19 @@ def small() -> AbstractContextManager[None]:
             (Wal, "open", partial(Wal.open, segment_bytes=64 << 10)),
             (wal, "RESERVE_BYTES", 4 << 10),
             (reservation, "SPARE_BYTES", 256 << 10),
-            (reservation, "LEAST_STEP_BYTES", 64 << 10),
+            (reservation, "MIN_STEP_BYTES", 64 << 10),
             (reservation, "SPLITS_BYTES", 128 << 10),
             (reservation, "MAX_OPEN_PAGES", 20),
             (base, "THINK_S", (0.05, 0.3)),
             (watch, "PROGRESS_EVERY_S", 0.2),
             (checkpoints, "INTERVAL_S", 1.0),
             (free_memory, "INTERVAL_S", inf),
-            (watch_catchup, "EVENTS_PER_SLICE", 5),
+            (watch_catchup, "EVENTS_PER_STEP", 5),
             (catchup, "LONG_REVISION", 10),
             (Lessor, "__init__", partialmethod(Lessor.__init__, checkpoint_interval_s=1.0)),
             (apply_queue, "MAX_WORK", 20),
             (checks, "STEADY_S", 0.5),  # else hardly any member would be added while there are faults
-            *((module, "SLICE_KEYS", 5) for module in (writer, scan, pages)),
+            *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
         ]
     )
 

@@ -457,8 +457,8 @@ class _Lmdb:
             _check_room(process.disk, path)
         try:
             store = lmdb.open(path, **settings)
-        except lmdb.Error as refusal:
-            if not settings.get("readonly") or "already open" not in str(refusal):
+        except lmdb.Error as rejection:
+            if not settings.get("readonly") or "already open" not in str(rejection):
                 raise
             with self._world.outside():
                 store = _open_copy(path, process.disk.root.parent, settings)

@@ -104,7 +104,7 @@ class Upkeep:
                 await channel.unary_future(path, request.SerializeToString(), TIMEOUT_S, metadata)
             )
         except RpcError as failure:
-            credentials.on_refused(failure.code)
+            credentials.on_rejected(failure.code)
             raise
 
     def _any(self) -> Machine:
@@ -239,7 +239,8 @@ class Upkeep:
         if own is None:
             return False
         return all(
-            each.node is not None and each.node.peering.directories.known(own.member_id) is not None for each in others
+            each.node is not None and each.node.peer_manager.directories.known(own.member_id) is not None
+            for each in others
         )
 
     async def _join(self, new: Machine | None = None) -> Machine:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from tests.sim.loop import Loop
     from tests.sim.process import Process
 
-MOST_EVENTS: Final = 200_000
+MAX_EVENTS: Final = 200_000
 """A run has some 5,000. With so many more, members answer each other without a pause."""
 ONE_TASK_PER_THREAD: Final = sys.version_info >= (3, 14)
 """Older versions of asyncio know a running task for each loop, later ones a single task for each real thread."""
@@ -69,8 +69,8 @@ class World:
         while due and due[0][0] <= until_s and not done():
             self.now_s, _, action, arguments = heappop(due)
             action(*arguments)
-            if self._count > MOST_EVENTS:
-                raise RuntimeError(f"{MOST_EVENTS:,} events in {self.now_s:.1f} s: the members never pause")
+            if self._count > MAX_EVENTS:
+                raise RuntimeError(f"{MAX_EVENTS:,} events in {self.now_s:.1f} s: the members never pause")
         if not done():
             self.now_s = max(self.now_s, until_s)
         self._leave_loop()

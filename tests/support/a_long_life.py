@@ -127,11 +127,11 @@ def live_on(client: MemberClient, crash: Callable[[], None]) -> list[Any]:
     answers: list[Any] = []
 
     def do(call: Any, request: Any) -> None:
-        answer = call(request, timeout=20.0)
-        answer.ClearField("header")
-        for each in getattr(answer, "responses", ()):
+        response = call(request, timeout=20.0)
+        response.ClearField("header")
+        for each in getattr(response, "responses", ()):
             getattr(each, each.WhichOneof("response")).ClearField("header")
-        answers.append(answer)
+        answers.append(response)
 
     def put(key: bytes, value: bytes = b"", **fields: Any) -> None:
         do(client.calls.KV.Put, rpc_pb2.PutRequest(key=key, value=value, prev_kv=True, **fields))

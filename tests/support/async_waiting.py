@@ -16,7 +16,7 @@ async def until(condition: Callable[[], Answer | None], what: str = "", patience
     """The first answer that is true."""
     loop = asyncio.get_running_loop()
     late_s = loop.time() + patience_s
-    while not (answer := condition()):
+    while not (response := condition()):
         assert loop.time() < late_s, f"waited in vain: {what or condition}"
         await asyncio.sleep(_POLL_S)
-    return answer
+    return response

@@ -83,8 +83,8 @@ class AuthCalls:
         return self._ask("RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
 
     def permissions(self, role: str) -> list[tuple[int, bytes, bytes]]:
-        answer = self._ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=role))
-        return [(each.permType, each.key, each.range_end) for each in answer.perm]
+        response = self._ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=role))
+        return [(each.permType, each.key, each.range_end) for each in response.perm]
 
     def roles(self) -> list[str]:
         return list(self._ask("RoleList", rpc_pb2.AuthRoleListRequest()).roles)

@@ -44,8 +44,8 @@ class Backup:
             self.process = None
 
     def metrics(self) -> dict[str, float]:
-        with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=5) as answer:
-            lines = answer.read().decode().splitlines()
+        with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=5) as response:
+            lines = response.read().decode().splitlines()
         return {name: float(value) for name, value in (line.split() for line in lines if not line.startswith("#"))}
 
     def wait_for(self, revision: int, timeout_s: float = 60.0) -> None:

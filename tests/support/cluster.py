@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 import grpc
 
 from raftkv.pb import rpc_pb2
-from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Refusal, refusal_of
+from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
 from tests.support.processes import START_S, Program, Server
 from tests.support.waiting import PATIENCE_S, wait_until
 
@@ -99,8 +99,8 @@ class Member(Server):
     def _ask_id(self) -> int:
         try:
             return self.client.status().header.member_id
-        except grpc.RpcError as refusal:
-            if refusal_of(refusal)[0] in _NOT_WITHOUT_A_TOKEN and self._id:
+        except grpc.RpcError as rejection:
+            if rejection_of(rejection)[0] in _NOT_WITHOUT_A_TOKEN and self._id:
                 return self._id
             raise
 
@@ -314,31 +314,31 @@ def _hashes(members: Iterable[Member], revision: int) -> dict[str, tuple[int, in
 
 def when_healthy(change: Callable[[], T]) -> T:
     """Ask for a membership change until it is not refused for members that have just met (CL-24, CL-32)."""
-    return _until_not_refused("the members are together for long enough", change, UNHEALTHY)
+    return _until_not_rejected("the members are together for long enough", change, UNHEALTHY)
 
 
 def when_in_sync(change: Callable[[], T]) -> T:
     """Ask for a promotion until the learner has caught up (CL-42)."""
-    return _until_not_refused("the learner is in sync", change, NOT_IN_SYNC)
+    return _until_not_rejected("the learner is in sync", change, NOT_IN_SYNC)
 
 
-def _until_not_refused(what: str, change: Callable[[], T], passing: Refusal) -> T:
+def _until_not_rejected(what: str, change: Callable[[], T], passing: Rejection) -> T:
     """The answer once this refusal has passed. Every other refusal is raised."""
 
     answers: list[T] = []
-    refusals: list[grpc.RpcError] = []
+    rejections: list[grpc.RpcError] = []
 
     def attempt() -> bool:
         try:
             answers.append(change())
         except grpc.RpcError as error:
-            if refusal_of(error) != passing:
-                refusals.append(error)
-        return bool(answers or refusals)
+            if rejection_of(error) != passing:
+                rejections.append(error)
+        return bool(answers or rejections)
 
     wait_until(what, attempt)
-    if refusals:
-        raise refusals[0]
+    if rejections:
+        raise rejections[0]
     return answers[0]
 
 

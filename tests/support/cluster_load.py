@@ -104,9 +104,9 @@ class ClusterLoad:
 
 def _create(client: Client, key: bytes) -> int:
     """The revision at which the key was created, now or by an earlier try. Raises EtcdError."""
-    answer = client.txn().when(Key(key).missing()).then(Op.put(key, value_of(key))).otherwise(Op.get(key)).commit()
-    there = answer.results[0]
-    return there.create_revision if isinstance(there, KeyValue) else answer.revision
+    response = client.txn().when(Key(key).missing()).then(Op.put(key, value_of(key))).otherwise(Op.get(key)).commit()
+    there = response.results[0]
+    return there.create_revision if isinstance(there, KeyValue) else response.revision
 
 
 def check_all_members_have(cluster: Cluster, history: History, watches: bool = True) -> None:

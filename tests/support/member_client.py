@@ -23,7 +23,7 @@ HAS_LEADER: Final = (("hasleader", "true"),)
 """Metadata of G-20."""
 
 Code = grpc.StatusCode
-Refusal = tuple[grpc.StatusCode, str]
+Rejection = tuple[grpc.StatusCode, str]
 Metadata = Sequence[tuple[str, str]]
 Message = TypeVar("Message")
 T = TypeVar("T")
@@ -57,18 +57,18 @@ COMPACTED: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has 
 FUTURE: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 
 
-def refusal_of(error: grpc.RpcError) -> Refusal:
+def rejection_of(error: grpc.RpcError) -> Rejection:
     """Code and text; grpcio raises one class for both the error and the call that it ended."""
     call: Any = error
     return call.code(), call.details()
 
 
 @contextmanager
-def refused(*expected: Refusal) -> Iterator[None]:
+def refused(*expected: Rejection) -> Iterator[None]:
     """The call inside is refused with exactly this code and text, or one of these (ER-01)."""
     with pytest.raises(grpc.RpcError) as raised:
         yield
-    assert refusal_of(raised.value) in expected
+    assert rejection_of(raised.value) in expected
 
 
 def outcome(call: Callable[[], Any]) -> Any:
@@ -76,7 +76,7 @@ def outcome(call: Callable[[], Any]) -> Any:
     try:
         return call()
     except grpc.RpcError as error:
-        return refusal_of(error)
+        return rejection_of(error)
 
 
 class Event(NamedTuple):
@@ -236,7 +236,7 @@ class Stream:
 
     def __init__(self, call: Callable[..., Any], metadata: Metadata = (), timeout_s: float = 240.0) -> None:
         self.responses: list[Any] = []
-        self.ended: Refusal | None = None
+        self.ended: Rejection | None = None
         """Why the stream ended; None while it is open. An end without error is (OK, "")."""
         self._changed = threading.Condition()
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
@@ -255,7 +255,7 @@ class Stream:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; the stream: {self}")
         return answer
 
-    def wait_end(self, timeout_s: float = PATIENCE_S) -> Refusal:
+    def wait_end(self, timeout_s: float = PATIENCE_S) -> Rejection:
         return self.wait("the stream ends", lambda: self.ended, timeout_s)
 
     def close(self) -> None:
@@ -274,14 +274,14 @@ class Stream:
         return f"{len(self.responses)} responses, the last: {last}; ended: {self.ended}"
 
     def _read(self) -> None:
-        end: Refusal = (Code.OK, "")
+        end: Rejection = (Code.OK, "")
         try:
             for response in self._call:
                 with self._changed:
                     self.responses.append(response)
                     self._changed.notify_all()
         except grpc.RpcError as error:
-            end = refusal_of(error)
+            end = rejection_of(error)
         with self._changed:
             self.ended = end
             self._changed.notify_all()

@@ -10,7 +10,7 @@ import grpc
 
 from raftkv.pb import kv_pb2
 from tests.support.auth_calls import AuthCalls
-from tests.support.member_client import MemberClient, WatchStream, refusal_of
+from tests.support.member_client import MemberClient, WatchStream, rejection_of
 from tests.support.stored_data import Answers
 
 _ALL: Final = b"\0"
@@ -69,8 +69,8 @@ def _answer_or_text(question: Callable[[], Any]) -> Any:
     """The text of a refusal is an answer, too."""
     try:
         return question()
-    except grpc.RpcError as refusal:
-        return refusal_of(refusal)[1]
+    except grpc.RpcError as rejection:
+        return rejection_of(rejection)[1]
 
 
 def _text(raw: bytes) -> str:

@@ -48,11 +48,11 @@ def call(endpoint: str, path: str, message: bytes, metadata: Sequence[tuple[byte
 
 def _read_status(sock: socket.socket) -> tuple[int, str]:
     decoder, fields = hpack.Decoder(), dict[bytes, bytes]()
-    with sock.makefile("rb") as answer:
+    with sock.makefile("rb") as response:
         while True:
-            start = answer.read(9)
+            start = response.read(9)
             size, kind, flags = int.from_bytes(start[:3], "big"), start[3:4], start[4:5]
-            payload = answer.read(size)
+            payload = response.read(size)
             if len(start) < 9 or kind[0] == _GOAWAY:
                 raise OSError("the connection ended without a status")
             if kind[0] == _SETTINGS and not flags[0] & _ACK:

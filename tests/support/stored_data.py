@@ -40,18 +40,18 @@ def tar_of(snapshot: bytes) -> bytes:
 def differences(expected: Answers, actual: Answers) -> list[str]:
     """What was answered differently, each with the first difference."""
     found = []
-    for question, answer in expected.items():
+    for question, response in expected.items():
         now = actual.get(question)
-        if now == answer:
+        if now == response:
             continue
-        if isinstance(answer, list) and isinstance(now, list):
-            pairs = enumerate(zip(answer, now, strict=False))
+        if isinstance(response, list) and isinstance(now, list):
+            pairs = enumerate(zip(response, now, strict=False))
             where = next((f"[{at}]: {_short(a)} became {_short(b)}" for at, (a, b) in pairs if a != b), "")
-            found.append(f"{question}, {len(answer)} and {len(now)} items{where}")
+            found.append(f"{question}, {len(response)} and {len(now)} items{where}")
         else:
-            found.append(f"{question}: {_short(answer)} became {_short(now)}")
+            found.append(f"{question}: {_short(response)} became {_short(now)}")
     return found
 
 
-def _short(answer: Any) -> str:
-    return repr(answer)[:120]
+def _short(response: Any) -> str:
+    return repr(response)[:120]

@@ -26,13 +26,13 @@ def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = PATIE
     seen: object = None
     while True:
         try:
-            answer = look()
-        except grpc.RpcError as refusal:
-            seen = refusal
+            response = look()
+        except grpc.RpcError as rejection:
+            seen = rejection
         else:
-            if answer:
-                return answer
-            seen = answer
+            if response:
+                return response
+            seen = response
         if time.monotonic() > deadline:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; last seen: {seen}")
         time.sleep(_POLL_S)

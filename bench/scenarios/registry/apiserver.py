@@ -32,7 +32,7 @@ _NUMBERS: Final[dict[bytes, Callable[[bytes], int]]] = {
 class Listener(Protocol):
     """Counts what happens."""
 
-    def on_answer(self, call: Call, took_s: float, size_bytes: int) -> None: ...
+    def on_response(self, call: Call, took_s: float, size_bytes: int) -> None: ...
 
     def on_error(self, code: Code, text: str) -> None: ...
 
@@ -124,7 +124,7 @@ class _Running:
         except messages.ConflictError:
             self._fail(Code.FAILED_PRECONDITION, CONFLICT)
             return
-        self._listener.on_answer(call, took_s, len(answer))
+        self._listener.on_response(call, took_s, len(answer))
         try:
             following = self._sequence.send(number)
         except StopIteration:

@@ -49,7 +49,7 @@ class Traffic:
         self._expected: Final = dict.fromkeys(Resource, 0)
         """Events that every watch must have got."""
         self._pacers: list[Pacer] = []
-        self._under_way = 0
+        self._in_flight = 0
         """Sequences and lists."""
         self._turn = 0
         self._list_turn = 0
@@ -134,7 +134,7 @@ class Traffic:
 
     # --- as the API servers see it
 
-    def on_answer(self, call: Call, took_s: float, size_bytes: int) -> None:
+    def on_response(self, call: Call, took_s: float, size_bytes: int) -> None:
         calls = self.calls
         if call.path == TXN_PATH:
             self.writes += 1
@@ -210,19 +210,19 @@ class Traffic:
         api.run(sequence, self._counted(on_end))
 
     def _counted(self, on_end: OnEnd) -> OnEnd:
-        self._under_way += 1
+        self._in_flight += 1
 
         def ended(well: bool) -> None:
-            self._under_way -= 1
+            self._in_flight -= 1
             on_end(well)
 
         return ended
 
     async def _drained(self) -> None:
         give_up_s = perf_counter() + DRAIN_TIMEOUT_S
-        while self._under_way:
+        while self._in_flight:
             if perf_counter() > give_up_s:
-                raise LoadError(f"{self._under_way} sequences of calls have no answer after {DRAIN_TIMEOUT_S:g} s")
+                raise LoadError(f"{self._in_flight} sequences of calls have no answer after {DRAIN_TIMEOUT_S:g} s")
             await asyncio.sleep(_POLL_S)
 
     async def _all_watched(self) -> None:

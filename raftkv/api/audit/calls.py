@@ -103,15 +103,15 @@ class AuditedCall(WatchedCall):
             self._record_write(b"")
         self._call.finish()
 
-    def _record_write(self, answer: bytes) -> None:
-        about = requests.written(self.subject.request, self.message, answer)
+    def _record_write(self, response: bytes) -> None:
+        about = requests.written(self.subject.request, self.message, response)
         if about is not None:
-            self._record(answer[:HEADER_BYTES], about)
+            self._record(response[:HEADER_BYTES], about)
 
-    def _record(self, answer: bytes, about: requests.About | bytes, code: Code = Code.OK, text: str = "") -> None:
+    def _record(self, response: bytes, about: requests.About | bytes, code: Code = Code.OK, text: str = "") -> None:
         call, subject, identity = self._call, self.subject, self.identity
         user = "" if identity is None else identity.user
-        subject.add((time(), subject.name, call.peer, call.tls_common_name, user, int(code), text, answer, about))
+        subject.add((time(), subject.name, call.peer, call.tls_common_name, user, int(code), text, response, about))
 
 
 class AuditedWatch(AuditedCall):
@@ -121,11 +121,11 @@ class AuditedWatch(AuditedCall):
 
     def send(self, message: bytes) -> bool:
         if _DENIED in message[: 4 * HEADER_BYTES]:
-            answer = rpc_pb2.WatchResponse.FromString(message)
-            _, is_denied, denied = answer.cancel_reason.partition(_DENIED.decode())
-            if answer.canceled and is_denied:
+            response = rpc_pb2.WatchResponse.FromString(message)
+            _, is_denied, denied = response.cancel_reason.partition(_DENIED.decode())
+            if response.canceled and is_denied:
                 about = requests.asked(self.subject.request, self.message)
-                self._record(b"", about, _CODES[denied.partition(" ")[0]], answer.cancel_reason)
+                self._record(b"", about, _CODES[denied.partition(" ")[0]], response.cancel_reason)
         return super().send(message)
 
 

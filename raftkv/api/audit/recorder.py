@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-MOST_WAITING: Final = 50_000
+MAX_WAITING: Final = 50_000
 """Records, of a few hundred bytes each."""
 RESTART_S: Final = 1.0
 
@@ -62,7 +62,7 @@ class AuditRecorder:
     def _pass_on(self) -> None:
         records, self._new = self._new, []
         self.records += len(records)
-        if self._waiting_count + len(records) > MOST_WAITING:
+        if self._waiting_count + len(records) > MAX_WAITING:
             self.lost += len(records)
             return
         self._waiting.append(records)

@@ -54,9 +54,11 @@ _MAY_ONLY_ASK: Final = (rpc_pb2.AlarmRequest, rpc_pb2.DowngradeRequest)
 """These change nothing without an `action`."""
 
 _CLAIMED: Final[Mapping[type[Message], Callable[[Any, bytes], bytes]]] = {
-    lock_pb2.LockRequest: lambda _request, answer: lock_pb2.LockResponse.FromString(answer).key,
+    lock_pb2.LockRequest: lambda _request, response: lock_pb2.LockResponse.FromString(response).key,
     lock_pb2.UnlockRequest: lambda request, _answer: request.key,
-    election_pb2.CampaignRequest: lambda _request, answer: election_pb2.CampaignResponse.FromString(answer).leader.key,
+    election_pb2.CampaignRequest: lambda _request, response: (
+        election_pb2.CampaignResponse.FromString(response).leader.key
+    ),
     election_pb2.ProclaimRequest: lambda request, _answer: request.leader.key,
     election_pb2.ResignRequest: lambda request, _answer: request.leader.key,
 }
@@ -65,16 +67,16 @@ _CLAIMED: Final[Mapping[type[Message], Callable[[Any, bytes], bytes]]] = {
 _SECRET: Final = frozenset({"password", "hashedPassword", "value"})
 
 
-def written(kind: type[Message], message: bytes, answer: bytes) -> About | None:
+def written(kind: type[Message], message: bytes, response: bytes) -> About | None:
     """What an answered request has changed. None: nothing."""
     request: Any = kind.FromString(message)
     if kind is rpc_pb2.TxnRequest:
-        keys = list(_keys_of(request.success if has_succeeded(answer) else request.failure, reads=False))
+        keys = list(_keys_of(request.success if has_succeeded(response) else request.failure, reads=False))
         return {"keys": keys} if keys else None
     if isinstance(request, _MAY_ONLY_ASK) and not request.action:
         return None
     about, claimed = _about(request), _CLAIMED.get(kind)
-    return about if claimed is None else about | {"keys": [claimed(request, answer)]}
+    return about if claimed is None else about | {"keys": [claimed(request, response)]}
 
 
 def asked(kind: type[Message], message: bytes) -> About:

@@ -118,14 +118,14 @@ async def search_log(file: str, key: bytes, deleted: Mapping[int, bool], timeout
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, env=environment)
     question = json.dumps([file, key.hex(), list(deleted.items())]).encode()
     try:
-        answer, _ = await asyncio.wait_for(process.communicate(question), timeout_s)
+        response, _ = await asyncio.wait_for(process.communicate(question), timeout_s)
     except TimeoutError:
         process.kill()
         await process.wait()
         raise
     if process.returncode:
         raise OSError(f"the search in the audit log ended with {process.returncode}")
-    return {int(revision): Author(*who) for revision, who in json.loads(answer).items()}
+    return {int(revision): Author(*who) for revision, who in json.loads(response).items()}
 
 
 def main() -> None:

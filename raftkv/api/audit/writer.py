@@ -29,7 +29,7 @@ RECORDS: Final = 0
 LOST: Final = 1
 """Kinds of messages from the recorder. The number of a LOST message says how many records it had to drop."""
 
-MOST_CALLERS: Final = 10_000
+MAX_CALLERS: Final = 10_000
 _TO_THE_END: Final = b"\x00"
 """As range_end: every key from the first one on."""
 
@@ -44,7 +44,7 @@ class Lines:
 
     def line(self, record: Record) -> str:
         """One JSON object."""
-        at, method, address, certificate, user, code, error, answer, about = record
+        at, method, address, certificate, user, code, error, response, about = record
         caller = (address, certificate, user, method)
         who = self._callers.get(caller) or self._remember(caller)
         if isinstance(about, bytes):
@@ -54,7 +54,7 @@ class Lines:
                 what = f',"keys":[{_json(_text(about))}]'
         else:
             what = "".join(f',"{name}":{_json(_readable(value))}' for name, value in about.items())
-        revision = revision_of(answer)
+        revision = revision_of(response)
         at_revision = f',"revision":{revision}' if revision else ""
         result = '"OK"' if code == Code.OK else f'"{Code(code).name}","error":{encode_text(error)}'
         return f'{{"time":"{self._moment(at)}",{who}{what}{at_revision},"result":{result}}}'
@@ -71,7 +71,7 @@ class Lines:
         if certificate:
             who["certificate"] = certificate
         who["address"] = address or "unix"
-        if len(self._callers) >= MOST_CALLERS:
+        if len(self._callers) >= MAX_CALLERS:
             self._callers.clear()
         text = self._callers[caller] = _json(who)[1:-1]
         return text

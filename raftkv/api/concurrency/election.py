@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api import errors
-from raftkv.api.concurrency.local_client import or_refuse
+from raftkv.api.concurrency.local_client import or_reject
 from raftkv.api.concurrency.lock_queue import DEFAULT_TTL_S, if_unchanged, oldest_claim, prefix_end, prefix_of
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.pb import election_pb2, kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
@@ -62,27 +62,27 @@ class Election:
         if request.leader.lease:
             self._proclaim(call, request.leader, request.value, request.leader.lease)
         else:
-            self._local.grant(call, DEFAULT_TTL_S, or_refuse(call, on_granted))
+            self._local.grant(call, DEFAULT_TTL_S, or_reject(call, on_granted))
 
     def _proclaim(self, call: Call, leader: election_pb2.LeaderKey, value: bytes, lease: int) -> None:
         def on_put(answer: rpc_pb2.TxnResponse) -> None:
             if not answer.succeeded:
-                refuse(call, errors.ELECTION_NOT_LEADER)
+                reject(call, errors.ELECTION_NOT_LEADER)
             else:
                 call.reply(election_pb2.ProclaimResponse(header=answer.header).SerializeToString())
 
         put = _Op(request_put=rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease))
-        self._local.txn(call, if_unchanged(leader.key, leader.rev, put), or_refuse(call, on_put))
+        self._local.txn(call, if_unchanged(leader.key, leader.rev, put), or_reject(call, on_put))
 
     def leader(self, call: Call, request: election_pb2.LeaderRequest, _message: bytes) -> None:
 
         def on_read(answer: rpc_pb2.RangeResponse) -> None:
             if not answer.kvs:
-                refuse(call, errors.ELECTION_NO_LEADER)
+                reject(call, errors.ELECTION_NO_LEADER)
             else:
                 call.reply(election_pb2.LeaderResponse(header=answer.header, kv=answer.kvs[0]).SerializeToString())
 
-        self._local.range(call, oldest_claim(request.name), or_refuse(call, on_read))
+        self._local.range(call, oldest_claim(request.name), or_reject(call, on_read))
 
     def resign(self, call: Call, request: election_pb2.ResignRequest, _message: bytes) -> None:
         """Give up the leadership. It is no error if the caller does not lead any more (EL-07)."""
@@ -92,7 +92,7 @@ class Election:
 
         delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=request.leader.key))
         unchanged = if_unchanged(request.leader.key, request.leader.rev, delete)
-        self._local.txn(call, unchanged, or_refuse(call, on_deleted))
+        self._local.txn(call, unchanged, or_reject(call, on_deleted))
 
     # --- streams ------------------------------------------------------------------------------------------------------
 
@@ -268,7 +268,7 @@ class Observer:
             self.end(errors.NO_LEADER)
 
     def end(self, status: Status) -> None:
-        refuse(self._call, status)
+        reject(self._call, status)
 
     def on_closed(self) -> None:
         self._closed = True

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.api.identity import KnownUser
 from raftkv.pb import rpc_pb2
 
@@ -29,14 +29,14 @@ _OUTER_CALL_ONLY: Final = frozenset({"hasleader"})
 """Metadata that counts for the client's own call only. Its steps wait for the end of an election."""
 
 
-def or_refuse(caller: Call, then: Callable[[Response], None]) -> Answered[Response]:
+def or_reject(caller: Call, then: Callable[[Response], None]) -> Answered[Response]:
     """Call `then` with the response; or, if the inner call was refused, refuse the outer one with the same status."""
 
-    def answered(answer: Response | Status) -> None:
-        if isinstance(answer, Status):
-            refuse(caller, answer)
+    def answered(response: Response | Status) -> None:
+        if isinstance(response, Status):
+            reject(caller, response)
         else:
-            then(answer)
+            then(response)
 
     return answered
 

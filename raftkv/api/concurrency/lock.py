@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftkv.api.concurrency.local_client import or_refuse
+from raftkv.api.concurrency.local_client import or_reject
 from raftkv.api.errors import EMPTY_KEY
 from raftkv.pb import lock_pb2, rpc_pb2
 
@@ -31,10 +31,10 @@ class Lock:
     def unlock(self, call: Call, request: lock_pb2.UnlockRequest, _message: bytes) -> None:
         """Delete the key. Any caller that knows it may do so, and it is no error if the key does not exist (LK-09)."""
 
-        def on_deleted(answer: rpc_pb2.DeleteRangeResponse) -> None:
-            call.reply(lock_pb2.UnlockResponse(header=answer.header).SerializeToString())
+        def on_deleted(response: rpc_pb2.DeleteRangeResponse) -> None:
+            call.reply(lock_pb2.UnlockResponse(header=response.header).SerializeToString())
 
-        self._claims.local.delete(call, rpc_pb2.DeleteRangeRequest(key=request.key), or_refuse(call, on_deleted))
+        self._claims.local.delete(call, rpc_pb2.DeleteRangeRequest(key=request.key), or_reject(call, on_deleted))
 
 
 def check_unlock(request: lock_pb2.UnlockRequest) -> Status | None:

@@ -19,7 +19,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from raftkv.api import errors
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -214,7 +214,7 @@ class Claim:
         "_name",
         "_over",
         "_owned",
-        "_refusal",
+        "_rejection",
         "_retries",
         "_revision",
         "_shared",
@@ -241,7 +241,7 @@ class Claim:
         """The watcher has seen an event, and `_look_again` is scheduled."""
         self._over = False
         """Owned, refused, or the client has gone. An answer that still comes can only lead to deleting the claim."""
-        self._refusal: Status | None = None
+        self._rejection: Status | None = None
         """What the client is told when the claim has been deleted."""
         self._retries = 0
 
@@ -256,11 +256,11 @@ class Claim:
         else:
             self._claims.local.grant(self._call, DEFAULT_TTL_S, self._on_granted)
 
-    def _on_granted(self, answer: rpc_pb2.LeaseGrantResponse | Status) -> None:
-        if isinstance(answer, Status):
-            self._refuse(answer)
+    def _on_granted(self, response: rpc_pb2.LeaseGrantResponse | Status) -> None:
+        if isinstance(response, Status):
+            self._reject(response)
         elif not self._over:  # otherwise the lease expires by itself
-            self._make(answer.ID)
+            self._make(response.ID)
 
     def _make(self, lease: int) -> None:
         self._lease = lease
@@ -268,23 +268,23 @@ class Claim:
         self._shared = self._claims.join(key)
         self._claims.local.txn(self._call, _claiming(self._name, key, self._value or b"", lease), self._on_made)
 
-    def _on_made(self, answer: rpc_pb2.TxnResponse | Status) -> None:
-        if isinstance(answer, Status):
-            self._give_up(answer)
+    def _on_made(self, response: rpc_pb2.TxnResponse | Status) -> None:
+        if isinstance(response, Status):
+            self._give_up(response)
             return
-        self._claimed = answer.header
-        if answer.succeeded:
+        self._claimed = response.header
+        if response.succeeded:
             mine = None
-            self._revision = self._shared.revision = answer.header.revision
+            self._revision = self._shared.revision = response.header.revision
         else:
-            mine = answer.responses[0].response_range.kvs[0]
+            mine = response.responses[0].response_range.kvs[0]
             self._revision = mine.create_revision
         if self._over:  # the client has gone meanwhile
             self._delete()
             return
         if mine is not None and self._value is not None and mine.value != self._value:
             self._replace_value()
-        elif answer.responses[1].response_range.count == 1:
+        elif response.responses[1].response_range.count == 1:
             self._succeed(self._claimed)
         else:
             older = self._claims.find_older(self._name, self._shared.key, self._revision, self._claimed.revision)
@@ -297,12 +297,12 @@ class Claim:
         """A candidate that campaigns again has a new value to show."""
         put = _Op(request_put=rpc_pb2.PutRequest(key=self._shared.key, value=self._value or b"", lease=self._lease))
 
-        def on_replaced(answer: rpc_pb2.TxnResponse | Status) -> None:
+        def on_replaced(response: rpc_pb2.TxnResponse | Status) -> None:
             if self._over:
                 return
-            if isinstance(answer, Status):
-                self._give_up(answer)
-            elif not answer.succeeded:
+            if isinstance(response, Status):
+                self._give_up(response)
+            elif not response.succeeded:
                 self._lose()
             else:
                 self._look()
@@ -325,15 +325,15 @@ class Claim:
         )
         self._claims.local.range(self._call, request, self._on_looked)
 
-    def _on_looked(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+    def _on_looked(self, response: rpc_pb2.RangeResponse | Status) -> None:
         if self._over:
             return
-        if isinstance(answer, Status):
-            self._give_up(answer)
-        elif answer.kvs and self._claims.stopping:
+        if isinstance(response, Status):
+            self._give_up(response)
+        elif response.kvs and self._claims.stopping:
             self._give_up(errors.STOPPED)
-        elif answer.kvs:
-            self._wait_for(answer.kvs[0].key, answer.header.revision)
+        elif response.kvs:
+            self._wait_for(response.kvs[0].key, response.header.revision)
         else:
             # A claim that was just made is in this member's store. One that has waited may have been deleted, and this
             # member may not know it yet: that takes a linearizable read.
@@ -374,16 +374,16 @@ class Claim:
             self._waits = False
             self._claims.hub.sink_closed(self)
 
-    def _on_confirmed(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+    def _on_confirmed(self, response: rpc_pb2.RangeResponse | Status) -> None:
         """This claim is the oldest, if it still exists: its lease may have expired while it waited."""
         if self._over:
             return
-        if isinstance(answer, Status):
-            self._give_up(answer)
-        elif not answer.kvs or answer.kvs[0].create_revision != self._revision:
+        if isinstance(response, Status):
+            self._give_up(response)
+        elif not response.kvs or response.kvs[0].create_revision != self._revision:
             self._lose()
         else:
-            self._succeed(answer.header)
+            self._succeed(response.header)
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
@@ -410,17 +410,17 @@ class Claim:
         if self._shared.revision == self._revision:
             self._shared.revision = 0
 
-    def _refuse(self, status: Status) -> None:
+    def _reject(self, status: Status) -> None:
         self._over = True
         self._claims.closed(self)
-        refuse(self._call, status)
+        reject(self._call, status)
 
     def _give_up(self, status: Status) -> None:
         """Delete the claim, then tell the client. If it calls again at once, perhaps another member, it must make a new
         claim and not find the old one."""
         self._over = True
         self._stop_waiting()
-        self._refusal = status
+        self._rejection = status
         self._delete()
 
     def on_stopping(self) -> None:
@@ -448,10 +448,10 @@ class Claim:
         delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=shared.key))
         self._claims.local.clean_up(self._call, if_unchanged(shared.key, shared.revision, delete), self._on_deleted)
 
-    def _on_deleted(self, answer: rpc_pb2.TxnResponse | Status | None) -> None:
-        if self._refusal is not None:
-            self._refuse(self._refusal)
-        if isinstance(answer, Status) and answer in _NOT_DONE and self._retries < RETRIES:
+    def _on_deleted(self, response: rpc_pb2.TxnResponse | Status | None) -> None:
+        if self._rejection is not None:
+            self._reject(self._rejection)
+        if isinstance(response, Status) and response in _NOT_DONE and self._retries < RETRIES:
             self._retries += 1
             self._claims.loop.call_later(RETRY_S, self._delete)
         else:

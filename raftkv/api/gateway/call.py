@@ -37,7 +37,7 @@ Headers: TypeAlias = Sequence[tuple[str, str]]
 
 LONG_REPLY_BYTES: Final = 64 << 10
 """A larger reply is converted in slices, between other work: JSON costs a hundred times as much per byte as gRPC."""
-SLICE_S: Final = 0.004
+STEP_S: Final = 0.004
 _PIECES_PER_LOOK: Final = 32
 """Pieces to write before looking at the clock again."""
 
@@ -189,7 +189,7 @@ class GatewayCall:
         "_answer",
         "_exchange",
         "_form",
-        "_is_refused",
+        "_is_rejected",
         "_metadata",
         "_receiver",
         "_response",
@@ -230,7 +230,7 @@ class GatewayCall:
         self._exchange = exchange
         self._metadata = metadata
         self._form = binding.form
-        self._is_refused = False
+        self._is_rejected = False
         """A reply of the stream cannot be written as text. The call is about to fail."""
         self._response: Any = binding.response
         self._answer = answer
@@ -268,9 +268,9 @@ class GatewayCall:
             return
         try:
             text = self._form.to_json(self._response.FromString(message))
-        except NotTextError as refusal:
+        except NotTextError as rejection:
             self._receiver = None
-            self.refuse(refusal)
+            self.reject(rejection)
         else:
             self.finish_reply(text)
 
@@ -303,15 +303,15 @@ class GatewayCall:
         self._notify_closed()
 
     def send(self, message: bytes) -> bool:
-        if self.done or self._is_refused:
+        if self.done or self._is_rejected:
             return True
         self._stats.sent += 1
         try:
             text = self._form.to_json(self._response.FromString(message))
-        except NotTextError as refusal:
-            self._is_refused = True
+        except NotTextError as rejection:
+            self._is_rejected = True
             # Not now: the handler is still sending, and does not expect the call to end in the middle.
-            self._scheduler.start(self._refuse_later(refusal))
+            self._scheduler.start(self._reject_later(rejection))
             return True
         if self._answer.send(text):
             return True
@@ -329,7 +329,7 @@ class GatewayCall:
             self.fail(Code.RESOURCE_EXHAUSTED, "the answer is not read")
 
     def finish(self) -> None:
-        if self.done or self._is_refused:
+        if self.done or self._is_rejected:
             return
         self._settle(Code.OK)
         self._answer.finish()
@@ -343,9 +343,9 @@ class GatewayCall:
         if self.done:
             self._notify_closed()
 
-    def refuse(self, refusal: NotTextError) -> None:
+    def reject(self, rejection: NotTextError) -> None:
         """The client asked for text, and the answer is not."""
-        self.fail(Code.FAILED_PRECONDITION, str(refusal))
+        self.fail(Code.FAILED_PRECONDITION, str(rejection))
 
     def expire_in(self, loop: asyncio.AbstractEventLoop, timeout_s: float) -> None:
         self.deadline = loop.time() + timeout_s
@@ -368,8 +368,8 @@ class GatewayCall:
     def _guarded(self, job: Job) -> Job:
         try:
             yield from job
-        except NotTextError as refusal:
-            self.refuse(refusal)
+        except NotTextError as rejection:
+            self.reject(rejection)
         except Exception:
             _log.exception("cannot write a reply as JSON", extra={"kv": {"method": self.method.path}})
             self.fail(Code.INTERNAL, "internal error")
@@ -407,9 +407,9 @@ class GatewayCall:
             if parts:
                 release(sum(map(len, parts)))
 
-    def _refuse_later(self, refusal: NotTextError) -> Steps[None]:
+    def _reject_later(self, rejection: NotTextError) -> Steps[None]:
         yield
-        self.refuse(refusal)
+        self.reject(rejection)
 
     # --- events
 
@@ -452,8 +452,8 @@ def _do_nothing() -> None: ...
 
 
 def _some_of(pieces: Iterator[str]) -> tuple[str, bool]:
-    """As many pieces as SLICE_S allows, and whether there are more."""
-    end_s = monotonic() + SLICE_S
+    """As many pieces as STEP_S allows, and whether there are more."""
+    end_s = monotonic() + STEP_S
     taken: list[str] = []
     while monotonic() < end_s:
         some = list(islice(pieces, _PIECES_PER_LOOK))

@@ -44,13 +44,13 @@ class _Decimal(str):
     __slots__ = ()
 
 
-def _refuse_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise MalformedJSON(f"invalid value {name}")
 
 
 # An object becomes a tuple of pairs, so that a repeated name is noticed. An array becomes a list.
 _decode: Final = json.JSONDecoder(
-    object_pairs_hook=tuple, parse_float=_Decimal, parse_constant=_refuse_constant
+    object_pairs_hook=tuple, parse_float=_Decimal, parse_constant=_reject_constant
 ).raw_decode
 
 
@@ -341,8 +341,8 @@ class Form:
             for field, value in message.ListFields():
                 name, write, is_repeated = table[field.number]
                 parts.append(f"{name}[{','.join(map(write, value))}]" if is_repeated else name + write(value))
-        except NotTextError as refusal:
-            refusal.found_in(message)
+        except NotTextError as rejection:
+            rejection.found_in(message)
             raise
         return f"{{{','.join(parts)}}}"
 
@@ -381,8 +381,8 @@ class Form:
             return
         try:
             yield from self.pieces(value)
-        except NotTextError as refusal:
-            refusal.found_in(value)
+        except NotTextError as rejection:
+            rejection.found_in(value)
             raise
 
     def _make_outputs(self, descriptor: Any) -> dict[int, tuple[str, Writer, bool]]:

@@ -106,8 +106,8 @@ class Gateway:
                 self._stream(exchange, binding, LinesAnswer(exchange, headers))
         except MalformedJSON as error:
             respond_error(exchange, headers, Code.INVALID_ARGUMENT, str(error))
-        except RpcError as refusal:
-            respond_error(exchange, headers, refusal.code, refusal.text)
+        except RpcError as rejection:
+            respond_error(exchange, headers, rejection.code, rejection.text)
 
     # --- one message --------------------------------------------------------------------------------------------------
 
@@ -132,13 +132,13 @@ class Gateway:
     # --- calls --------------------------------------------------------------------------------------------------------
 
     def call_unary(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], message: bytes, answer: Answer
+        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], message: bytes, response: Answer
     ) -> None:
         """Raises RpcError."""
-        call = self.open(exchange, binding, metadata, answer)
+        call = self.open(exchange, binding, metadata, response)
         call.guard(cast(UnaryHandler, call.method.handler), call, message)
 
-    def _stream(self, exchange: HttpExchange, binding: Binding, answer: Answer) -> None:
+    def _stream(self, exchange: HttpExchange, binding: Binding, response: Answer) -> None:
         """Serve a stream whose requests are all in the body.
 
         Raises MalformedJSON or RpcError if the first one is bad, while the answer has not begun yet.
@@ -147,20 +147,20 @@ class Gateway:
         first = next_value(text, 0)
         if first is not None:
             self.encode_value(binding, first[0])
-        self.open_stream(exchange, binding, metadata_of(exchange), answer).take_all(text)
+        self.open_stream(exchange, binding, metadata_of(exchange), response).take_all(text)
 
     def open_stream(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], answer: Answer
+        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], response: Answer
     ) -> Feed:
         """Raises RpcError."""
-        call = self.open(exchange, binding, metadata, answer)
+        call = self.open(exchange, binding, metadata, response)
         feed = Feed(self, call, binding)
         exchange.on_writable = feed.on_writable
         call.guard(feed.meet, cast(StreamHandler, call.method.handler))
         return feed
 
     def open(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], answer: Answer
+        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], response: Answer
     ) -> GatewayCall:
         """Raises RpcError when the metadata is not acceptable."""
         method = self._routes[binding.path]
@@ -170,7 +170,7 @@ class Gateway:
         timeout = exchange.header("grpc-timeout")
         timeout_s = 0.0 if timeout is None else _timeout_s(timeout)
         stats = self._stats.of_method(binding.path)
-        call = GatewayCall(exchange, method, metadata, binding, answer, stats, self._scheduler)
+        call = GatewayCall(exchange, method, metadata, binding, response, stats, self._scheduler)
         if timeout_s:  # as in etcd's gateway, zero is no deadline
             call.expire_in(self._loop, timeout_s)
         return call
@@ -239,8 +239,8 @@ class _SocketSession:
             function(*args)
         except MalformedJSON as error:
             self._answer.fail(Code.INVALID_ARGUMENT, str(error))
-        except RpcError as refusal:
-            self._answer.fail(refusal.code, refusal.text)
+        except RpcError as rejection:
+            self._answer.fail(rejection.code, rejection.text)
 
 
 class Feed:
@@ -316,8 +316,8 @@ class Feed:
         except MalformedJSON as error:
             self._call.fail(Code.INVALID_ARGUMENT, str(error))
             return
-        except RpcError as refusal:
-            self._call.fail(refusal.code, refusal.text)
+        except RpcError as rejection:
+            self._call.fail(rejection.code, rejection.text)
             return
         if found is None:
             self._texts.popleft()

@@ -11,7 +11,7 @@ from binascii import b2a_base64
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import reject, status_of
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import NodeError
 from raftkv.state.apply import Kind
@@ -60,8 +60,8 @@ class Auth:
     async def _authenticate(self, call: Call, request: rpc_pb2.AuthenticateRequest) -> None:
         try:
             revision, token = await self._authenticator.authenticate(request.name, request.password, call)
-        except (AuthError, NodeError) as refusal:
-            refuse(call, status_of(refusal))
+        except (AuthError, NodeError) as rejection:
+            reject(call, status_of(rejection))
         else:
             body = rpc_pb2.AuthenticateResponse(token=token).SerializeToString()
             call.reply(self._context.header(revision) + body)
@@ -102,8 +102,8 @@ class Auth:
     ) -> None:
         try:
             hashed = await self._authenticator.hash(request.password)
-        except NodeError as refusal:
-            refuse(call, status_of(refusal))
+        except NodeError as rejection:
+            reject(call, status_of(rejection))
             return
         request.ClearField("password")
         request.hashedPassword = b2a_base64(hashed, newline=False).decode("ascii")
@@ -121,8 +121,8 @@ class Auth:
             call, request = asked
             try:
                 body = answer(self._context.identity(call), request)
-            except AuthError as refusal:
-                refuse(call, status_of(refusal))
+            except AuthError as rejection:
+                reject(call, status_of(rejection))
             else:
                 call.reply(self._context.header_now() + body)
 

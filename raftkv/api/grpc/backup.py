@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, refuse, status_of
+from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, reject, status_of
 from raftkv.pb import backup_pb2
 from raftkv.raft import Compacted, Unavailable
 from raftkv.raft.codec import encode_entries
@@ -69,7 +69,7 @@ class Backup:
 
     def end_streams(self) -> None:
         for stream in list(self.streams):
-            refuse(stream.call, STOPPED)
+            reject(stream.call, STOPPED)
 
 
 class EntryStream:
@@ -95,7 +95,7 @@ class EntryStream:
         if self.call.cancelled:
             return
         if error is not None:
-            refuse(self.call, status_of(error))
+            reject(self.call, status_of(error))
             return
         applier = self._service.applier
         self._index, self._term = request.index, request.term
@@ -112,11 +112,11 @@ class EntryStream:
         try:
             if index <= self._service.applier.index and self._service.log.term(index) == term:
                 return True
-            refuse(self.call, LOG_DIFFERS)
+            reject(self.call, LOG_DIFFERS)
         except Unavailable:
-            refuse(self.call, LOG_DIFFERS)
+            reject(self.call, LOG_DIFFERS)
         except Compacted:
-            refuse(self.call, LOG_TOO_SHORT)
+            reject(self.call, LOG_TOO_SHORT)
         return False
 
     def _is_permitted(self) -> bool:
@@ -139,7 +139,7 @@ class EntryStream:
         if self not in self._service.streams:
             return
         if error is not None:
-            refuse(self.call, status_of(error))  # another member may know more
+            reject(self.call, status_of(error))  # another member may know more
             return
         if not self._is_permitted():
             return
@@ -160,7 +160,7 @@ class EntryStream:
             try:
                 entries = service.log.entries(self._index + 1, applied + 1, PIECE_BYTES)
             except Compacted:
-                refuse(self.call, LOG_TOO_SHORT)
+                reject(self.call, LOG_TOO_SHORT)
                 return
             self._send(encode_entries(entries), entries[-1].index)
             self._index, self._term = entries[-1].index, entries[-1].term

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from raftkv.api.errors import BAD_URLS, Status, refuse, status_of
+from raftkv.api.errors import BAD_URLS, Status, reject, status_of
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.state.apply import Kind, Response, Result
 
@@ -55,7 +55,7 @@ class Cluster:
 
     def _on_list_confirmed(self, call: Call, error: Exception | None) -> None:
         if error is not None:
-            refuse(call, status_of(error))
+            reject(call, status_of(error))
         else:
             self._context.authorise(call, self._context.auth.check_authenticated, self._reply_list, call)
 
@@ -81,7 +81,7 @@ class Cluster:
         if isinstance(result, Response):
             call.reply(self._context.header_without_revision() + result.body)
         else:
-            refuse(call, status_of(result))
+            reject(call, status_of(result))
 
     def _finish_promotion(self, call: Call, result: bytes | Exception) -> None:
         self._finish(call, result if isinstance(result, Exception) else Response(0, result))

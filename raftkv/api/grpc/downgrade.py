@@ -10,7 +10,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api import errors
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import reject, status_of
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -43,20 +43,20 @@ class Downgrade:
 
     def downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest, _message: bytes) -> None:
         if request.action not in (_VALIDATE, _ENABLE, _CANCEL):
-            refuse(call, errors.UNKNOWN_METHOD)
+            reject(call, errors.UNKNOWN_METHOD)
         elif request.action != _CANCEL and not _VERSION.fullmatch(request.version):
-            refuse(call, errors.WRONG_DOWNGRADE_FORMAT)
+            reject(call, errors.WRONG_DOWNGRADE_FORMAT)
         elif not self._applier.cluster_version:
-            refuse(call, errors.CLUSTER_VERSION_UNKNOWN)
+            reject(call, errors.CLUSTER_VERSION_UNKNOWN)
         elif request.action == _CANCEL:
             self._cancel(call)
         else:
-            self._linearizable(self._refuse_target, call)  # etcd asks the leader too (MT-57)
+            self._linearizable(self._reject_target, call)  # etcd asks the leader too (MT-57)
 
-    def _refuse_target(self, call: Call, error: Exception | None) -> None:
+    def _reject_target(self, call: Call, error: Exception | None) -> None:
         """etcd accepts one target: the minor version before the cluster's (MT-52). Its storage format is etcd's and not
         raftkv's, so it is refused here too (MT-58)."""
-        refuse(call, errors.INVALID_DOWNGRADE_TARGET if error is None else status_of(error))
+        reject(call, errors.INVALID_DOWNGRADE_TARGET if error is None else status_of(error))
 
     def _cancel(self, call: Call) -> None:
         """As in etcd since 3.6, it succeeds although no downgrade runs (MT-56)."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.storage.backend import HotCopy
 
-MOST_AT_ONCE: Final = 8
+MAX_AT_ONCE: Final = 8
 """Each snapshot takes a process."""
 READ_BYTES: Final = 256 << 10
 """In one turn of the event loop."""
@@ -66,8 +66,8 @@ class EtcdSnapshotStream:
 
     def on_message(self, _message: bytes) -> None:
         sender = self._sender
-        if sender.processes >= MOST_AT_ONCE:
-            text = f"{MOST_AT_ONCE} snapshots are being made already; try again in a moment"
+        if sender.processes >= MAX_AT_ONCE:
+            text = f"{MAX_AT_ONCE} snapshots are being made already; try again in a moment"
             self._call.fail(Code.RESOURCE_EXHAUSTED, text)
             return
         self._copy = sender.begin_copy(self._call)

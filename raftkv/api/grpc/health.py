@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import STOPPED, Status, refuse
+from raftkv.api.errors import STOPPED, Status, reject
 from raftkv.pb import health_pb2
 from raftkv.rpc.codes import Code
 
@@ -56,7 +56,7 @@ class HealthWatch:
         self._forget = forget
 
     def end(self, status: Status) -> None:
-        refuse(self._call, status)
+        reject(self._call, status)
 
     def on_message(self, message: bytes) -> None:
         try:

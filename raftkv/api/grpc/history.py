@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import TIME_UNKNOWN, refuse, status_of
+from raftkv.api.errors import TIME_UNKNOWN, reject, status_of
 from raftkv.pb import history_pb2
 from raftkv.state.mvcc import CompactedError, MvccError, times
 
@@ -41,19 +41,19 @@ class History:
         if span is None or time_s < span[0]:
             # Compaction leaves one record from before the compact revision. So if there is one, older times are gone.
             is_compacted = span is not None and times.time_of(txn, tables, store.compacted_revision) > 0
-            refuse(call, status_of(CompactedError(0, store.compacted_revision)) if is_compacted else TIME_UNKNOWN)
+            reject(call, status_of(CompactedError(0, store.compacted_revision)) if is_compacted else TIME_UNKNOWN)
             return
         revision = times.revision_at(txn, tables, time_s, store.current_revision)
         if revision < store.compacted_revision:
-            refuse(call, status_of(CompactedError(revision, store.compacted_revision)))
+            reject(call, status_of(CompactedError(revision, store.compacted_revision)))
         else:
             self._reply(call, revision)
 
     def _answer_time(self, call: Call, revision: int) -> None:
         try:
             self._store.check_readable(revision)
-        except MvccError as refusal:
-            refuse(call, status_of(refusal))
+        except MvccError as rejection:
+            reject(call, status_of(rejection))
         else:
             self._reply(call, revision if revision > 0 else self._store.current_revision)
 

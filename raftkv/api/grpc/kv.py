@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from raftkv.api.errors import TXN_SCANS_TOO_MUCH, refuse, status_of
+from raftkv.api.errors import TXN_SCANS_TOO_MUCH, reject, status_of
 from raftkv.api.grpc.long_read import LongRead
 from raftkv.api.grpc.range_stream import RangeStream
 from raftkv.api.long_call import start_unary
@@ -92,9 +92,9 @@ class KV:
         if key.startswith(ROOT):
             self._puts.note(key, len(message))
         if not self._quota.allows(put_cost(request)):
-            self._context.refuse_no_space(call)
+            self._context.reject_no_space(call)
         elif (error := check_put(request)) is not None:
-            refuse(call, error)
+            reject(call, error)
         else:
             self._context.propose(call, Kind.PUT, message)
 
@@ -112,11 +112,11 @@ class KV:
             self._txns.note(request.compare[0].key, len(message))
         # etcd asks for space before it validates the request (AL-23).
         if not self._quota.allows(txn_cost(request)):
-            self._context.refuse_no_space(call)
+            self._context.reject_no_space(call)
             return
         summary = TxnSummary(request, self._max_txn_ops)
         if summary.error is not None:
-            refuse(call, summary.error)
+            reject(call, summary.error)
         elif not summary.is_read_only:
             self._propose_txn(call, request, message, summary)
         elif is_serializable(request):
@@ -126,7 +126,7 @@ class KV:
 
     def _propose_txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes, summary: TxnSummary) -> None:
         if summary.scans and scans_too_much(self._store, self._backend.read(), request):
-            refuse(call, TXN_SCANS_TOO_MUCH)
+            reject(call, TXN_SCANS_TOO_MUCH)
         elif summary.deletes_interval:
             self._context.propose_deletion(call, Kind.TXN, message)
         else:
@@ -152,7 +152,7 @@ class KV:
         count = self._ranges.note(key, len(message)) if key.startswith(ROOT) else None
         refused = check_range(request)
         if refused is not None:
-            refuse(call, refused)
+            reject(call, refused)
         elif request.serializable:
             self._on_range_confirmed((call, request, count), None)
         else:
@@ -166,7 +166,7 @@ class KV:
     ) -> None:
         """`error`: why the read cannot be linearizable."""
         if error is not None:
-            refuse(asked[0], status_of(error))
+            reject(asked[0], status_of(error))
         elif self._auth.enabled:
             self._context.authorise(asked[0], self._access(check_range_access, asked[1]), self._scan_range, asked)
         else:
@@ -188,8 +188,8 @@ class KV:
                     self._finish_long_range(asked, query, scan, steps)
                     return
                 body = scan.result().body
-        except MvccError as refusal:
-            refuse(call, status_of(refusal))
+        except MvccError as rejection:
+            reject(call, status_of(rejection))
             return
         call.reply(header + body)
         if count is not None:
@@ -211,7 +211,7 @@ class KV:
 
     def _on_txn_confirmed(self, asked: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
         if error is not None:
-            refuse(asked[0], status_of(error))
+            reject(asked[0], status_of(error))
         elif self._auth.enabled:
             self._context.authorise(asked[0], self._access(check_txn_access, asked[1]), self._scan_txn, asked)
         else:
@@ -230,8 +230,8 @@ class KV:
         steps = scan.steps()
         try:
             next(steps, None)
-        except MvccError as refusal:
-            refuse(call, status_of(refusal))
+        except MvccError as rejection:
+            reject(call, status_of(rejection))
             return
         if scan.is_done and scan.held_bytes <= LARGE_BYTES:
             call.reply(header + b"".join(scan.pieces()))

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, refuse, status_of
+from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NodeError
@@ -35,7 +35,7 @@ LISTED_LEASES: Final = 2000
 MAX_ASKED: Final = 100_000
 """Keep-alives of one stream that may wait for the leader. After a new connection, etcd's Go client sends those of all
 its leases at once, and every half second again those that are not answered."""
-MAX_UNDER_WAY: Final = 100
+MAX_IN_FLIGHT: Final = 100
 """Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a majority."""
 
 
@@ -74,7 +74,7 @@ class LeaseService:
 
     def grant(self, call: Call, request: rpc_pb2.LeaseGrantRequest, _message: bytes) -> None:
         if not self._quota.allows(LEASE_GRANT_COST_BYTES):
-            self._context.refuse_no_space(call)
+            self._context.reject_no_space(call)
             return
         # The id and the smallest TTL are decided before the log, so that all members apply the same.
         request.TTL = granted_ttl_s(request.TTL, self._min_ttl_s)
@@ -120,7 +120,7 @@ class LeaseService:
 
     def _finish(self, call: Call, result: bytes | Exception) -> None:
         if isinstance(result, Exception):
-            refuse(call, status_of(result))
+            reject(call, status_of(result))
         else:
             call.reply(self._context.header_now() + result)
 
@@ -176,9 +176,9 @@ class KeepAliveStream:
         "_ended",
         "_forget",
         "_full",
+        "_in_flight",
         "_leader_calls",
         "_leader_watch",
-        "_under_way",
     )
 
     def __init__(
@@ -193,8 +193,8 @@ class KeepAliveStream:
         self._leader_calls = leader_calls
         self._call = call
         self._forget = forget
-        self._under_way: deque[_Renewal] = deque()
-        """At most MAX_UNDER_WAY."""
+        self._in_flight: deque[_Renewal] = deque()
+        """At most MAX_IN_FLIGHT."""
         self._asked: deque[bytes] = deque()
         """Requests behind those under way. At most MAX_ASKED: a client that sends more is refused."""
         self._busy = False
@@ -223,14 +223,14 @@ class KeepAliveStream:
         while self._answer_first() or self._ask_next():
             pass
         self._busy = False
-        if self._ended and not self._under_way:
+        if self._ended and not self._in_flight:
             self._call.finish()
 
     def _answer_first(self) -> bool:
-        result = self._under_way[0].result if self._under_way else None
+        result = self._in_flight[0].result if self._in_flight else None
         if result is None or self._full:
             return False
-        renewal = self._under_way.popleft()
+        renewal = self._in_flight.popleft()
         if isinstance(result, Exception):
             self.end(status_of(result))
         else:
@@ -238,12 +238,12 @@ class KeepAliveStream:
         return True
 
     def _ask_next(self) -> bool:
-        if not self._asked or len(self._under_way) >= MAX_UNDER_WAY:
+        if not self._asked or len(self._in_flight) >= MAX_IN_FLIGHT:
             return False
-        if self._under_way and not self._under_way[-1].header:
+        if self._in_flight and not self._in_flight[-1].header:
             return False  # few tokens may wait to be known, so each stream has one place
         renewal = _Renewal(self._asked.popleft())
-        self._under_way.append(renewal)
+        self._in_flight.append(renewal)
         if self._context.auth.enabled:
             self._context.identify(self._call, self._renew_as, renewal)
         else:
@@ -258,8 +258,8 @@ class KeepAliveStream:
             self._call.identity = found  # the audit log names it
             lease_id = rpc_pb2.LeaseKeepAliveRequest.FromString(renewal.message).ID
             check_lease_write(self._context.caller(found), lease_id)
-        except (AuthError, NodeError) as refusal:
-            self._on_result(renewal, refusal)
+        except (AuthError, NodeError) as rejection:
+            self._on_result(renewal, rejection)
         else:
             self._renew(renewal)
             self._go_on()
@@ -283,7 +283,7 @@ class KeepAliveStream:
 
     def end(self, status: Status) -> None:
         self._drop()
-        refuse(self._call, status)
+        reject(self._call, status)
 
     def on_closed(self) -> None:
         self._drop()
@@ -292,7 +292,7 @@ class KeepAliveStream:
     def _drop(self) -> None:
         """The stream is over, so these answers are not needed."""
         self._asked.clear()
-        self._under_way.clear()
+        self._in_flight.clear()
 
     def on_writable(self) -> None:
         self._full = False

@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 from raftkv.server.scheduler import Signal
@@ -124,7 +124,7 @@ class LongRead:
                     if self.call.cancelled:  # the member's own calls, as for a lock, are not closed with their client's
                         return
                     if scan.held_bytes > MAX_REPLY_BYTES:
-                        refuse(self.call, _too_large(scan.held_bytes))
+                        reject(self.call, _too_large(scan.held_bytes))
                         return
             parts.slow_requests.note("reads", 1, parts.now() - started_s)
             if not self.is_still_permitted():

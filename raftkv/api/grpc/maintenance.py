@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import refuse, status_of
+from raftkv.api.errors import reject, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import NodeError
 from raftkv.state.apply import Kind
@@ -70,4 +70,4 @@ def _finish_move(call: Call, error: Exception | None) -> None:
     if error is None:
         call.reply(b"")
     else:
-        refuse(call, status_of(error))
+        reject(call, status_of(error))

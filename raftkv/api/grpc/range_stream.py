@@ -15,7 +15,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import Status, refuse, status_of
+from raftkv.api.errors import Status, reject, status_of
 from raftkv.api.grpc.long_read import LongRead, first_step, on_snapshot, wait_for
 from raftkv.api.long_call import rejecting
 from raftkv.api.registry_counts import ROOT
@@ -26,7 +26,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.server.scheduler import Signal
 from raftkv.state.mvcc import RangeQuery
-from raftkv.state.mvcc.scan import SLICE_BYTES
+from raftkv.state.mvcc.scan import BYTES_PER_STEP
 from raftkv.storage.backend import SchemaError
 
 if TYPE_CHECKING:
@@ -69,14 +69,14 @@ class RangeStream:
 
         def on_confirmed(_call: Call, error: Exception | None) -> None:
             if error is not None:
-                refuse(call, status_of(error))
+                reject(call, status_of(error))
             else:
                 read = LongRead(context, self._parts, call, count, check)
                 context.authorise(call, check, partial(self._start, read), request)
 
         refused = check_range_stream(request)
         if refused is not None:
-            refuse(call, refused)
+            reject(call, refused)
         elif request.serializable:
             on_confirmed(call, None)
         else:
@@ -145,7 +145,7 @@ class RangeStream:
                 del kvs
                 yield None if is_writable else self._writable
                 if share is None and pages.returned:
-                    share = budget.ask(SLICE_BYTES)
+                    share = budget.ask(BYTES_PER_STEP)
                     yield from wait_for(share)
             else:
                 return
@@ -155,7 +155,7 @@ class RangeStream:
                 self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
                 self._call.finish()
         except SchemaError as error:
-            refuse(self._call, status_of(error))
+            reject(self._call, status_of(error))
         finally:
             if share is not None:
                 share.close()

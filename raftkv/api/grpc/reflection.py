@@ -13,7 +13,7 @@ from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
-from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS, Status, refuse
+from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS, Status, reject
 from raftkv.pb import reflection_pb2
 from raftkv.pb.pool import POOL
 from raftkv.rpc.codes import Code
@@ -110,7 +110,7 @@ class ReflectionStream:
         """Files that the client has. It does not get one again because another file imports it."""
 
     def end(self, status: Status) -> None:
-        refuse(self._call, status)
+        reject(self._call, status)
 
     def on_message(self, message: bytes) -> None:
         request = self._context.parse(self._call, Request.FromString, message)
@@ -118,7 +118,7 @@ class ReflectionStream:
             return
         asked = request.WhichOneof("message_request")
         if asked is None:
-            refuse(self._call, _NO_QUESTION)
+            reject(self._call, _NO_QUESTION)
             return
         response = Response(valid_host=request.host, original_request=request)
         try:
@@ -127,7 +127,7 @@ class ReflectionStream:
             response.error_response.error_code = Code.NOT_FOUND
             response.error_response.error_message = str(unknown.args[0])
         if not self._call.send(response.SerializeToString()):
-            refuse(self._call, TOO_MANY_REQUESTS)  # the client sends requests without reading the answers
+            reject(self._call, TOO_MANY_REQUESTS)  # the client sends requests without reading the answers
 
     def on_half_close(self) -> None:
         self._call.finish()

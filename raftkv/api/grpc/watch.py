@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, refuse, status_of
+from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.registry_counts import ROOT
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
@@ -143,7 +143,7 @@ class WatchStream:
 
     def _create(self, request: rpc_pb2.WatchRequest) -> None:
         if request.create_request.start_revision < 0:  # etcd checks this before the caller's rights (W-22)
-            self._refuse_creation(COMPACTED.text)
+            self._reject_creation(COMPACTED.text)
         elif self._context.auth.enabled:
             self._held = deque()
             self._context.identify(self._call, self._create_as, request.create_request)
@@ -159,7 +159,7 @@ class WatchStream:
         if denied is None:
             self._watch(create)
         else:
-            self._refuse_creation(f"rpc error: code = {GO_NAMES[denied.code]} desc = {denied.text}")
+            self._reject_creation(f"rpc error: code = {GO_NAMES[denied.code]} desc = {denied.text}")
         for message in held:
             if self._closed:  # by one of these requests: a watcher made now would never be cancelled
                 return
@@ -171,8 +171,8 @@ class WatchStream:
         self._call.identity = found  # the audit log and lists of watchers name it
         try:
             self._context.auth.check_read(found, create.key or b"\x00", create.range_end)
-        except AuthError as refusal:
-            return status_of(refusal)
+        except AuthError as rejection:
+            return status_of(rejection)
         return None
 
     def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
@@ -182,10 +182,10 @@ class WatchStream:
         try:
             watch_interval(key, create.range_end)
         except WatchRangeEmptyError:  # etcd checks this before the id
-            self._refuse_creation(_EMPTY_RANGE)
+            self._reject_creation(_EMPTY_RANGE)
             return
         if watch_id < 0 or (watch_id and watch_id in self._ids):  # 0 asks for a free id
-            self._refuse_creation(_DUPLICATE_ID)
+            self._reject_creation(_DUPLICATE_ID)
             return
         watch_id = watch_id or self._pick_id()
         self._ids[watch_id] = self._hub.watch(
@@ -207,7 +207,7 @@ class WatchStream:
             self._next_id += 1
         return self._next_id
 
-    def _refuse_creation(self, reason: str) -> None:
+    def _reject_creation(self, reason: str) -> None:
         self._send(
             self._context.header_now(),
             rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason),
@@ -248,7 +248,7 @@ class WatchStream:
         self._service.wake_hub()
 
     def end(self, status: Status) -> None:
-        refuse(self._call, status)
+        reject(self._call, status)
 
     # --- what the hub delivers ----------------------------------------------------------------------------------------
 

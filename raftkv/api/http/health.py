@@ -172,15 +172,15 @@ class HealthPages:
         for the end of an earlier one."""
         waiting = _Waiting()
 
-        def on_confirmed(_waiting: _Waiting, refusal: Exception | None) -> None:
+        def on_confirmed(_waiting: _Waiting, rejection: Exception | None) -> None:
             if waiting.cancelled:
                 return
             waiting.cancelled = True
             late.cancel()
-            if refusal is None:
+            if rejection is None:
                 self._serializable_read(report)
             else:
-                report(status_of(refusal).text)
+                report(status_of(rejection).text)
 
         late = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
         self._linearizable(on_confirmed, waiting)

@@ -58,7 +58,7 @@ def describe(node: Node) -> dict[str, Any]:
             {"member": _hex(member_id), "alarm": rpc_pb2.AlarmType.Name(alarm)}  # type: ignore[arg-type]
             for member_id, alarm in node.alarms.active()
         ],
-        "peers": [_peer(node, link, status.progress.get(link.peer_id)) for link in node.peering.links],
+        "peers": [_peer(node, link, status.progress.get(link.peer_id)) for link in node.peer_manager.links],
         "members": [
             {
                 "id": _hex(each.id),

@@ -177,15 +177,15 @@ def _disk(node: Node) -> dict[str, Reader]:
 
 
 def _network(node: Node) -> dict[str, Reader]:
-    peering = node.peering
+    peer_manager = node.peer_manager
     service = node.peer_service
     own = f"{node.member_id:x}"
 
     def per_link(figure: Callable[[Link], float]) -> Callable[[], Series]:
-        return lambda: (((own, f"{link.peer_id:x}"), figure(link)) for link in peering.links)
+        return lambda: (((own, f"{link.peer_id:x}"), figure(link)) for link in peer_manager.links)
 
     def to_link(figure: Callable[[Link], float | Histogram]) -> Reader:
-        return lambda: (((f"{link.peer_id:x}",), figure(link)) for link in peering.links)
+        return lambda: (((f"{link.peer_id:x}",), figure(link)) for link in peer_manager.links)
 
     def transfers(table: Mapping[int, Transfers], attribute: str) -> Reader:
         figure = attrgetter(attribute)
@@ -201,11 +201,11 @@ def _network(node: Node) -> dict[str, Reader]:
         "etcd_network_peer_received_bytes_total": lambda: _by_member(service.received_from),
         "etcd_network_peer_received_failures_total": lambda: _by_member(service.malformed_from),
     }
-    tables = {"send": peering.copies.transfers.members, "receive": node.installer.transfers.members}
+    tables = {"send": peer_manager.copies.transfers.members, "receive": node.installer.transfers.members}
     for way, table in tables.items():
         found[f"etcd_network_snapshot_{way}_success"] = transfers(table, "succeeded")
         found[f"etcd_network_snapshot_{way}_failures"] = transfers(table, "failed")
-        found[f"etcd_network_snapshot_{way}_inflights_total"] = transfers(table, "under_way")
+        found[f"etcd_network_snapshot_{way}_inflights_total"] = transfers(table, "in_flight")
         found[f"etcd_network_snapshot_{way}_total_duration_seconds"] = transfers(table, "durations")
     return found
 
@@ -366,7 +366,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_state_hash_differences_total": lambda: node.divergence.differed,
         "raftkv_backups_total": lambda: node.counters.backups,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
-        "raftkv_list_cache_bytes": lambda: node.store.frame_cache.held_bytes,
+        "raftkv_list_cache_bytes": lambda: node.store.range_cache.held_bytes,
         "raftkv_lists_waiting": lambda: budget.waiting,
         "raftkv_lists_refused_total": lambda: budget.refused,
         "raftkv_lists_given_up_total": lambda: budget.cut_off,

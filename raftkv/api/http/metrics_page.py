@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-SLICE_S: Final = 0.001
+STEP_S: Final = 0.001
 """Most time spent in one turn of the event loop. One metric family may exceed it."""
 MAX_SCRAPES: Final = 16
 """Scrapes at the same time. More are refused: Prometheus does not ask that fast."""
@@ -52,7 +52,7 @@ class MetricsPage:
         recorder: AuditRecorder | None,
     ) -> None:
         self._node = node
-        self._under_way = 0
+        self._in_flight = 0
         self._durations = new_histogram("raftkv_scrape_duration_seconds")
         descriptors = Descriptors(node.loop)
         node.on_tick(descriptors.on_tick)
@@ -67,10 +67,10 @@ class MetricsPage:
         return self._exposition.excerpt(frozenset(names))
 
     def answer(self, request: Request) -> None:
-        if self._under_way >= MAX_SCRAPES:
+        if self._in_flight >= MAX_SCRAPES:
             request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many scrapes at once\n")
             return
-        self._under_way += 1
+        self._in_flight += 1
         reading = self._node.loop.run_in_executor(None, process_text)
         reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
 
@@ -82,7 +82,7 @@ class MetricsPage:
         yield reading.result()
 
     def _end(self, took_s: float) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1
         self._durations.observe(took_s)
 
 
@@ -93,7 +93,7 @@ def _scrape(request: Request, pieces: Iterator[str], end: Callable[[float], None
     try:
         for piece in pieces:
             parts.append(piece)
-            if (step_s := perf_counter() - began_s) >= SLICE_S:
+            if (step_s := perf_counter() - began_s) >= STEP_S:
                 took_s += step_s
                 yield
                 began_s = perf_counter()

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.audit.writer import STDOUT
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 AUTHORS: Final = "Authors"
 TIMEOUT_S: Final = 20.0
 """Logs of some 100 MB take seconds."""
-MOST_REVISIONS: Final = 1000
-MOST_SEARCHES: Final = 2
+MAX_REVISIONS: Final = 1000
+MAX_SEARCHES: Final = 2
 """At the same time, each in a process of its own."""
-_TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"ask for at most {MOST_REVISIONS} revisions at once")
+_TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"ask for at most {MAX_REVISIONS} revisions at once")
 _BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "other searches in the audit log are under way: try again")
 
 
@@ -51,13 +51,13 @@ class Authors:
 
     def own_authors(self, call: Call, request: inspect_pb2.AuthorsRequest, _message: bytes) -> None:
         """From the log of this member."""
-        if len(request.revisions) > MOST_REVISIONS:
-            refuse(call, _TOO_MANY_REVISIONS)
+        if len(request.revisions) > MAX_REVISIONS:
+            reject(call, _TOO_MANY_REVISIONS)
         elif self._file is None:
             name = next((each.name for each in self._members if each.id == self._own_id), "")
             self._reply(call, inspect_pb2.AuthorsResponse(without_log=[name]))
-        elif self._searches >= MOST_SEARCHES:
-            refuse(call, _BUSY)
+        elif self._searches >= MAX_SEARCHES:
+            reject(call, _BUSY)
         else:
             self._spawn(self._search(call, request, self._file))
 
@@ -71,7 +71,7 @@ class Authors:
         try:
             found = await search_log(file, request.key, deleted, TIMEOUT_S)
         except (OSError, TimeoutError, ValueError) as failure:
-            refuse(call, Status(Code.INTERNAL, f"the audit log cannot be searched: {failure or 'it takes too long'}"))
+            reject(call, Status(Code.INTERNAL, f"the audit log cannot be searched: {failure or 'it takes too long'}"))
             return
         finally:
             self._searches -= 1
@@ -85,17 +85,17 @@ class Authors:
         members = [(each.id, each.name) for each in self._members]
         merged = inspect_pb2.AuthorsResponse()
         missing = {member_id for member_id, _ in members}
-        on_answer = partial(self._on_answer, call, merged, missing)
+        on_response = partial(self._on_response, call, merged, missing)
         for member_id, name in members:
             own = inspect_pb2.AuthorsRequest()
             own.CopyFrom(request)
             own.member_id = member_id
             if member_id == self._own_id:
-                self.own_authors(_Merged(call, partial(on_answer, (member_id, name))), own, b"")  # type: ignore[arg-type]
+                self.own_authors(_Merged(call, partial(on_response, (member_id, name))), own, b"")  # type: ignore[arg-type]
             else:
-                self._relay.ask(member_id, AUTHORS, own.SerializeToString(), on_answer, (member_id, name), TIMEOUT_S)
+                self._relay.ask(member_id, AUTHORS, own.SerializeToString(), on_response, (member_id, name), TIMEOUT_S)
 
-    def _on_answer(
+    def _on_response(
         self,
         call: Call,
         merged: inspect_pb2.AuthorsResponse,
@@ -124,12 +124,12 @@ class Authors:
 class _Merged:
     """The call for this member's own part of the answer."""
 
-    def __init__(self, call: Call, on_answer: Any) -> None:
+    def __init__(self, call: Call, on_response: Any) -> None:
         self.cancelled = call.cancelled
-        self._on_answer = on_answer
+        self._on_response = on_response
 
     def reply(self, message: bytes) -> None:
-        self._on_answer(Code.OK, "", message)
+        self._on_response(Code.OK, "", message)
 
     def fail(self, code: Code, text: str) -> None:
-        self._on_answer(code, text, b"")
+        self._on_response(code, text, b"")

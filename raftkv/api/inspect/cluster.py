@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
 from raftkv.observability.health.metrics import Metrics
@@ -118,11 +118,11 @@ class ClusterCheck:
         members = [each.to_message() for each in self._members]
         found: dict[int, Answer | str] = {}
         for member in members:
-            on_answer = partial(self._on_report, members, found)
+            on_response = partial(self._on_report, members, found)
             if self._own_id == member.ID:
-                on_answer(member, Code.OK, "", own_report)
+                on_response(member, Code.OK, "", own_report)
             else:
-                self._relay.ask(member.ID, REPORT, b"", on_answer, member)
+                self._relay.ask(member.ID, REPORT, b"", on_response, member)
 
     def _on_report(
         self,
@@ -142,16 +142,16 @@ class ClusterCheck:
         except Exception as failure:  # the next one who asks must not wait for this answer
             _log.exception("the state of the cluster cannot be judged")
             for call in waiting:
-                refuse(call, Status(Code.INTERNAL, f"the state of the cluster cannot be judged: {failure}"))
+                reject(call, Status(Code.INTERNAL, f"the state of the cluster cannot be judged: {failure}"))
             return
         self._answered_s = time.monotonic()
         for call in waiting:
             call.reply(self._answer)
 
     def _judged(self, members: list[rpc_pb2.Member], found: dict[int, Answer | str]) -> bytes:
-        answers = {member_id: each for member_id, each in found.items() if isinstance(each, Answer)}
+        responses = {member_id: each for member_id, each in found.items() if isinstance(each, Answer)}
         why = {member_id: each for member_id, each in found.items() if isinstance(each, str)}
-        view = view_of(self._cluster_id, members, answers, why)
+        view = view_of(self._cluster_id, members, responses, why)
         problems = findings(view, time.time(), self._caller(view))
         response = inspect_pb2.ClusterResponse(
             verdict=LEVEL_NAMES[level_of(problems)],

@@ -6,7 +6,7 @@ from functools import partial
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import EMPTY_KEY, refuse
+from raftkv.api.errors import EMPTY_KEY, reject
 from raftkv.api.inspect.task import start_inspection
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend
 
 CHILDREN: Final = 500
-MOST_CHILDREN: Final = 5000
+MAX_CHILDREN: Final = 5000
 CHANGES: Final = 100
-MOST_CHANGES: Final = 1000
-SLICE_CHANGES: Final = 20
-SLICE_BYTES: Final = 64 << 10
+MAX_CHANGES: Final = 1000
+CHANGES_PER_STEP: Final = 20
+BYTES_PER_STEP: Final = 64 << 10
 """Of values. One step looks at so many changes, or so many bytes; but at least at one change."""
-MOST_DECODED_BYTES: Final = 1 << 20
+MAX_DECODED_BYTES: Final = 1 << 20
 """A longer value is not taken for an object. Its beginning is shown."""
 _SALT: Final = token_bytes(16)
 """The console compares hidden values of two answers."""
@@ -67,7 +67,7 @@ class Keys:
         self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, self._children(call, request))
 
     def _children(self, call: Call, request: inspect_pb2.ChildrenRequest) -> Steps[None]:
-        limit = min(request.limit, MOST_CHILDREN) if request.limit > 0 else CHILDREN
+        limit = min(request.limit, MAX_CHILDREN) if request.limit > 0 else CHILDREN
         found, rest = yield from list_children(self._store, self._backend.read, request.prefix, request.start, limit)
         children = (
             inspect_pb2.Child(
@@ -86,9 +86,9 @@ class Keys:
 
     def changes(self, call: Call, request: inspect_pb2.ChangesRequest, _message: bytes) -> None:
         if not request.key:
-            refuse(call, EMPTY_KEY)
+            reject(call, EMPTY_KEY)
             return
-        limit = min(request.limit, MOST_CHANGES) if request.limit > 0 else CHANGES
+        limit = min(request.limit, MAX_CHANGES) if request.limit > 0 else CHANGES
         self._when_allowed(call, request.key, b"", self._changes(call, request.key, limit))
 
     def _changes(self, call: Call, key: bytes, limit: int) -> Steps[None]:
@@ -99,14 +99,14 @@ class Keys:
         found.more = len(wanted) > limit
         looked_at_bytes = 0
         for revision in wanted[:limit]:
-            if looked_at_bytes >= SLICE_BYTES:
+            if looked_at_bytes >= BYTES_PER_STEP:
                 looked_at_bytes = 0
                 yield
             txn, tables = self._backend.read(), self._backend.tables  # the store may have been reopened
             if txn.get(revision, None, tables.events) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
-            looked_at_bytes += max(len(state.value), SLICE_BYTES // SLICE_CHANGES)
+            looked_at_bytes += max(len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)
             main, _ = unpack_revision(revision)
             if not state.version and main <= compacted:
                 break  # a deletion that compaction has made unreadable
@@ -117,7 +117,7 @@ class Keys:
                 version=state.version,
                 value_bytes=len(state.value),
                 lease=state.lease,
-                manager=last_manager(state.value) if len(state.value) <= MOST_DECODED_BYTES else "",
+                manager=last_manager(state.value) if len(state.value) <= MAX_DECODED_BYTES else "",
             )
         call.reply(self._context.header_now() + found.SerializeToString())
 
@@ -127,7 +127,7 @@ class Keys:
         if request.key:
             self._when_allowed(call, request.key, b"", self._value(call, request))
         else:
-            refuse(call, EMPTY_KEY)
+            reject(call, EMPTY_KEY)
 
     def _value(self, call: Call, request: inspect_pb2.ValueRequest) -> Job:
         store = self._store
@@ -155,6 +155,6 @@ def _decoded(kv: kv_pb2.KeyValue, shows_secrets: bool) -> bytes:
     value = kv.value
     kv.ClearField("value")
     mask = Mask(shows_secrets, _SALT)
-    response = inspect_pb2.ValueResponse(kv=kv, value_bytes=len(value), is_cut=len(value) > MOST_DECODED_BYTES)
-    response.text = readable(kv.key, value[:MOST_DECODED_BYTES], mask)
+    response = inspect_pb2.ValueResponse(kv=kv, value_bytes=len(value), is_cut=len(value) > MAX_DECODED_BYTES)
+    response.text = readable(kv.key, value[:MAX_DECODED_BYTES], mask)
     return response.SerializeToString()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.api.errors import MEMBER_NOT_FOUND, Status, refuse
+from raftkv.api.errors import MEMBER_NOT_FOUND, Status, reject
 from raftkv.observability.health.view import EARLIER
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
@@ -24,8 +24,8 @@ TIMEOUT_S: Final = 3.0
 """For answers that need no time. A member that is down should not hold up the others."""
 _UNKNOWN: Final = "this member runs an earlier raftkv, which does not know {}"
 
-OnAnswer: TypeAlias = Callable[[Any, Code, str, bytes], None]
-"""on_answer(context, code, text, response)."""
+OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
+"""on_response(context, code, text, response)."""
 _Request: TypeAlias = "inspect_pb2.WatchersRequest | inspect_pb2.RequestsRequest"
 
 
@@ -54,16 +54,22 @@ class Relay:
         handler(call, parsed, request.body)
 
     def ask(
-        self, member_id: int, method: str, body: bytes, on_answer: OnAnswer, context: Any, timeout_s: float = TIMEOUT_S
+        self,
+        member_id: int,
+        method: str,
+        body: bytes,
+        on_response: OnResponse,
+        context: Any,
+        timeout_s: float = TIMEOUT_S,
     ) -> None:
-        """`on_answer` is called once, perhaps at once."""
+        """`on_response` is called once, perhaps at once."""
         link = self._links.get(member_id)
         if link is None or not link.up:
-            on_answer(context, Code.UNAVAILABLE, "there is no connection to it", b"")
+            on_response(context, Code.UNAVAILABLE, "there is no connection to it", b"")
             return
 
         def answered(_: None, code: Code, text: str, response: bytes) -> None:
-            on_answer(context, code, EARLIER if code is Code.UNIMPLEMENTED else text, response)
+            on_response(context, code, EARLIER if code is Code.UNIMPLEMENTED else text, response)
 
         request = peer_pb2.InspectRequest(method=method, body=body)
         link.call(INSPECT, request.SerializeToString(), answered, None, timeout_s)
@@ -76,7 +82,7 @@ class Relay:
             if member_id in (0, self._own_id):
                 handler(call, request, message)
             elif self._links.get(member_id) is None:
-                refuse(call, MEMBER_NOT_FOUND)
+                reject(call, MEMBER_NOT_FOUND)
             else:
                 seconds = getattr(request, "seconds", 0.0)
                 wait_s = timeout_s + (seconds if isfinite(seconds) else 0.0)  # the asked member refuses other times
@@ -89,4 +95,4 @@ def _pass_on(call: Call, code: Code, text: str, response: bytes) -> None:
     if code is Code.OK:
         call.reply(response)
     else:
-        refuse(call, Status(code, text))
+        reject(call, Status(code, text))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.usage import NO_DEPTH
 from raftkv.api.traffic import Count, Tally, Traffic, Who
 from raftkv.pb import inspect_pb2
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
 
-MOST_TALLIES: Final = 16
-MOST_SHOWN: Final = 1000
+MAX_TALLIES: Final = 16
+MAX_SHOWN: Final = 1000
 LONGEST_S: Final = 60.0
 SHORTEST_S: Final = 0.1
 _BAD_TIME: Final = Status(Code.INVALID_ARGUMENT, f"the time must be between {SHORTEST_S:g} and {LONGEST_S:g} seconds")
-_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MOST_TALLIES} others count requests at this member already")
+_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MAX_TALLIES} others count requests at this member already")
 
 K = TypeVar("K")
 
@@ -38,11 +38,11 @@ class Requests:
     def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
         seconds, depth = request.seconds or 1.0, request.depth or 2
         if not SHORTEST_S <= seconds <= LONGEST_S:
-            refuse(call, _BAD_TIME)
+            reject(call, _BAD_TIME)
         elif depth < 1:
-            refuse(call, NO_DEPTH)
-        elif len(self._tallies) >= MOST_TALLIES:
-            refuse(call, _TOO_MANY)
+            reject(call, NO_DEPTH)
+        elif len(self._tallies) >= MAX_TALLIES:
+            reject(call, _TOO_MANY)
         else:
             tally = Tally(depth)
             self._tallies.append(tally)
@@ -74,7 +74,7 @@ class Requests:
 
 
 def _largest(counts: dict[K, Count]) -> list[tuple[K, Count]]:
-    return nlargest(MOST_SHOWN, counts.items(), key=lambda item: item[1].total)
+    return nlargest(MAX_SHOWN, counts.items(), key=lambda item: item[1].total)
 
 
 def _client(who: Who, count: Count) -> inspect_pb2.ClientRequests:

@@ -28,7 +28,7 @@ class Inspect:
     def __init__(self, context: ApiContext, node: Node, status: Handler, metrics: MetricsExcerpt) -> None:
         """`status`: the handler of Maintenance.Status."""
         own_id, members, scheduler = node.member_id, node.members, node.scheduler
-        relay = Relay(own_id, node.peering.links)
+        relay = Relay(own_id, node.peer_manager.links)
         settings = Settings(context, node.config.shared)
         cluster = ClusterCheck(
             context,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.api.long_call import rejecting, start_unary
 from raftkv.rpc.codes import Code
 
@@ -29,4 +29,4 @@ def _guarded(call: Call, job: Job) -> Job:
         yield from rejecting(call, job)
     except Exception as failure:
         _log.exception("an operator's question cannot be answered")
-        refuse(call, Status(Code.INTERNAL, f"{_FAILED}: {failure}"))
+        reject(call, Status(Code.INTERNAL, f"{_FAILED}: {failure}"))

@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import Status, refuse
+from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.task import start_inspection
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
-from raftkv.state.mvcc.usage import MOST_PREFIXES, TooManyPrefixesError, count_usage
+from raftkv.state.mvcc.usage import MAX_PREFIXES, TooManyPrefixesError, count_usage
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
-_TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MOST_PREFIXES} prefixes: ask for less depth")
+_TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MAX_PREFIXES} prefixes: ask for less depth")
 
 
 class Usage:
@@ -30,7 +30,7 @@ class Usage:
 
     def usage(self, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
         if request.depth < 1:
-            refuse(call, NO_DEPTH)
+            reject(call, NO_DEPTH)
         else:
             start_inspection(self._scheduler, call, self._count(call, request))
 
@@ -40,7 +40,7 @@ class Usage:
             with closing(self._backend.pin()) as pin:
                 found = yield from count_usage(pin.txn, self._backend.tables, request.prefix, request.depth)
         except TooManyPrefixesError:
-            refuse(call, _TOO_DEEP)
+            reject(call, _TOO_DEEP)
             return
         prefixes = (
             inspect_pb2.PrefixUsage(prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes)

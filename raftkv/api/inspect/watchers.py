@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.state.mvcc.watch import Watcher, WatchHub
     from raftkv.steps import Steps
 
-SLICE_WATCHERS: Final = 1000
+WATCHERS_PER_STEP: Final = 1000
 _END: Final = b"\x00"
 """As range_end: every key from the first one on."""
 
@@ -35,7 +35,7 @@ class Watchers:
         found: list[inspect_pb2.Watcher] = []
         for client, watcher in self._all():
             found.append(self._describe(client, watcher))
-            if len(found) % SLICE_WATCHERS == 0:
+            if len(found) % WATCHERS_PER_STEP == 0:
                 yield
         chosen = nlargest(limit, found, key=_lag) if 0 < limit < len(found) else sorted(found, key=_lag, reverse=True)
         response = inspect_pb2.WatchersResponse(count=len(found), watchers=chosen)

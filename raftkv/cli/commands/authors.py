@@ -16,7 +16,7 @@ from raftkv.pb import inspect_pb2
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session
 
-MOST_REVISIONS: Final = 1000
+MAX_REVISIONS: Final = 1000
 """That members search for at once."""
 LONGEST_S: Final = 30.0
 
@@ -45,7 +45,7 @@ def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> d
 
 def _of_members(session: Session, key: bytes, deleted: Mapping[int, bool]) -> dict[int, Author]:
     """Empty for a server that does not know, or does not tell this user: the history is complete without it."""
-    revisions = list(deleted)[-MOST_REVISIONS:]
+    revisions = list(deleted)[-MAX_REVISIONS:]
     if not revisions:
         return {}
     request = inspect_pb2.AuthorsRequest(

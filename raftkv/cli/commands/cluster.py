@@ -29,7 +29,7 @@ from raftkv.tools.devcluster.directory import (
     LocalCluster,
     LocalMember,
     locked,
-    refuse_taken_ports,
+    reject_taken_ports,
 )
 from raftkv.tools.devcluster.hints import DEFAULT_DIR, on_other_ports, typed, what_next
 from raftkv.tools.devcluster.processes import State
@@ -127,7 +127,7 @@ def _start(arguments: argparse.Namespace) -> int:
             raise _no_cluster(arguments)
         cluster = _make(arguments)
     else:
-        _refuse_other_shape(cluster, arguments)
+        _reject_other_shape(cluster, arguments)
     _start_members(cluster, _named(cluster, arguments.members) or cluster.members, arguments.join)
     return EXIT_OK
 
@@ -135,7 +135,7 @@ def _start(arguments: argparse.Namespace) -> int:
 def _make(arguments: argparse.Namespace) -> LocalCluster:
     base_port = DEFAULT_BASE_PORT if arguments.base_port is None else arguments.base_port
     cluster = LocalCluster.plan(arguments.dir, arguments.size or DEFAULT_SIZE, base_port)
-    refuse_taken_ports(cluster.members, on_other_ports(cluster, cluster.directory))  # before there is a directory
+    reject_taken_ports(cluster.members, on_other_ports(cluster, cluster.directory))  # before there is a directory
     with locked(arguments.dir):
         made_meanwhile = LocalCluster.load(arguments.dir)
         if made_meanwhile is None:
@@ -143,7 +143,7 @@ def _make(arguments: argparse.Namespace) -> LocalCluster:
     return made_meanwhile or cluster
 
 
-def _refuse_other_shape(cluster: LocalCluster, arguments: argparse.Namespace) -> None:
+def _reject_other_shape(cluster: LocalCluster, arguments: argparse.Namespace) -> None:
     """A cluster keeps the shape that it was made with."""
     made = {"--size": len(cluster.members), "--base-port": cluster.members[0].client_port}
     for flag, wanted in (("--size", arguments.size), ("--base-port", arguments.base_port)):

@@ -30,7 +30,7 @@ from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
 if TYPE_CHECKING:
     from raftkv.storage.backend.space.volume import Volume
     from raftkv.tools.doctor.disk import Timing
-    from raftkv.tools.doctor.network import NoAnswer, RoundTrips
+    from raftkv.tools.doctor.network import NoResponse, RoundTrips
 
 EXIT_UNFIT: Final = 1
 MAX_DURATION_S: Final = 3600.0
@@ -146,9 +146,9 @@ def _disk(arguments: argparse.Namespace) -> int:
 
     directory: Path = arguments.dir
     try:
-        _refuse_unusable(directory)
+        _reject_unusable(directory)
         volume = volume_of(directory)
-        _refuse_full(directory, volume)
+        _reject_full(directory, volume)
         with progress_bar("measuring", of_bytes=False) as progress:
             timing = measure(directory, arguments.size, arguments.duration, progress)
     except BrokenPipeError:
@@ -164,7 +164,7 @@ def _disk(arguments: argparse.Namespace) -> int:
     return _exit_code(found)
 
 
-def _refuse_unusable(directory: Path) -> None:
+def _reject_unusable(directory: Path) -> None:
     if not exists(directory):
         parent = next(each for each in directory.absolute().parents if exists(each))
         raise StartError(
@@ -179,7 +179,7 @@ def _refuse_unusable(directory: Path) -> None:
         raise StartError(f"this user cannot write in {directory}", "Run this as the user that will run the member")
 
 
-def _refuse_full(directory: Path, volume: Volume) -> None:
+def _reject_full(directory: Path, volume: Volume) -> None:
     from raftkv.tools.doctor.disk import TAKEN_BYTES
 
     # Twice as much as needed: a member on this volume needs space meanwhile.
@@ -279,20 +279,20 @@ def _tls_context(url: Url, arguments: argparse.Namespace) -> ssl.SSLContext | No
     return context
 
 
-def _endpoint_text(measured: RoundTrips | NoAnswer) -> str:
-    from raftkv.tools.doctor.network import NoAnswer
+def _endpoint_text(measured: RoundTrips | NoResponse) -> str:
+    from raftkv.tools.doctor.network import NoResponse
 
-    if isinstance(measured, NoAnswer):
+    if isinstance(measured, NoResponse):
         return "no answer"
     connecting = milliseconds(measured.connect_s)
     return f"connected in {connecting}; {measured.round_trip.samples} round trips: {_latency_text(measured.round_trip)}"
 
 
-def _endpoint_json(measured: RoundTrips | NoAnswer) -> dict[str, Any]:
+def _endpoint_json(measured: RoundTrips | NoResponse) -> dict[str, Any]:
     """Times in seconds."""
-    from raftkv.tools.doctor.network import NoAnswer
+    from raftkv.tools.doctor.network import NoResponse
 
-    if isinstance(measured, NoAnswer):
+    if isinstance(measured, NoResponse):
         return {"url": str(measured.url), "error": measured.why}
     return {
         "url": str(measured.url),

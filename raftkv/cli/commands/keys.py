@@ -12,7 +12,7 @@ from raftkv.cli.command import program_name
 from raftkv.cli.commands.requests import delete_request, get_request, put_request
 from raftkv.cli.commands.revision_times import revision_at
 from raftkv.cli.commands.stdin import can_ask, is_agreed
-from raftkv.cli.commands.tables.keys import MOST_WITHOUT_QUESTION
+from raftkv.cli.commands.tables.keys import MAX_WITHOUT_QUESTION
 from raftkv.cli.output.stream import Format
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE
 from raftkv.display.escape import visible
@@ -57,9 +57,9 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, answer: rpc_
 
     out, mask = session.out, Mask(session.flag("show-secrets"))
     if out.form is Format.PROGRAMS:
-        from raftkv.cli.output.programs import of_answer
+        from raftkv.cli.output.programs import of_response
 
-        found = of_answer(answer)
+        found = of_response(answer)
         for kv, fields in zip(answer.kvs, found["kvs"], strict=True):
             decoded = None if request.keys_only else stored_object(kv.key, kv.value, mask)
             if decoded is not None:
@@ -148,7 +148,7 @@ def delete(session: Session) -> int:
 
 def _confirmed(session: Session, request: rpc_pb2.DeleteRangeRequest) -> bool:
     found = session.call(RANGE, rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end, count_only=True))
-    return found.count <= MOST_WITHOUT_QUESTION or is_agreed(f"This deletes {found.count:,} keys. Go on?")
+    return found.count <= MAX_WITHOUT_QUESTION or is_agreed(f"This deletes {found.count:,} keys. Go on?")
 
 
 def compact(session: Session) -> None:

@@ -103,9 +103,9 @@ def _health_of(endpoint: str, client: Any) -> Health:
     error = ""
     try:
         call(client, RANGE, rpc_pb2.RangeRequest(key=b"health"))
-    except PermissionDenied as refusal:
-        if "permission denied" not in str(refusal):
-            error = described(refusal)
+    except PermissionDenied as rejection:
+        if "permission denied" not in str(rejection):
+            error = described(rejection)
     except EtcdError as failure:
         error = described(failure)
     took_s = time.monotonic() - began
@@ -253,11 +253,11 @@ def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
 def _print_json(session: Session, name: str, found: Sequence[tuple[str, Any]]) -> None:
     out = session.out
     if out.form is Format.PROGRAMS:
-        from raftkv.cli.output.programs import hex_id, of_answer
+        from raftkv.cli.output.programs import hex_id, of_response
 
         out.json(
             [
-                {"endpoint": endpoint, "member_id": hex_id(answer.header.member_id)} | of_answer(answer)
+                {"endpoint": endpoint, "member_id": hex_id(answer.header.member_id)} | of_response(answer)
                 for endpoint, answer in found
             ]
         )

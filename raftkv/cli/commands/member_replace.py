@@ -234,8 +234,8 @@ def _when_allowed(change: Callable[[], T]) -> T:
     while True:
         try:
             return change()
-        except EtcdError as refusal:
-            if _ONLY_JUST_MET not in str(refusal) or time.monotonic() > give_up:
+        except EtcdError as rejection:
+            if _ONLY_JUST_MET not in str(rejection) or time.monotonic() > give_up:
                 raise
         time.sleep(PAUSE_S)
 
@@ -263,8 +263,8 @@ def _wait_until_it_votes(
                 return
         except (Unavailable, OutcomeUnknown):
             pass  # the next look at the members shows what has happened
-        except EtcdError as refusal:
-            if not any(text in str(refusal) for text in _NOT_YET):
+        except EtcdError as rejection:
+            if not any(text in str(rejection) for text in _NOT_YET):
                 raise
         if time.monotonic() > give_up:
             hint = f"The same command goes on. If {name} has lost its data: first `{removal}`"

@@ -39,7 +39,7 @@ def import_cluster(session: Session) -> int:
         replaces=session.flag("replace"),
         ends_when_synced=session.flag("until-synced"),
         carries_users=session.flag("users"),
-        most_operations=session.flag("max-txn-ops"),
+        max_operations=session.flag("max-txn-ops"),
         takes_enter=sys.stdin.isatty(),
     )
     verify = not session.flag("from-insecure-skip-tls-verify")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 REPORT_S: Final = 30.0
 """How often the number of copied changes is printed, as by etcdctl."""
-MOST_BYTES: Final = 1 << 20
+MAX_BYTES: Final = 1 << 20
 """Keys and values in a transaction of the first copy. Members take 1.5 MiB by default. A larger value goes alone."""
 
 
@@ -43,11 +43,11 @@ def make_mirror(session: Session) -> None:
 
 
 class _Copy:
-    def __init__(self, destination: Client, prefix: bytes, new_prefix: bytes, most_operations: int) -> None:
+    def __init__(self, destination: Client, prefix: bytes, new_prefix: bytes, max_operations: int) -> None:
         self._destination: Final = destination
         self._prefix: Final = prefix
         self._new_prefix: Final = new_prefix
-        self._most_operations: Final = most_operations
+        self._max_operations: Final = max_operations
         self._copied = 0
 
     def report(self, session: Session) -> None:
@@ -64,7 +64,7 @@ class _Copy:
             revision = revision or page.revision
             for kv in page:
                 size_bytes += len(kv.key) + len(kv.value)
-                if size_bytes > MOST_BYTES:
+                if size_bytes > MAX_BYTES:
                     self._do(puts)
                     puts, size_bytes = [], len(kv.key) + len(kv.value)
                 puts.append(Op.put(self._new_key(kv.key), kv.value))
@@ -74,8 +74,8 @@ class _Copy:
     def follow(self, source: Client, revision: int) -> None:
         """Copy all changes from this revision on. What changed together there changes together here."""
         with source.watch(prefix=self._prefix, revision=revision) as changes:
-            while (answer := changes.next_answer()) is not None:
-                for _revision, events in groupby(answer.events, key=lambda event: event.revision):
+            while (response := changes.next_answer()) is not None:
+                for _revision, events in groupby(response.events, key=lambda event: event.revision):
                     self._do([self._operation(event) for event in events])
 
     def _operation(self, event: Event) -> Op:
@@ -86,8 +86,8 @@ class _Copy:
         return self._new_prefix + key[len(self._prefix) :]
 
     def _do(self, operations: Sequence[Op]) -> None:
-        for start in range(0, len(operations), self._most_operations):
-            part = operations[start : start + self._most_operations]
+        for start in range(0, len(operations), self._max_operations):
+            part = operations[start : start + self._max_operations]
             self._destination.txn().then(*part).commit()
             self._copied += len(part)
 

@@ -480,8 +480,10 @@ def _hashkv(arguments: argparse.Namespace) -> None:
     with explained(f"{arguments.file} cannot be read"), progress_bar("verifying") as progress:
         try:
             result = snapshot_hash(arguments.file, arguments.rev, progress)
-        except MvccError as refusal:
-            raise StartError(f"{arguments.file} cannot be hashed at revision {arguments.rev}: {refusal}") from refusal
+        except MvccError as rejection:
+            raise StartError(
+                f"{arguments.file} cannot be hashed at revision {arguments.rev}: {rejection}"
+            ) from rejection
     _print_as_etcdutl(
         arguments.output,
         _Column("hash", "Hash", "hash", result.hash),

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
 
-MOST_BYTES: Final = 1 << 31
+MAX_BYTES: Final = 1 << 31
 """No member takes a larger request."""
 _PIECE_BYTES: Final = 1 << 20
 
@@ -19,7 +19,7 @@ def read_all() -> bytes:
     while piece := sys.stdin.buffer.read(_PIECE_BYTES):
         pieces.append(piece)
         size_bytes += len(piece)
-        if size_bytes > MOST_BYTES:
+        if size_bytes > MAX_BYTES:
             raise _too_much()
         if len(piece) < _PIECE_BYTES:
             break  # The end. Behind it a terminal would wait for more.
@@ -28,8 +28,8 @@ def read_all() -> bytes:
 
 def read_line() -> bytes:
     """With its end. Empty at the end of the input. Raises VerbError if it is too long."""
-    line = sys.stdin.buffer.readline(MOST_BYTES + 1)
-    if len(line) > MOST_BYTES:
+    line = sys.stdin.buffer.readline(MAX_BYTES + 1)
+    if len(line) > MAX_BYTES:
         raise _too_much()
     return line
 
@@ -47,4 +47,4 @@ def is_agreed(question: str) -> bool:
 
 def _too_much() -> VerbError:
     hint = "No member takes a request as large as that. Is it the right file?"
-    return VerbError(f"stdin has more than {MOST_BYTES >> 30} GiB", hint, EXIT_BAD_INPUT)
+    return VerbError(f"stdin has more than {MAX_BYTES >> 30} GiB", hint, EXIT_BAD_INPUT)

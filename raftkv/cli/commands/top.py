@@ -115,12 +115,12 @@ def _ask_members(session: Session, seconds: float, depth: int, *, is_last: bool 
         Thread(target=ask, args=(member.ID,), daemon=True).start()
     by_id = dict(come.get() for _ in members)
     found = [(member, by_id[member.ID]) for member in members]
-    for _, answer in found:
-        if isinstance(answer, PermissionDenied) or not isinstance(answer, EtcdError | inspect_pb2.RequestsResponse):
-            raise answer
-    answers = [answer for _, answer in found if isinstance(answer, inspect_pb2.RequestsResponse)]
-    failures = [(member, answer) for member, answer in found if isinstance(answer, EtcdError)]
-    if not answers:
+    for _, response in found:
+        if isinstance(response, PermissionDenied) or not isinstance(response, EtcdError | inspect_pb2.RequestsResponse):
+            raise response
+    responses = [response for _, response in found if isinstance(response, inspect_pb2.RequestsResponse)]
+    failures = [(member, response) for member, response in found if isinstance(response, EtcdError)]
+    if not responses:
         if isinstance(failures[0][1], Unavailable) and not is_last:
             return _ask_members(session, seconds, depth, is_last=True)  # the member that passed it on has ended
         raise failures[0][1]
@@ -128,9 +128,9 @@ def _ask_members(session: Session, seconds: float, depth: int, *, is_last: bool 
         sys.stderr.write(
             f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n"
         )
-    prefixes = _summed((each.prefix, each, 0) for answer in answers for each in answer.prefixes)
-    clients = _summed((_who(each), each, each.others) for answer in answers for each in answer.clients)
-    return Measured(max(each.seconds for each in answers), prefixes, clients)
+    prefixes = _summed((each.prefix, each, 0) for response in responses for each in response.prefixes)
+    clients = _summed((_who(each), each, each.others) for response in responses for each in response.clients)
+    return Measured(max(each.seconds for each in responses), prefixes, clients)
 
 
 def _summed(rows: Iterator[tuple[bytes, Any, int]]) -> list[Row]:
@@ -163,8 +163,8 @@ def _watch_changes(session: Session, seconds: float, depth: int) -> Iterator[Mea
             counts: dict[bytes, list[int]] = {}
             began = time.monotonic()
             while (left_s := began + seconds - time.monotonic()) > 0:
-                answer = changes.next_answer(left_s)
-                for event in answer.events if answer is not None else ():
+                response = changes.next_answer(left_s)
+                for event in response.events if response is not None else ():
                     count = counts.setdefault(prefix_of(event.key, 0, depth), [0, 0])
                     count[0] += 1
                     count[1] += len(event.key) + len(event.value)

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from raftkv.cli.base.session import Session
     from raftkv.client import Client, KeyValue
 
-MOST_OPERATIONS: Final = 128
+MAX_OPERATIONS: Final = 128
 """In a transaction, as etcd allows by default."""
-MOST_BYTES: Final = 1 << 20
+MAX_BYTES: Final = 1 << 20
 """Keys and values in a transaction. Members take 1.5 MiB by default. A larger value goes alone."""
 
 
@@ -87,7 +87,7 @@ def _parts(kvs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
     size_bytes = 0
     for kv in kvs:
         more_bytes = len(kv.key) + len(kv.value)
-        if part and (len(part) == MOST_OPERATIONS or size_bytes + more_bytes > MOST_BYTES):
+        if part and (len(part) == MAX_OPERATIONS or size_bytes + more_bytes > MAX_BYTES):
             yield part
             part, size_bytes = [], 0
         part.append(kv)

@@ -81,8 +81,8 @@ def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], str]
     try:
         with busy("counting keys and revisions"):
             found = call(client, USAGE, request).prefixes
-    except PermissionDenied as refusal:
-        if "permission denied" not in str(refusal):
+    except PermissionDenied as rejection:
+        if "permission denied" not in str(rejection):
             raise
         return _counted(session.client, prefix, depth), NOT_ROOT
     except EtcdError as failure:

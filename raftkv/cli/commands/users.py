@@ -51,8 +51,8 @@ def enable(session: Session) -> None:
     session.no_arguments()
     try:
         answer = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
-    except EtcdError as refusal:
-        if str(refusal) != _ROOT_HAS_NO_ROLE:
+    except EtcdError as rejection:
+        if str(rejection) != _ROOT_HAS_NO_ROLE:
             raise
         _add_root_role(session)
         session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=_ROOT, role=_ROOT))
@@ -63,8 +63,8 @@ def enable(session: Session) -> None:
 def _add_root_role(session: Session) -> None:
     try:
         session.call(ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=_ROOT))
-    except EtcdError as refusal:
-        if str(refusal) != _ROLE_EXISTS:
+    except EtcdError as rejection:
+        if str(rejection) != _ROLE_EXISTS:
             raise
 
 

@@ -87,8 +87,8 @@ def _begun(session: Session, given: Given, wanted: Wanted) -> Watch:
         changes = session.client.watch(wanted.key, revision=revision, previous=previous)
     try:
         return changes.__enter__()
-    except Refused as refusal:
-        raise _ended(refusal) from refusal
+    except Refused as rejection:
+        raise _ended(rejection) from rejection
 
 
 def _ended(failure: EtcdError) -> VerbError:

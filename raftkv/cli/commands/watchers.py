@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.cli.base.session import Session
 
 NOT_ETCD: Final = "only raftkv says who watches, and this server is etcd or an earlier raftkv"
-MOST_ASKED: Final = 2**31 - 1
+MAX_ASKED: Final = 2**31 - 1
 """The field of the request has room for no more, and no member has so many watchers."""
 HINT: Final = "Its /metrics have the number of watchers: etcd_debugging_mvcc_watcher_total"
 
@@ -36,12 +36,12 @@ def watchers(session: Session) -> int:
         raise VerbError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
     found: list[Found] = []
     total = code = 0
-    for name, answer in _ask_members(session, limit):
-        if answer is None:
+    for name, response in _ask_members(session, limit):
+        if response is None:
             code = EXIT_FAILED
         else:
-            total += answer.count
-            found += [(name, each) for each in answer.watchers]
+            total += response.count
+            found += [(name, each) for each in response.watchers]
     found.sort(key=lambda each: (-each[1].revisions_behind, -each[1].queued_bytes, each[1].key, each[1].address))
     found = found[:limit] if limit else found
     out = session.out
@@ -61,7 +61,7 @@ def watchers(session: Session) -> int:
 def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.WatchersResponse | None]]:
     """A member knows only its own clients. What fails is told on stderr. Raises VerbError, PermissionDenied."""
     members = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True)).members
-    request = inspect_pb2.WatchersRequest(limit=min(limit, MOST_ASKED))
+    request = inspect_pb2.WatchersRequest(limit=min(limit, MAX_ASKED))
     found: list[tuple[str, inspect_pb2.WatchersResponse | None]] = []
     for member in members:
         if not member.name:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from raftkv.client import Client
 
 TIMEOUT_S: Final = 1.0
-MOST_KEYS: Final = 100
+MAX_KEYS: Final = 100
 KEYS_AT_ONCE: Final = 200
 
 Found = Iterable[tuple[str, str]]
@@ -36,7 +36,7 @@ def _keys(client: Client, typed: str) -> Found:
     prefix = os.fsencode(typed)
     found: dict[bytes, None] = {}
     start, end = prefix or TO_THE_END, after_prefix(prefix)
-    while len(found) < MOST_KEYS:
+    while len(found) < MAX_KEYS:
         page = client.range(start=start, end=end, limit=KEYS_AT_ONCE, keys_only=True, serializable=True)
         for kv in page:
             slash = kv.key.find(b"/", len(prefix))

@@ -19,10 +19,10 @@ _WORD_BEGINS: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
 _IDS: Final = frozenset({"id", "cluster_id", "member_id", "leader"})
 
 
-def of_answer(answer: Any) -> dict[str, Any]:
+def of_response(response: Any) -> dict[str, Any]:
     """An answer of the server, with the newest revision."""
-    revision = answer.header.revision
-    return ({"revision": revision} if revision else {}) | of_message(answer)
+    revision = response.header.revision
+    return ({"revision": revision} if revision else {}) | of_message(response)
 
 
 def of_message(message: Message) -> dict[str, Any]:

@@ -73,9 +73,9 @@ class Output:
 
             self.lines(lines_of(message, self.is_hex))
         elif self.form is Format.PROGRAMS:
-            from raftkv.cli.output.programs import of_answer
+            from raftkv.cli.output.programs import of_response
 
-            self.json(of_answer(message))
+            self.json(of_response(message))
         else:
             from raftkv.cli.output.gojson import of_message as etcdctl_object
 

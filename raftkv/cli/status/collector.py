@@ -19,7 +19,7 @@ from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._endpoints import load_tls, parse_endpoints
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
 from raftkv.observability.health.member_page import answer_from
-from raftkv.observability.health.view import Answer, NoAnswer, Pages, View, view_of
+from raftkv.observability.health.view import Answer, NoResponse, Pages, View, view_of
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 
@@ -37,13 +37,13 @@ LONGEST_S: Final = 3.0
 def look(session: Session) -> View:
     """Raises VerbError if no member answers, and PermissionDenied if a login is needed."""
     given = session.endpoints
-    answers, silent = _ask_all(session, given)
-    if not answers:
+    responses, silent = _ask_all(session, given)
+    if not responses:
         raise _no_response(session, silent)
     # Usually all are of one cluster. If not, the one with most answers is meant, or the first.
-    ids = [each.status.header.cluster_id for each in answers]
+    ids = [each.status.header.cluster_id for each in responses]
     cluster_id = max(ids, key=ids.count)
-    ours = [each for each in answers if each.status.header.cluster_id == cluster_id]
+    ours = [each for each in responses if each.status.header.cluster_id == cluster_id]
     lists = [each for each in ours if each.members]
     if not lists:
         raise VerbError("only learners answer, and these do not know the cluster", "Name a voter in --endpoints")
@@ -52,9 +52,9 @@ def look(session: Session) -> View:
     by_id = {each.status.header.member_id: each for each in ours}
     urls = dict.fromkeys(url for each in members if each.ID not in by_id for url in endpoints_of_member(each))
     more, more_silent = _ask_all(session, list(urls))
-    for answer in more:
-        if answer.status.header.cluster_id == cluster_id:
-            by_id.setdefault(answer.status.header.member_id, answer)
+    for response in more:
+        if response.status.header.cluster_id == cluster_id:
+            by_id.setdefault(response.status.header.member_id, response)
     why = dict(more_silent)
     silence = {
         each.ID: "; ".join(_why(url, why.get(url, "")) for url in endpoints_of_member(each))
@@ -62,11 +62,11 @@ def look(session: Session) -> View:
         for each in members
         if each.ID not in by_id
     }
-    strangers = [each for each in answers if each not in ours]
+    strangers = [each for each in responses if each not in ours]
     return view_of(cluster_id, members, by_id, silence, strangers, silent)
 
 
-def _no_response(session: Session, silent: Sequence[NoAnswer]) -> VerbError:
+def _no_response(session: Session, silent: Sequence[NoResponse]) -> VerbError:
     reasons = "; ".join(_why(*each) for each in silent)
     leaderless = ", ".join(each.endpoint for each in silent if "no leader" in each.why)
     if leaderless:  # etcd, or a member whose pages are at another address
@@ -88,10 +88,10 @@ def _no_response(session: Session, silent: Sequence[NoAnswer]) -> VerbError:
 
 
 def _why(url: str, text: str) -> str:
-    return text if url in text else f"{url}: {text or 'another member answers there'}"
+    return text if url in text else f"{url}: {text or 'another member responses there'}"
 
 
-def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], list[NoAnswer]]:
+def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], list[NoResponse]]:
     if not endpoints:
         return [], []
     given = session.given
@@ -107,7 +107,7 @@ def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], 
             context = tls.loaded.context if tls is not None else None
         return read_pages(address, context, timeout_s)
 
-    def ask(endpoint: str, at: int) -> Answer | NoAnswer:
+    def ask(endpoint: str, at: int) -> Answer | NoResponse:
         with clients[at] as client:
             try:
                 status = call(client, STATUS, rpc_pb2.StatusRequest())
@@ -121,12 +121,14 @@ def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], 
                 # A login goes through the log, so it fails without a leader, and at a learner. Pages need none.
                 why = described(failure)
                 pages = pages_of(client) if given["user"] else None
-                return (pages and answer_from(endpoint, pages, why)) or NoAnswer(endpoint, why)
+                return (pages and answer_from(endpoint, pages, why)) or NoResponse(endpoint, why)
             return Answer(endpoint, status, members, pages_of(client), settings)
 
     with ThreadPoolExecutor(max_workers=min(len(endpoints), 16)) as pool:
         found = list(pool.map(ask, endpoints, range(len(endpoints))))
-    return [each for each in found if isinstance(each, Answer)], [each for each in found if isinstance(each, NoAnswer)]
+    return [each for each in found if isinstance(each, Answer)], [
+        each for each in found if isinstance(each, NoResponse)
+    ]
 
 
 def _settings(client: Client) -> dict[str, str] | None:

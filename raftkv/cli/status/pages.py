@@ -17,7 +17,7 @@ from raftkv.observability.health.view import Pages
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
 
-MOST_BYTES: Final = 16 << 20
+MAX_BYTES: Final = 16 << 20
 """/metrics has about 100 kB."""
 
 
@@ -65,7 +65,7 @@ def _connection(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float
 def _get(connection: http.client.HTTPConnection, path: str) -> bytes | None:
     connection.request("GET", path)
     response = connection.getresponse()
-    body = response.read(MOST_BYTES)
+    body = response.read(MAX_BYTES)
     if response.read(1):
         raise ValueError("the page is too large")
     return body if response.status == http.HTTPStatus.OK else None

@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import Meaning, Unavailable, meaning_of, refusal
+from raftkv.client._errors import Meaning, Unavailable, meaning_of, rejection
 from raftkv.client._io.aio import in_thread
 from raftkv.client._methods import (
     CHANGE_ALARM,
@@ -138,8 +138,8 @@ class AsyncMaintenance:
                 await stream.close()
         except RpcError as end:
             if end.code is not Code.OK:
-                is_refused = meaning_of(end) is Meaning.REFUSED
-                raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
+                is_rejected = meaning_of(end) is Meaning.REFUSED
+                raise (rejection(end) if is_rejected else Unavailable(end.text, end.code)) from end
 
     async def log(self, index: int = 0, term: int = 0) -> AsyncIterator[backup_pb2.LogPiece]:
         """The applied entries of a member's log behind this position, and then those that follow, for ever. For
@@ -169,7 +169,7 @@ class AsyncMaintenance:
             else:
                 cluster.leave(member)
                 if meaning in (Meaning.LOG_IN, Meaning.REFUSED):
-                    raise refusal(end) from end
+                    raise rejection(end) from end
             raise Unavailable(end.text, end.code) from end
         finally:
             if stream is not None:

@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
 from raftkv.client._aio.calls import FIRST_PAUSE_S, LONGEST_PAUSE_S
-from raftkv.client._errors import Compacted, Meaning, Unavailable, meaning_of, refusal
+from raftkv.client._errors import Compacted, Meaning, Unavailable, meaning_of, rejection
 from raftkv.client._events import WatchReader
 from raftkv.client._io.aio import sleep
 from raftkv.client._methods import LOCAL_RANGE, RANGE, WATCH
@@ -163,8 +163,8 @@ class AsyncWatch:
             self._stream = None
             await stream.close()
             raise
-        if self._reader.refusal is not None:
-            await self._on_refusal(self._reader.refusal)
+        if self._reader.rejection is not None:
+            await self._on_rejection(self._reader.rejection)
         return answer
 
     async def _ask_progress(self, stream: AsyncStream) -> WatchAnswer | None:
@@ -199,7 +199,7 @@ class AsyncWatch:
             await stream.close()
         meaning = meaning_of(end)
         if meaning is Meaning.REFUSED and end.code is not Code.OK:
-            raise refusal(end) from end
+            raise rejection(end) from end
         if meaning is Meaning.LOG_IN:
             await self._log_in(end)
             return
@@ -211,15 +211,15 @@ class AsyncWatch:
     async def _log_in(self, end: RpcError) -> None:
         cluster = self._calls.cluster
         if cluster.credentials is None:
-            raise refusal(end) from end
+            raise rejection(end) from end
         try:
             await self._calls.log_in(cluster.metadata)
         except Unavailable:
             await sleep(LONGEST_PAUSE_S)
 
-    async def _on_refusal(self, reason: RpcError | Compacted) -> None:
+    async def _on_rejection(self, reason: RpcError | Compacted) -> None:
         """The server has ended this watch, though not the stream."""
-        self._reader.refusal = None
+        self._reader.rejection = None
         if isinstance(reason, Compacted):
             await self.close()
             raise reason

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 sleep: Final = asyncio.sleep
 
-MOST_QUEUED_BYTES: Final = 4 << 20
+MAX_QUEUED_BYTES: Final = 4 << 20
 """Messages of one stream that wait to be taken. Beyond it, the server is asked to wait."""
 
 
@@ -122,7 +122,7 @@ class AsyncStream:
         if self._messages:
             message = self._messages.popleft()
             self._queued_bytes -= len(message)
-            if not self.call.takes_more() and self._queued_bytes < MOST_QUEUED_BYTES // 2:
+            if not self.call.takes_more() and self._queued_bytes < MAX_QUEUED_BYTES // 2:
                 self.call.go_on()
             return message
         if self._end is not None:
@@ -139,7 +139,7 @@ class AsyncStream:
     def on_message(self, message: bytes) -> None:
         self._messages.append(message)
         self._queued_bytes += len(message)
-        if self._queued_bytes >= MOST_QUEUED_BYTES:
+        if self._queued_bytes >= MAX_QUEUED_BYTES:
             self.call.hold()
         self._wake()
 

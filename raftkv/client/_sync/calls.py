@@ -16,7 +16,7 @@ from raftkv.client._errors import (
     Refused,
     Unavailable,
     meaning_of,
-    refusal,
+    rejection,
 )
 from raftkv.client._io.blocking import Member, Mutex, sleep
 from raftkv.client._methods import AUTHENTICATE, LOCAL_RANGE, Method
@@ -39,7 +39,7 @@ LONE_CONNECT_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 0.5
 """Between two rounds in which no member could answer."""
 SHORTEST_ATTEMPT_S: Final = 0.5
-MOST_LOGINS: Final = 3
+MAX_LOGINS: Final = 3
 """For one call. Permissions may change while it runs, which makes its token too old."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
@@ -185,12 +185,12 @@ class Calls:
             error = failed.error
             meaning = failed.meaning(method)
             if meaning is Meaning.LOG_IN and cluster.credentials is not None:
-                if logins == MOST_LOGINS:
+                if logins == MAX_LOGINS:
                     raise given_up(failed.text, error.code) from error
                 logins += 1
                 self.log_in(failed.token)
             elif meaning in (Meaning.LOG_IN, Meaning.REFUSED):
-                raise refusal(error) from error
+                raise rejection(error) from error
             else:
                 cluster.leave(failed.member)
                 if meaning is Meaning.UNCLEAR and not method.repeatable:
@@ -202,7 +202,7 @@ class Calls:
                 tried_in_vain += meaning is Meaning.NOT_HERE
                 if member is not None or tried % len(cluster.members) == 0:
                     if tried_in_vain == tried:
-                        raise refusal(error) from error
+                        raise rejection(error) from error
                     if not cluster.was_reached or time.monotonic() + pause_s > deadline:
                         raise given_up(failed.text, error.code) from error
                     sleep(pause_s)

@@ -7,7 +7,7 @@ import os
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import Meaning, Unavailable, meaning_of, refusal
+from raftkv.client._errors import Meaning, Unavailable, meaning_of, rejection
 from raftkv.client._io.blocking import in_thread
 from raftkv.client._methods import (
     CHANGE_ALARM,
@@ -137,8 +137,8 @@ class Maintenance:
                 stream.close()
         except RpcError as end:
             if end.code is not Code.OK:
-                is_refused = meaning_of(end) is Meaning.REFUSED
-                raise (refusal(end) if is_refused else Unavailable(end.text, end.code)) from end
+                is_rejected = meaning_of(end) is Meaning.REFUSED
+                raise (rejection(end) if is_rejected else Unavailable(end.text, end.code)) from end
 
     def log(self, index: int = 0, term: int = 0) -> Iterator[backup_pb2.LogPiece]:
         """The applied entries of a member's log behind this position, and then those that follow, for ever. For
@@ -168,7 +168,7 @@ class Maintenance:
             else:
                 cluster.leave(member)
                 if meaning in (Meaning.LOG_IN, Meaning.REFUSED):
-                    raise refusal(end) from end
+                    raise rejection(end) from end
             raise Unavailable(end.text, end.code) from end
         finally:
             if stream is not None:

@@ -7,7 +7,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
-from raftkv.client._errors import Compacted, Meaning, Unavailable, meaning_of, refusal
+from raftkv.client._errors import Compacted, Meaning, Unavailable, meaning_of, rejection
 from raftkv.client._events import WatchReader
 from raftkv.client._io.blocking import sleep
 from raftkv.client._methods import LOCAL_RANGE, RANGE, WATCH
@@ -164,8 +164,8 @@ class Watch:
             self._stream = None
             stream.close()
             raise
-        if self._reader.refusal is not None:
-            self._on_refusal(self._reader.refusal)
+        if self._reader.rejection is not None:
+            self._on_rejection(self._reader.rejection)
         return answer
 
     def _ask_progress(self, stream: Stream) -> WatchAnswer | None:
@@ -200,7 +200,7 @@ class Watch:
             stream.close()
         meaning = meaning_of(end)
         if meaning is Meaning.REFUSED and end.code is not Code.OK:
-            raise refusal(end) from end
+            raise rejection(end) from end
         if meaning is Meaning.LOG_IN:
             self._log_in(end)
             return
@@ -212,15 +212,15 @@ class Watch:
     def _log_in(self, end: RpcError) -> None:
         cluster = self._calls.cluster
         if cluster.credentials is None:
-            raise refusal(end) from end
+            raise rejection(end) from end
         try:
             self._calls.log_in(cluster.metadata)
         except Unavailable:
             sleep(LONGEST_PAUSE_S)
 
-    def _on_refusal(self, reason: RpcError | Compacted) -> None:
+    def _on_rejection(self, reason: RpcError | Compacted) -> None:
         """The server has ended this watch, though not the stream."""
-        self._reader.refusal = None
+        self._reader.rejection = None
         if isinstance(reason, Compacted):
             self.close()
             raise reason

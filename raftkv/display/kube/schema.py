@@ -43,14 +43,14 @@ _INLINE: Final = frozenset(
     }
 )
 """Messages whose fields Kubernetes shows as those of the message around them."""
-_MOST_BYTES: Final = 8 << 20
+_MAX_BYTES: Final = 8 << 20
 
 
 @cache
 def _pool() -> DescriptorPool:
     """A pool of its own, because a program may have other code for the same messages."""
     packed = Path(__file__).with_name("kubernetes.binpb.zst").read_bytes()
-    descriptors = zstandard.ZstdDecompressor().decompress(packed, max_output_size=_MOST_BYTES)
+    descriptors = zstandard.ZstdDecompressor().decompress(packed, max_output_size=_MAX_BYTES)
     pool = DescriptorPool()
     for file in FileDescriptorSet.FromString(descriptors).file:
         pool.AddSerializedFile(file.SerializeToString())

@@ -21,7 +21,7 @@ DEEPEST: Final = 40
 _BYTES: Final = 2
 _GROUP: Final = 3
 """Wire types."""
-_MOST_SHOWN: Final = 200
+_MAX_SHOWN: Final = 200
 
 
 def unknown_fields(message: Message, depth: int = 0) -> dict[str, Any]:
@@ -78,5 +78,5 @@ def time_text(seconds: int) -> str:
 
 
 def bytes_text(data: bytes) -> str:
-    rest = "…" if len(data) > _MOST_SHOWN else ""
-    return f"{len(data)} bytes: {data[:_MOST_SHOWN].hex()}{rest}"
+    rest = "…" if len(data) > _MAX_SHOWN else ""
+    return f"{len(data)} bytes: {data[:_MAX_SHOWN].hex()}{rest}"

@@ -192,18 +192,18 @@ def _aside(command: str) -> str:
 def _no_space(view: View, raiser: Seen | None, name: str, commands: Commands) -> Finding:
     effect = "so the cluster takes no puts. Reads and deletes work."
     disarm = commands.client("alarm", "disarm")
-    answers = {each.name: each.answer for each in view.members if each.answer}
-    full = [member for member, answer in answers.items() if quota_share(answer) >= QUOTA_SHARE]
+    responses = {each.name: each.answer for each in view.members if each.answer}
+    full = [member for member, answer in responses.items() if quota_share(answer) >= QUOTA_SHARE]
     if full:
-        name = min(full, key=lambda member: (quota_bytes(answers[member]), member != name))
-        quota = quota_bytes(answers[name]) or 0
-        roomy = [quota_bytes(answer) or -1 for member, answer in answers.items() if member not in full]
+        name = min(full, key=lambda member: (quota_bytes(responses[member]), member != name))
+        quota = quota_bytes(responses[name]) or 0
+        roomy = [quota_bytes(answer) or -1 for member, answer in responses.items() if member not in full]
         larger = [each for each in roomy if each > quota or each < 0]
         if larger:
             text = f"{name} has a smaller quota than other members, {quota:,} bytes, and has reached it, {effect}"
             remedy = f"Restart {name} with --{QUOTA}={larger[0]}. If the alarm stays on after that: `{disarm}`."
             return Finding(Level.DOWN, text, remedy, "", name)
-        newest = max(each.status.header.revision for each in answers.values())
+        newest = max(each.status.header.revision for each in responses.values())
         text = f"The store of {name} has no space left, {effect}"
         return Finding(Level.DOWN, text, _free_space(view, commands), commands.client("compact", str(newest)), name)
     disks = [each.name for each in view.members if has_full_disk(each)]

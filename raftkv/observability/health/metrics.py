@@ -35,7 +35,7 @@ class Metrics:
         found = self.all(name)
         return found[0].value if found else None
 
-    def quantile(self, name: str, share: float, least_count: int) -> float | None:
+    def quantile(self, name: str, share: float, min_count: int) -> float | None:
         """The bucket of a histogram in which this quantile is, by its upper bound. None with fewer observations."""
         bounds: dict[float, float] = {}
         for each in self.all(f"{name}_bucket"):
@@ -46,6 +46,6 @@ class Metrics:
             bounds[bound] = bounds.get(bound, 0) + each.value
         total = max(bounds.values(), default=0)
         finite = sorted(bound for bound in bounds if math.isfinite(bound))
-        if total < max(least_count, 1) or not finite:
+        if total < max(min_count, 1) or not finite:
             return None
         return next((bound for bound in finite if bounds[bound] >= share * total), finite[-1])

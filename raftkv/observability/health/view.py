@@ -43,7 +43,7 @@ class Answer(NamedTuple):
         return self.pages is not None and bool(self.pages.metrics.all(BUILD))
 
 
-class NoAnswer(NamedTuple):
+class NoResponse(NamedTuple):
     endpoint: str
     why: str
 
@@ -80,7 +80,7 @@ class View(NamedTuple):
     alarms: tuple[Alarm, ...]
     strangers: tuple[Answer, ...]
     """Answers from --endpoints that belong to another cluster."""
-    silent: tuple[NoAnswer, ...]
+    silent: tuple[NoResponse, ...]
     """Those of --endpoints that did not answer."""
 
     @property
@@ -98,7 +98,7 @@ def view_of(
     answers: Mapping[int, Answer],
     why: Mapping[int, str],
     strangers: Iterable[Answer] = (),
-    silent: Iterable[NoAnswer] = (),
+    silent: Iterable[NoResponse] = (),
 ) -> View:
     """`answers` and `why`, the reason for a missing answer, by the id of the member."""
     reached = _connected(answers.values())

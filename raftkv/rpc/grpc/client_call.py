@@ -356,7 +356,7 @@ class StreamCall(ClientCall):
             if self.queued_bytes:
                 self.throttled = True
             else:
-                self.outbox.promise_room(self)
+                self.outbox.promise_space(self)
 
     def send(self, message: bytes) -> bool:
         """Queue one message. False: more than the high mark is queued, stop until `on_writable`."""

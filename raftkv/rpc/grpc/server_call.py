@@ -223,9 +223,9 @@ class ServerCall(ServerStream):
     def open(self) -> None:
         """The request head has been read: refuse the call or, if it is a stream, call its handler."""
         head = self.head
-        if head.refusal is not None:
+        if head.rejection is not None:
             self.connection.stats.calls_rejected += 1
-            self.fail_with(*head.refusal)
+            self.fail_with(*head.rejection)
             return
         method = self.method
         if method.kind is MethodKind.UNARY:

@@ -155,7 +155,7 @@ class ServerConnection(Http2Connection[ServerStream]):
 
     def _open_other(self, stream_id: int, head: CallHead, end_stream: bool) -> None:
         """The header block of anything but a call that we serve."""
-        if head.refusal is not None:
+        if head.rejection is not None:
             call = ServerCall(self, self._info, stream_id, head)
             self.streams[stream_id] = call
             call.remote_closed = end_stream

@@ -33,14 +33,14 @@ REMEMBERED_HEADS: Final = 1024
 REMEMBERED_HEAD_BYTES: Final = 2048
 """Larger header lists are interpreted each time."""
 
-Refusal = tuple[Code, str, bytes]
+Rejection = tuple[Code, str, bytes]
 """Code, text and extra trailers for a call that is refused because of its head."""
 
 
 class CallHead:
     """An interpreted request head, shared by all calls that came with the same fields."""
 
-    __slots__ = ("_metadata", "fast", "fields", "gzip", "is_trailers", "method", "refusal", "stats")
+    __slots__ = ("_metadata", "fast", "fields", "gzip", "is_trailers", "method", "rejection", "stats")
 
     def __init__(self) -> None:
         self.fields: HeaderFields | None = None
@@ -49,7 +49,7 @@ class CallHead:
         """The list is not a request head, but valid trailers."""
         self.method: Method | None = None
         """None: not a gRPC call, or refused."""
-        self.refusal: Refusal | None = None
+        self.rejection: Rejection | None = None
         self.stats: MethodStats = _NO_STATS
         self.gzip = False
         self.fast = False
@@ -102,7 +102,7 @@ class ServerContext:
         return self._with_timeout(head, headers)
 
     def _with_timeout(self, head: CallHead, headers: list[Header]) -> tuple[CallHead, float | None]:
-        if head.method is None and head.refusal is None:
+        if head.method is None and head.rejection is None:
             return self._build(tuple(headers)), None  # not gRPC: the HTTP handler reads the timeout itself
         at = len(headers) - 1
         while headers[at][0] != b"grpc-timeout":
@@ -115,7 +115,7 @@ class ServerContext:
             refused = CallHead()
             refused.fields = head.fields
             refused.is_trailers = head.is_trailers
-            refused.refusal = (error.code, error.text, b"")
+            refused.rejection = (error.code, error.text, b"")
             return refused, None
 
     def _build(self, headers: tuple[Header, ...]) -> CallHead:
@@ -132,13 +132,13 @@ class ServerContext:
         encoding = fields.get(b"grpc-encoding", b"identity")
         method = self.routes.get(path)
         if head.fields.pseudo[b":method"] != b"POST":
-            head.refusal = (Code.INTERNAL, "gRPC requires the method POST", b"")
+            head.rejection = (Code.INTERNAL, "gRPC requires the method POST", b"")
         elif method is None:
-            head.refusal = (Code.UNIMPLEMENTED, unimplemented_text(self.routes, path), b"")
+            head.rejection = (Code.UNIMPLEMENTED, unimplemented_text(self.routes, path), b"")
         elif encoding not in (b"identity", b"gzip"):
-            head.refusal = (Code.UNIMPLEMENTED, *unsupported_encoding_trailers(encoding))
+            head.rejection = (Code.UNIMPLEMENTED, *unsupported_encoding_trailers(encoding))
         elif method.admit is not None and (refused := method.admit(head.metadata)) is not None:
-            head.refusal = (*refused, b"")
+            head.rejection = (*refused, b"")
         else:
             head.method = method
             head.stats = self.stats.of_method(path, head.metadata("client-api-version"))

@@ -86,9 +86,9 @@ class GrpcioServer:
     def has_tls(self) -> bool:
         return self._tls is not None
 
-    def refusal(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
+    def rejection(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
         """Why the client's certificate is refused, or None."""
-        return None if self._tls is None else self._tls.refusal(auth_context)
+        return None if self._tls is None else self._tls.rejection(auth_context)
 
     async def start(self) -> None:
         await self._server.start()
@@ -106,19 +106,19 @@ class GrpcioServer:
 
         method = self._routes.get(path.encode())
         if method is None:
-            return grpc.stream_stream_rpc_method_handler(self._refusal(path))
+            return grpc.stream_stream_rpc_method_handler(self._rejection(path))
         if method.kind is MethodKind.UNARY:
             return grpc.unary_unary_rpc_method_handler(self._unary(method))
         if method.kind is MethodKind.SERVER_STREAM:
             return grpc.unary_stream_rpc_method_handler(self._server_stream(method))
         return grpc.stream_stream_rpc_method_handler(self._bidi(method))
 
-    def _refusal(self, path: str) -> Callable[[Any, Any], Awaitable[None]]:
-        async def refuse(requests: Any, context: Any) -> None:
+    def _rejection(self, path: str) -> Callable[[Any, Any], Awaitable[None]]:
+        async def reject(requests: Any, context: Any) -> None:
             self.stats.calls_rejected += 1
             await context.abort(_status(Code.UNIMPLEMENTED), unimplemented_text(self._routes, path.encode()))
 
-        return refuse
+        return reject
 
     def _unary(self, method: Method) -> Callable[[bytes, Any], Awaitable[bytes]]:
         handler = cast(UnaryHandler, method.handler)
@@ -298,7 +298,7 @@ class _GrpcioCall:
 
     def admitted(self) -> bool:
         """False if the client's certificate or the call's metadata is refused. The call is then failed."""
-        bad_certificate = self._server.refusal(self._auth_context)
+        bad_certificate = self._server.rejection(self._auth_context)
         if bad_certificate is not None:
             self.fail(Code.UNAUTHENTICATED, bad_certificate)
             return False

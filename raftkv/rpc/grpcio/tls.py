@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from raftkv.rpc.tls.checks import UNREADABLE, Names, refusal
+from raftkv.rpc.tls.checks import UNREADABLE, Names, rejection
 
 if TYPE_CHECKING:
     import grpc
@@ -29,7 +29,7 @@ class GrpcioTls:
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
         self._loaded = tls.loaded
-        self._refusals: dict[bytes, str | None] = {}
+        self._rejections: dict[bytes, str | None] = {}
 
     def credentials(self) -> grpc.ServerCredentials:
         import grpc
@@ -37,7 +37,7 @@ class GrpcioTls:
         first = self._configuration()
         return grpc.dynamic_ssl_server_credentials(first, self._on_handshake, self._tls.settings.wants_client_cert)
 
-    def refusal(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
+    def rejection(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
         """Why the client of a connection is refused, or None. `auth_context` is grpcio's description of the
         connection."""
         settings, loaded = self._tls.settings, self._tls.current()
@@ -45,11 +45,11 @@ class GrpcioTls:
             return None
         self._renew(loaded)
         pem = _pem(auth_context)
-        if pem not in self._refusals:
-            if len(self._refusals) >= REMEMBERED:
-                self._refusals.clear()
-            self._refusals[pem] = self._check(loaded, pem)
-        return self._refusals[pem]
+        if pem not in self._rejections:
+            if len(self._rejections) >= REMEMBERED:
+                self._rejections.clear()
+            self._rejections[pem] = self._check(loaded, pem)
+        return self._rejections[pem]
 
     def _check(self, loaded: Loaded, pem: bytes) -> str | None:
         if not pem:
@@ -59,14 +59,14 @@ class GrpcioTls:
             names = _names_in(certificate)
         except UNREADABLE as failure:
             return f"the certificate cannot be read: {failure}"
-        return refusal(self._tls.settings, loaded, names, [certificate.serial_number])
+        return rejection(self._tls.settings, loaded, names, [certificate.serial_number])
 
     def _renew(self, loaded: Loaded) -> bool:
         """Whether the files have changed. If so, forget the checks made with the old ones."""
         if loaded is self._loaded:
             return False
         self._loaded = loaded
-        self._refusals.clear()
+        self._rejections.clear()
         return True
 
     def _on_handshake(self) -> grpc.ServerCertificateConfiguration | None:

@@ -190,7 +190,7 @@ class Http1Connection:
                     return
                 self._dispatch(request)
         except RequestError as error:
-            self._refuse(error)
+            self._reject(error)
         finally:
             self._advancing = False
 
@@ -317,7 +317,7 @@ class Http1Connection:
     def _head(self, status: int, headers: Headers) -> bytes:
         return _encode_head(status, [*headers, _CLOSE] if self._is_last else headers)
 
-    def _refuse(self, error: RequestError) -> None:
+    def _reject(self, error: RequestError) -> None:
         """Answer a request that is invalid or too large, then close."""
         if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             self._stats.http_bodies_refused += 1

@@ -231,7 +231,7 @@ class Outbox:
         self._reports.setdefault(stream.id, deque()).append((release, size_bytes))
         self.counted_bytes += size_bytes
 
-    def promise_room(self, stream: OutboundStream) -> None:
+    def promise_space(self, stream: OutboundStream) -> None:
         """Tell a stream with an empty queue at the next `take` that it may send again."""
         self._writable.append(stream)
 
@@ -396,9 +396,9 @@ class Outbox:
             for stream in streams:
                 stream.on_writable()
 
-    def _send_queued(self, stream: OutboundStream, most_bytes: int) -> int:
+    def _send_queued(self, stream: OutboundStream, max_bytes: int) -> int:
         """At most so many bytes as DATA frames, if the windows allow it, and the stream's end behind its last byte."""
-        sent = min(most_bytes, self.window, stream.send_window, stream.queued_bytes)
+        sent = min(max_bytes, self.window, stream.send_window, stream.queued_bytes)
         if sent > 0:
             self.window -= sent
             self._moved_bytes += sent

@@ -18,7 +18,7 @@ from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, names_of, usual_form
 from raftkv.rpc.tls.names import common_name_in
 
-Refusal = str | None | Awaitable[str | None]
+Rejection = str | None | Awaitable[str | None]
 """Why the connection is refused, or None if it is accepted. An Awaitable of it if DNS must be asked."""
 
 UNREADABLE: Final = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
@@ -54,7 +54,7 @@ def names_in(certificate: dict[str, Any]) -> Names:
     )
 
 
-def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, remote: str) -> Refusal:
+def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, remote: str) -> Rejection:
     """`remote`: the client's address. Empty if the peer is a server, or on a Unix socket."""
     try:
         certificate = session.getpeercert()
@@ -67,13 +67,13 @@ def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, re
         serials = _serials(session) if loaded.revoked else ()
     except UNREADABLE as failure:
         return f"the certificate cannot be read: {failure}"
-    why = refusal(settings, loaded, names, serials)
+    why = rejection(settings, loaded, names, serials)
     if why is None and settings.checks_address and remote:
         return _check_address(names, remote)
     return why
 
 
-def refusal(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iterable[int]) -> str | None:
+def rejection(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iterable[int]) -> str | None:
     """The checks that need no DNS. `serials`: serial numbers of the certificate and of the CAs that issued it."""
     revoked = loaded.revoked.intersection(serials)
     if revoked:
@@ -85,7 +85,7 @@ def refusal(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iterab
     return None
 
 
-def _check_address(names: Names, remote: str) -> Refusal:
+def _check_address(names: Names, remote: str) -> Rejection:
     """Whether the client connects from an address that its certificate is valid for. As in etcd, a certificate without
     host names and addresses passes."""
     if not names.dns and not names.addresses:

@@ -21,7 +21,7 @@ from raftkv.rpc.tls.layer import TlsLayer
 
 _log = logging.getLogger(__name__)
 
-SLICE_S: Final = 0.005
+STEP_S: Final = 0.005
 """Time for handshakes in one turn of the event loop. The last handshake may exceed it."""
 REPORT_EVERY_S: Final = 1.0
 """Failed handshakes are logged at most this often, because any client can cause them."""
@@ -45,7 +45,7 @@ class Handshakes:
         self._make_protocol = make_protocol
         self._has_room = has_room
         self._tls: list[Tls] = []
-        self._under_way: dict[TlsLayer, None] = {}
+        self._in_flight: dict[TlsLayer, None] = {}
         """Bounded by Limits.max_connections, each by Limits.handshake_timeout_s."""
         self._due: deque[TlsLayer] = deque()
         self._half_done: deque[TlsLayer] = deque()
@@ -55,7 +55,7 @@ class Handshakes:
         self._unreported = 0
 
     def __len__(self) -> int:
-        return len(self._under_way)
+        return len(self._in_flight)
 
     def factory(self, tls: Tls, takes_plain: bool) -> Callable[[], TlsLayer]:
         """The protocol factory for a socket: makes a TLS layer for each connection."""
@@ -64,22 +64,22 @@ class Handshakes:
         return lambda: TlsLayer(self._loop, self, self._make_protocol(), tls, takes_plain=takes_plain)
 
     def on_tick(self, now: float) -> None:
-        for layer in [each for each in self._under_way if now - each.began_at > self._limits.handshake_timeout_s]:
+        for layer in [each for each in self._in_flight if now - each.began_at > self._limits.handshake_timeout_s]:
             self._stats.handshake_timeouts += 1
-            layer.refuse(TEXT_TOO_SLOW)
+            layer.reject(TEXT_TOO_SLOW)
         for tls in self._tls:
             tls.current()  # so that changed files with an error are logged before the next client connects
 
     def end(self, why: str) -> None:
-        for layer in list(self._under_way):
-            layer.refuse(why)
+        for layer in list(self._in_flight):
+            layer.reject(why)
 
     # --- as the layers' owner
 
     def on_layer(self, layer: TlsLayer) -> bool:
         if not self._has_room():
             return False
-        self._under_way[layer] = None
+        self._in_flight[layer] = None
         return True
 
     def on_handshake_due(self, layer: TlsLayer) -> None:
@@ -89,14 +89,14 @@ class Handshakes:
             self._loop.call_soon(self._run)
 
     def on_secured(self, layer: TlsLayer) -> None:
-        del self._under_way[layer]
+        del self._in_flight[layer]
         self._stats.tls_handshakes += 1
 
     def on_plain(self, layer: TlsLayer) -> None:
-        del self._under_way[layer]
+        del self._in_flight[layer]
 
     def on_unsecured(self, layer: TlsLayer, why: str) -> None:
-        del self._under_way[layer]
+        del self._in_flight[layer]
         if not layer.is_silent:
             self._stats.tls_handshakes_failed += 1
             self._report(layer, why)
@@ -104,7 +104,7 @@ class Handshakes:
     # --- internal
 
     def _run(self) -> None:
-        until_s = perf_counter() + SLICE_S
+        until_s = perf_counter() + STEP_S
         half_done, due = self._half_done, self._due
         try:
             while (half_done or due) and perf_counter() < until_s:

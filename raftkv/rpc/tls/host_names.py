@@ -71,10 +71,10 @@ def _pointers(address: str) -> Iterator[str]:
     from dns.resolver import resolve_address
 
     try:
-        answer = resolve_address(address)
+        response = resolve_address(address)
     except (DNSException, OSError):
         return
-    for each in answer:
+    for each in response:
         yield _plain(each.target.to_text())
 
 

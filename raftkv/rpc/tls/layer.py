@@ -235,7 +235,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._state = _State.CHECKING
             self._check_certificate()
 
-    def refuse(self, why: str) -> None:
+    def reject(self, why: str) -> None:
         """Close a connection that has not been accepted yet."""
         if self._state not in (_State.OPEN, _State.CLOSED):
             self._fail(why)
@@ -272,12 +272,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._inner.data_received(data)
 
     def _check_certificate(self) -> None:
-        refusal = check_peer(self._tls.settings, self._loaded, self._session, self._remote())
-        if isinstance(refusal, Awaitable):
-            self._check = asyncio.ensure_future(refusal, loop=self._loop)
+        rejection = check_peer(self._tls.settings, self._loaded, self._session, self._remote())
+        if isinstance(rejection, Awaitable):
+            self._check = asyncio.ensure_future(rejection, loop=self._loop)
             self._check.add_done_callback(self._on_checked)
         else:
-            self._conclude(refusal)
+            self._conclude(rejection)
 
     def _remote(self) -> str:
         return host_of(self._transport.get_extra_info("peername")) if self._server_hostname is None else ""
@@ -287,9 +287,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             failure = check.exception()
             self._conclude(check.result() if failure is None else str(failure))
 
-    def _conclude(self, refusal: str | None) -> None:
-        if refusal is not None:
-            self._fail(refusal)
+    def _conclude(self, rejection: str | None) -> None:
+        if rejection is not None:
+            self._fail(rejection)
             return
         self._state = _State.OPEN
         self._owner.on_secured(self)

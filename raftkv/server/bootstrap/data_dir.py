@@ -23,7 +23,7 @@ from raftkv.errors import StartError
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import ConfState, HardState, Snapshot
 from raftkv.raft.codec import encode_conf_state
-from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
+from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, is_due, remember_use
 from raftkv.server.bootstrap.initial_cluster import Founding, found_cluster
 from raftkv.server.consensus.replica_log import ReplicaLog
@@ -32,7 +32,15 @@ from raftkv.state.auth import AuthStore
 from raftkv.state.lease import Lessor
 from raftkv.state.membership import Members
 from raftkv.state.mvcc import Store
-from raftkv.storage.backend import Backend, BackendError, DamagedError, LimitError, Meta, last_applied, settle_received
+from raftkv.storage.backend import (
+    Backend,
+    BackendError,
+    CorruptionError,
+    LimitError,
+    Meta,
+    last_applied,
+    settle_received,
+)
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
 from raftkv.storage.wal import (
@@ -152,7 +160,7 @@ def boot(config: Config, founding: Founding | None = None) -> Booted:
 
     `founding`: what new data begins with; by default it follows from the settings alone.
     """
-    refuse_etcd_data(config.data_dir, config.wal_dir)
+    reject_etcd_data(config.data_dir, config.wal_dir)
     member_dir = config.data_dir / "member"
     try:
         make_directory(member_dir)
@@ -191,7 +199,7 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     except WalMissingError:
         config.has_data()  # raises if the directory cannot be read: the log may exist then
-        _refuse_lost_log(config, store_dir)
+        _reject_lost_log(config, store_dir)
         _make(config, store_dir, founding or found_cluster(config))
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     _report_log(contents)
@@ -202,7 +210,7 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     settle_received(store_dir, (contents.base.index, contents.base.term))
     if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the log after a crash
         # Checked before the store is reset to its last checkpoint, which does not show this any more.
-        _refuse_short_log(contents, last_applied(store_dir), config)
+        _reject_short_log(contents, last_applied(store_dir), config)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
     _defragment_if_due(config, backend)
@@ -214,8 +222,8 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     auth = AuthStore(tables, partial(reserve_record, backend))
     applier = Applier(backend, store, lessor, members, alarms, auth)
     applier.load()
-    _refuse_other_owner(config, store_dir, backend, ids)
-    _refuse_mismatch(contents, applier, config)
+    _reject_other_owner(config, store_dir, backend, ids)
+    _reject_mismatch(contents, applier, config)
     if backend.read().get(Meta.LOG_CREATED, db=tables.meta) is None:
         backend.reserve_batch(0, 1)
         backend.begin_write().put(Meta.LOG_CREATED, b"\x01", db=tables.meta)
@@ -248,7 +256,7 @@ def _defragment_if_due(config: Config, backend: Backend) -> None:
     job = backend.begin_defragment()
     try:
         job.run()
-    except DamagedError:
+    except CorruptionError:
         raise
     except (BackendError, OSError) as failure:
         backend.abandon_defragment(job)
@@ -257,7 +265,7 @@ def _defragment_if_due(config: Config, backend: Backend) -> None:
         backend.finish_defragment(job)
 
 
-def _refuse_other_owner(config: Config, store_dir: Path, backend: Backend, ids: Ids) -> None:
+def _reject_other_owner(config: Config, store_dir: Path, backend: Backend, ids: Ids) -> None:
     meta = backend.tables.meta
     owner = [unpack_u64(backend.read().get(key, bytes(8), meta)) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID)]
     if owner != [ids.member_id, ids.cluster_id]:
@@ -267,7 +275,7 @@ def _refuse_other_owner(config: Config, store_dir: Path, backend: Backend, ids: 
         )
 
 
-def _refuse_lost_log(config: Config, store_dir: Path) -> None:
+def _reject_lost_log(config: Config, store_dir: Path) -> None:
     """Raise StartError if this store had a log: with a new one, entries would get indexes that were used before.
 
     Only the mark tells. The applied index does not, because the first writes may have been in the log only. A store
@@ -343,7 +351,7 @@ def _report_log(contents: WalContents) -> None:
         )
 
 
-def _refuse_mismatch(contents: WalContents, applier: Applier, config: Config) -> None:
+def _reject_mismatch(contents: WalContents, applier: Applier, config: Config) -> None:
     """Raise StartError unless the applied index of the store lies within the log."""
     if applier.index < contents.base.index:
         raise StartError(
@@ -351,10 +359,10 @@ def _refuse_mismatch(contents: WalContents, applier: Applier, config: Config) ->
             f"{contents.base.index}",
             f"The two do not belong together. Delete nothing, but {_REPLACE}",
         )
-    _refuse_short_log(contents, applier.index, config)
+    _reject_short_log(contents, applier.index, config)
 
 
-def _refuse_short_log(contents: WalContents, applied: int, config: Config) -> None:
+def _reject_short_log(contents: WalContents, applied: int, config: Config) -> None:
     """Raise StartError if the store is ahead of the log. Only durable entries are applied, so entries must have been
     lost, and new entries at those indexes would never be applied."""
     if applied > contents.last.index:

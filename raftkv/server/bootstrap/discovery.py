@@ -38,7 +38,7 @@ LOOK_S: Final = 1.0
 """How often the registrations are read while waiting for more."""
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 10.0
-MOST_MEMBERS: Final = 1000
+MAX_MEMBERS: Final = 1000
 """The most registrations that are read. The cluster is full long before."""
 
 _RANGE: Final = b"/etcdserverpb.KV/Range"
@@ -173,12 +173,12 @@ class _Registry:
 
     async def _size(self) -> int:
         key = f"{REGISTRY}/{self._token}/_config/size"
-        answer = await self._client.call(_RANGE, rpc_pb2.RangeRequest(key=key.encode()), rpc_pb2.RangeResponse)
+        response = await self._client.call(_RANGE, rpc_pb2.RangeRequest(key=key.encode()), rpc_pb2.RangeResponse)
         how = f"Write the number of members into the discovery service: etcdctl put {key} 3"
-        if not answer.kvs:
+        if not response.kvs:
             raise StartError(f"discovery: size key not found: there is no {key}", how)
-        text = answer.kvs[0].value.decode("ascii", "replace")
-        if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= MOST_MEMBERS):
+        text = response.kvs[0].value.decode("ascii", "replace")
+        if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= MAX_MEMBERS):
             raise StartError(f"discovery: size key is bad: {key} is {text[:40]!r}", how)
         return int(text)
 
@@ -188,12 +188,12 @@ class _Registry:
         request = rpc_pb2.RangeRequest(
             key=prefix,
             range_end=prefix[:-1] + b"0",
-            limit=MOST_MEMBERS,
+            limit=MAX_MEMBERS,
             sort_order=rpc_pb2.RangeRequest.ASCEND,
             sort_target=rpc_pb2.RangeRequest.CREATE,
         )
-        answer = await self._client.call(_RANGE, request, rpc_pb2.RangeResponse)
-        return {_text(kv.key[len(prefix) :]): _text(kv.value) for kv in answer.kvs}
+        response = await self._client.call(_RANGE, request, rpc_pb2.RangeResponse)
+        return {_text(kv.key[len(prefix) :]): _text(kv.value) for kv in response.kvs}
 
 
 def _text(raw: bytes) -> str:

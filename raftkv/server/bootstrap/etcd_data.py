@@ -22,7 +22,7 @@ def is_conversion_committed(data_dir: Path) -> bool:
     return is_converted(data_dir) and exists((data_dir / DATABASE).with_name(STAGING))
 
 
-def refuse_etcd_data(data_dir: Path, wal_dir: Path | None = None) -> None:
+def reject_etcd_data(data_dir: Path, wal_dir: Path | None = None) -> None:
     """Raises StartError if an etcd has written this directory, or the log in `wal_dir`."""
     if is_conversion_committed(data_dir):
         raise StartError(

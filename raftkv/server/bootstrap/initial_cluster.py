@@ -58,10 +58,10 @@ async def find_founding(config: Config, tls: Tls | None = None) -> Founding:
     founding = found_cluster(config)
     if len(founding.members) > 1:
         others = [each for each in founding.members if each.id != founding.member_id]
-        answers = await asyncio.gather(*(_ask(each.peer_urls, tls, []) for each in others))
-        for other, answer in zip(others, answers, strict=True):
-            if answer is not None:
-                _refuse_known(config, founding, other, answer)
+        responses = await asyncio.gather(*(_ask(each.peer_urls, tls, []) for each in others))
+        for other, response in zip(others, responses, strict=True):
+            if response is not None:
+                _reject_known(config, founding, other, response)
     return founding
 
 
@@ -79,24 +79,24 @@ def _url_texts(config: Config) -> dict[str, list[str]]:
     return {name: [str(url) for url in urls] for name, urls in config.initial_cluster.items()}
 
 
-def _refuse_known(config: Config, founding: Founding, other: Member, answer: peer_pb2.MembersResponse) -> None:
+def _reject_known(config: Config, founding: Founding, other: Member, response: peer_pb2.MembersResponse) -> None:
     """Raise StartError if a running member belongs to another cluster, or knows that this member had data before."""
-    if answer.cluster_id != founding.cluster_id:
+    if response.cluster_id != founding.cluster_id:
         raise StartError(
-            f"the member at {', '.join(other.peer_urls)} belongs to cluster {answer.cluster_id:x}, but these settings "
-            f"make cluster {founding.cluster_id:x}",
+            f"the member at {', '.join(other.peer_urls)} belongs to cluster {response.cluster_id:x}, but these "
+            f"settings make cluster {founding.cluster_id:x}",
             "Give all members the same --initial-cluster and --initial-cluster-token, or remove the data of those that "
             "were started with others",
         )
-    if founding.member_id in answer.removed:
+    if founding.member_id in response.removed:
         own_urls = {str(url) for url in config.initial_advertise_peer_urls}
-        is_added = any(own_urls == set(each.peerURLs) for each in answer.members)
+        is_added = any(own_urls == set(each.peerURLs) for each in response.members)
         first = "A new member was added in its place" if is_added else "Add it again: etcdctl member add"
         raise StartError(
             f"member {founding.member_id:x} has been permanently removed from the cluster",
             f"{first}. Start it with --initial-cluster-state=existing, and with the --initial-cluster that was printed",
         )
-    known = {each.ID: each for each in answer.members}.get(founding.member_id)
+    known = {each.ID: each for each in response.members}.get(founding.member_id)
     if known is not None and known.name:
         raise StartError(
             f"member {founding.member_id:x} has already been bootstrapped, but {config.data_dir} has no data of it",
@@ -127,16 +127,16 @@ async def _join(config: Config, tls: Tls | None) -> Founding:
     why: list[str] = []
     for number in range(TRIES):
         why.clear()
-        answers = await asyncio.gather(*(_ask(urls, tls, why) for urls in others.values()))
-        best = max(filter(None, answers), key=lambda each: each.committed, default=None)
+        responses = await asyncio.gather(*(_ask(urls, tls, why) for urls in others.values()))
+        best = max(filter(None, responses), key=lambda each: each.committed, default=None)
         if best is not None:
             try:
                 return await asyncio.get_running_loop().run_in_executor(None, _match, config, best)
-            except StartError as refusal:
+            except StartError as rejection:
                 # Without a leader, or cut off from the others, a member may not know yet that this one was added.
                 if number + 1 == TRIES or (best.leader and not why):
                     raise
-                why.append(str(refusal))
+                why.append(str(rejection))
         if number + 1 < TRIES:
             fields = {"members": sorted(others), "reasons": sorted(why)}
             _log.warning("the cluster cannot be joined yet; trying again", extra={"kv": fields})
@@ -148,15 +148,15 @@ async def _join(config: Config, tls: Tls | None) -> Founding:
     )
 
 
-def _match(config: Config, answer: peer_pb2.MembersResponse) -> Founding:
+def _match(config: Config, response: peer_pb2.MembersResponse) -> Founding:
     """The settings must name the same members as the cluster. The ids are those of the cluster. Resolves host names."""
-    found = {name: _member_at(urls, answer.members) for name, urls in config.initial_cluster.items()}
+    found = {name: _member_at(urls, response.members) for name, urls in config.initial_cluster.items()}
     own = found[config.name]
     ids = sorted(0 if each is None else each.ID for each in found.values())
-    if own is None or ids != sorted(each.ID for each in answer.members):
-        theirs = "; ".join(f"{each.name or '(not started)'}={','.join(each.peerURLs)}" for each in answer.members)
+    if own is None or ids != sorted(each.ID for each in response.members):
+        theirs = "; ".join(f"{each.name or '(not started)'}={','.join(each.peerURLs)}" for each in response.members)
         raise StartError(
-            f"--initial-cluster names {len(found)} members, and the cluster has {len(answer.members)}: {theirs}. "
+            f"--initial-cluster names {len(found)} members, and the cluster has {len(response.members)}: {theirs}. "
             "They are not the same",
             "Add this member first (etcdctl member add), then use the --initial-cluster that the command printed",
         )
@@ -165,8 +165,10 @@ def _match(config: Config, answer: peer_pb2.MembersResponse) -> Founding:
             f"member {own.ID:x} has joined before, with another data directory",
             _how_to_come_back(config, own.ID),
         )
-    members = sorted((Member.from_bytes(each.SerializeToString()) for each in answer.members), key=lambda each: each.id)
-    return Founding(own.ID, answer.cluster_id, tuple(members), tuple(sorted(answer.removed)), joins=True)
+    members = sorted(
+        (Member.from_bytes(each.SerializeToString()) for each in response.members), key=lambda each: each.id
+    )
+    return Founding(own.ID, response.cluster_id, tuple(members), tuple(sorted(response.removed)), joins=True)
 
 
 def _member_at(urls: Collection[Url], members: Collection[peer_pb2.MemberRecord]) -> peer_pb2.MemberRecord | None:
@@ -205,10 +207,10 @@ async def ask_members(
         raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
     request = peer_pb2.MembersRequest().SerializeToString()
     try:
-        answer = await channel.unary_future(MEMBERS, request, timeout_s)
+        response = await channel.unary_future(MEMBERS, request, timeout_s)
     finally:
         channel.close()
     try:
-        return peer_pb2.MembersResponse.FromString(answer)
+        return peer_pb2.MembersResponse.FromString(response)
     except DecodeError:
         raise RpcError(Code.INTERNAL, "the server there is no member of a raftkv cluster") from None

@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.state.membership import Member
 
-_REFUSALS: Final = ("certificate", "unknown ca")
+_REJECTIONS: Final = ("certificate", "unknown ca")
 """Parts of the texts of errors. A member whose certificate is refused, or that refuses this one's, is not lost. The
 certificates may have expired on all members at once, or this machine has a wrong clock since a power cut."""
 
 
-async def refuse_unless_alone(config: Config, tls: Tls | None) -> None:
+async def reject_unless_alone(config: Config, tls: Tls | None) -> None:
     """Raises StartError if another member runs, or if there is no data to go on with."""
     if not config.has_data():
         if len(config.initial_cluster) != 1:  # none: discovery would find the members
@@ -65,11 +65,11 @@ async def _url_in_use(member: Member, cluster_id: int, tls: Tls | None) -> str:
     """Where that member runs; empty if it does not."""
     for url in member.peer_urls:
         try:
-            answer = await ask_members(url, tls=tls)
+            response = await ask_members(url, tls=tls)
         except RpcError as failure:
-            if any(each in failure.text for each in _REFUSALS):
+            if any(each in failure.text for each in _REJECTIONS):
                 return f"{url} ({failure.text})"
         else:
-            if answer.cluster_id == cluster_id:
+            if response.cluster_id == cluster_id:
                 return url
     return ""

@@ -44,11 +44,11 @@ def look_up(name: str) -> list[Record]:
     from dns.resolver import resolve as ask
 
     try:
-        answer = ask(name, "SRV")
+        response = ask(name, "SRV")
     except DNSException as failure:
         raise NoRecordsError(str(failure)) from None
     # The root as target means that there is no such service (RFC 2782).
-    there = (each for each in answer if each.target != root)
+    there = (each for each in response if each.target != root)
     return [Record(each.priority, each.target.to_text(omit_final_dot=True).lower(), each.port) for each in there]
 
 

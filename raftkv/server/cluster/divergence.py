@@ -132,16 +132,18 @@ class Divergence:
 
     async def _ask_all(self, first: int, last: int) -> dict[int, list[int]]:
         links = list(self._links)
-        answers = await asyncio.gather(*(self._ask(link, first, last) for link in links))
-        return {link.peer_id: answer[1] for link, answer in zip(links, answers, strict=True) if answer is not None}
+        responses = await asyncio.gather(*(self._ask(link, first, last) for link in links))
+        return {
+            link.peer_id: response[1] for link, response in zip(links, responses, strict=True) if response is not None
+        }
 
     async def _ask(self, link: Link, first: int, last: int) -> tuple[int, list[int]] | None:
         request = peer_pb2.StateHashesRequest(first=first, last=last).SerializeToString()
         try:
-            answer = peer_pb2.StateHashesResponse.FromString(await link.ask(STATE_HASHES, request, ASK_TIMEOUT_S))
+            response = peer_pb2.StateHashesResponse.FromString(await link.ask(STATE_HASHES, request, ASK_TIMEOUT_S))
         except PeerCallError:
             return None
-        return answer.first, list(answer.hashes)
+        return response.first, list(response.hashes)
 
     async def _tell(self, member_id: int, index: int) -> None:
         """Tell all members that the state of `member_id` differs. See `on_report`."""

@@ -20,7 +20,7 @@ MAX_BYTES: Final = 16 << 20
 """Of entries. Further proposals are lost."""
 
 
-class KeptProposals:
+class HeldProposals:
     def __init__(self, loop: asyncio.AbstractEventLoop, is_proposed: Callable[[Message], bool], keep_s: float) -> None:
         """`is_proposed(message)` gives it to the core. False: the core refuses it for now. `keep_s`: for how long it is
         tried again."""

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, BadMessage, Message, MessageType
-from raftkv.server.cluster.held_proposals import KeptProposals
+from raftkv.server.cluster.held_proposals import HeldProposals
 from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.divergence import Divergence
     from raftkv.server.cluster.leader_calls import LeaderCalls
-    from raftkv.server.cluster.peer_manager import Peering
+    from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.cluster.reconfiguration import Reconfiguration
     from raftkv.server.cluster.snapshot_installer import Installer
     from raftkv.server.consensus.log_writer import LogWriter
@@ -41,7 +41,7 @@ class ForwardedProposals:
         self._log = log
         self._reconfiguration = reconfiguration
         self._time_marks = time_marks
-        self._kept = KeptProposals(raft.loop, self._is_proposed, KEEP_TIMEOUTS * election_timeout_s)
+        self._kept = HeldProposals(raft.loop, self._is_proposed, KEEP_TIMEOUTS * election_timeout_s)
 
     def add(self, message: Message) -> None:
         """Raises BadMessage."""
@@ -67,7 +67,7 @@ class Inbox:
         self,
         raft: RaftNode,
         log: LogWriter,
-        peering: Peering,
+        peer_manager: PeerManager,
         proposals: ForwardedProposals,
         installer: Installer,
         divergence: Divergence,
@@ -75,7 +75,7 @@ class Inbox:
     ) -> None:
         self._raft = raft
         self._log = log
-        self._peering = peering
+        self._peer_manager = peer_manager
         self._proposals = proposals
         self._installer = installer
         self._divergence = divergence
@@ -103,7 +103,7 @@ class Inbox:
         if snapshot.index <= raft.core.committed:
             raft.step(message)  # the core responds that it is not needed
             return
-        link = self._peering.links.get(message.sender)
+        link = self._peer_manager.links.get(message.sender)
         if link is None:
             raise BadMessage(f"a snapshot is offered by {message.sender:x}, which is not a known member")
         self._installer.on_offer(message, link.url)

@@ -297,7 +297,7 @@ class LeaderCalls:
     ) -> Steps[None]:
         keys: list[bytes] = []
         try:
-            for some in self._lessor.keys_in_slices(pin.txn, response.ID):
+            for some in self._lessor.keys_in_steps(pin.txn, response.ID):
                 keys += some
                 yield
         except GeneratorExit:

@@ -61,7 +61,7 @@ class OwnRemoval:
         """(callback, its context, result) for clients that wait until the others are informed."""
 
     @property
-    def under_way(self) -> bool:
+    def in_flight(self) -> bool:
         return self._began_s is not None
 
     def begin(self, now: float) -> None:
@@ -78,11 +78,11 @@ class OwnRemoval:
 
     def answer_all(self, error: Exception | None = None) -> None:
         """With the result that each client waits for, or with this error."""
-        answers, self._answers = self._answers, []
-        for finish, context, result in answers:
+        responses, self._answers = self._answers, []
+        for finish, context, result in responses:
             finish(context, error or result)
 
-    def on_refused(self, member_id: int) -> None:
+    def on_rejected(self, member_id: int) -> None:
         """That member refuses this one as removed, so it has applied the removal."""
         self._informed.add(member_id)
         self._look()
@@ -127,9 +127,9 @@ class OwnRemoval:
         if link is not None and member_id not in self._asked and member_id not in self._informed:
             self._asked.add(member_id)
             request = peer_pb2.MembersRequest().SerializeToString()
-            link.call(MEMBERS, request, self._on_answer, member_id, ASK_TIMEOUT_S)
+            link.call(MEMBERS, request, self._on_response, member_id, ASK_TIMEOUT_S)
 
-    def _on_answer(self, member_id: int, code: Code, _text: str, response: bytes) -> None:
+    def _on_response(self, member_id: int, code: Code, _text: str, response: bytes) -> None:
         self._asked.discard(member_id)
         if code is not Code.OK:
             return

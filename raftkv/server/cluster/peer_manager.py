@@ -17,14 +17,14 @@ from raftkv.server.errors import DataForgotten, Removed
 from raftkv.server.hooks import Hook
 from raftkv.server.maintenance.log_readers import LogReaders
 from raftkv.server.transport import (
-    Copies,
     Identity,
     KnownDirectories,
     Links,
     Refused,
-    RefusedAsRemoved,
-    RefusedByCluster,
-    RefusedWithOtherData,
+    RejectedAsRemoved,
+    RejectedByCluster,
+    RejectedWithOtherData,
+    SnapshotServer,
 )
 from raftkv.server.transport.protocol import TEXT_REMOVED
 
@@ -42,10 +42,10 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-REPORT_REFUSAL_EVERY_S: Final = 30.0
+REPORT_REJECTION_EVERY_S: Final = 30.0
 
 
-class Peering:
+class PeerManager:
     def __init__(
         self, raft: RaftNode, config: Config, booted: Booted, sent_snapshots: Histogram, tls: Tls | None
     ) -> None:
@@ -62,7 +62,9 @@ class Peering:
         self.members = booted.members
         self.directories = KnownDirectories(config.data_dir / "member", booted.members)
         self.links = Links(loop, self.identity, self._own_urls, self, tls)
-        self.copies = Copies(loop, booted.backend, self._encoded_conf_state, self._on_copy_ended, sent_snapshots)
+        self.copies = SnapshotServer(
+            loop, booted.backend, self._encoded_conf_state, self._on_copy_ended, sent_snapshots
+        )
         self.log_readers = LogReaders()
         self.first_election = FirstElection(
             raft.core,
@@ -142,7 +144,7 @@ class Peering:
         """False for a member that lost its data directory. The others would count on votes and log entries that it no
         longer has, and acknowledged writes could be lost."""
         recognised = self.directories.recognises(peer_id, data_id)
-        if not recognised and self._may_log_refusal(peer_id):
+        if not recognised and self._may_log_rejection(peer_id):
             _log.error(
                 "ignoring a member whose data directory was replaced: remove it from the cluster and add it again",
                 extra={"kv": {"peer": f"{peer_id:x}"}},
@@ -157,23 +159,23 @@ class Peering:
         self.copies.on_member_lost(peer_id)
         self._raft.wake()
 
-    def on_refused(self, peer_id: int, refusal: Refused) -> None:
-        if isinstance(refusal, RefusedAsRemoved) and self.own_removal.under_way:
-            self.own_removal.on_refused(peer_id)
-        elif isinstance(refusal, RefusedAsRemoved):
+    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
+        if isinstance(rejection, RejectedAsRemoved) and self.own_removal.in_flight:
+            self.own_removal.on_rejected(peer_id)
+        elif isinstance(rejection, RejectedAsRemoved):
             self._life.end(removed(self.identity.member_id))
-        elif isinstance(refusal, RefusedWithOtherData):
+        elif isinstance(rejection, RejectedWithOtherData):
             self._life.end(forgotten(self.identity.member_id))
-        elif self._may_log_refusal(peer_id):
+        elif self._may_log_rejection(peer_id):
             hint = ""
-            if isinstance(refusal, RefusedByCluster):
+            if isinstance(rejection, RejectedByCluster):
                 hint = "its peer URL leads to a member of another cluster: check --initial-cluster and the token"
-            fields = {"peer": f"{peer_id:x}", "reason": str(refusal), "hint": hint}
+            fields = {"peer": f"{peer_id:x}", "reason": str(rejection), "hint": hint}
             _log.error("another member refuses to talk to this one", extra={"kv": fields})
 
-    def _may_log_refusal(self, peer_id: int) -> bool:
+    def _may_log_rejection(self, peer_id: int) -> bool:
         now = self._loop.time()
-        if now - self._reported_s.get(peer_id, float("-inf")) < REPORT_REFUSAL_EVERY_S:
+        if now - self._reported_s.get(peer_id, float("-inf")) < REPORT_REJECTION_EVERY_S:
             return False
         self._reported_s[peer_id] = now
         return True

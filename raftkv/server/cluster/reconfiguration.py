@@ -84,7 +84,7 @@ class Reconfiguration:
         self._forwarded: deque[Callable[[], None]] = deque()
         """Each retries a follower's proposal with a change. While another change is in flight, the core would replace
         it by an empty entry."""
-        self._under_way = 0
+        self._in_flight = 0
         """Batch number of this member's change that is in the log; 0 for none."""
 
     # --- requests of clients ------------------------------------------------------------------------------------------
@@ -98,16 +98,16 @@ class Reconfiguration:
         operation = MemberChange.ADD_LEARNER if is_learner else MemberChange.ADD
         try:
             checks.check_add(self._members, member, self._reach(), strict=self._strict, max_learners=self._max_learners)
-        except MembershipError as refusal:
-            finish(context, refusal)
+        except MembershipError as rejection:
+            finish(context, rejection)
             return
         self._enqueue(operation, member.id, member.peer_urls, finish, context)
 
     def remove(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         try:
             checks.check_remove(self._members, member_id, self._reach(), strict=self._strict)
-        except MembershipError as refusal:
-            finish(context, refusal)
+        except MembershipError as rejection:
+            finish(context, rejection)
             return
         if member_id == self._own_id:
             finish = partial(self._own_removal.answer, finish)
@@ -124,8 +124,8 @@ class Reconfiguration:
         matches = {each: progress.match for each, progress in status.progress.items()}
         try:
             checks.check_promote(self._members, member_id, matches, self._own_id, strict=self._strict)
-        except MembershipError as refusal:
-            finish(context, refusal)
+        except MembershipError as rejection:
+            finish(context, rejection)
             return
         self._enqueue(MemberChange.PROMOTE, member_id, (), finish, context)
 
@@ -159,11 +159,11 @@ class Reconfiguration:
         while self._queue and now - self._queue[0].arrived_s >= self._timeout_s:
             late = self._queue.popleft()
             late.finish(late.context, self._timeout_errors.proposal_error(late.arrived_s, proposed=False))
-        if self._under_way and not self._proposals.is_waiting(self._under_way):
-            self._under_way = 0  # applied, or timed out
+        if self._in_flight and not self._proposals.is_waiting(self._in_flight):
+            self._in_flight = 0  # applied, or timed out
         while self._forwarded and self._may_change:
             self._forwarded.popleft()()
-        if self._queue and not self._under_way and self._reaches_leader and self._may_change:
+        if self._queue and not self._in_flight and self._reaches_leader and self._may_change:
             change = self._queue[0]
             if change.operation != MemberChange.REMOVE or not self._hands_over_before_removing(change.member_id):
                 self._propose(self._queue.popleft())
@@ -190,14 +190,14 @@ class Reconfiguration:
         return rawnode.status().lead_transferee != NOBODY
 
     def _propose(self, change: _Change) -> None:
-        number = self._under_way = self._proposals.register(change.finish, change.context)
+        number = self._in_flight = self._proposals.register(change.finish, change.context)
         encoded = encode_member_change(
             self._own_id, number, change.operation, change.member_id, change.peer_urls, self._max_learners
         )
         try:
             self._rawnode.propose_conf_change(encoded)
         except ProposalDropped:
-            self._under_way = 0
+            self._in_flight = 0
             self._proposals.fail_batch(number, ProposalLost())
         self._raft.wake()
 
@@ -211,7 +211,7 @@ class Reconfiguration:
             return False
         if self._may_change:
             for each in changes:
-                self._hands_over_before_removing(_removed_by(each))  # the core then refuses it: see `KeptProposals`
+                self._hands_over_before_removing(_removed_by(each))  # the core then refuses it: see `HeldProposals`
             return False
         if len(self._forwarded) < MAX_WAITING:
             self._forwarded.append(partial(retry, message))

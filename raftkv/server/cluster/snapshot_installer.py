@@ -38,7 +38,7 @@ PATIENT_S: Final = 1.0
 RETRY_S: Final = 0.01
 PROGRESS_S: Final = 5.0
 """How often the progress of a transfer is logged."""
-NO_ROOM_S: Final = 5.0
+NO_SPACE_S: Final = 5.0
 """How long to wait between attempts on a full disk: each costs the leader work."""
 OPEN_S: Final = 30.0
 """A leader offers its store again after this long if no copy was opened. Until then it is asked again."""
@@ -168,7 +168,7 @@ class Installer:
         given_up = threading.Event()
         began_s = told_s = loop.time()
         transfers = self.transfers.of(message.sender)
-        transfers.under_way += 1
+        transfers.in_flight += 1
 
         def begin(facts: CopyFacts) -> ReceivedStore:
             fields = {"from": f"{message.sender:x}", "index": facts.applied, "size_bytes": facts.size_bytes}
@@ -211,7 +211,7 @@ class Installer:
             _log.warning("could not fetch the store; the leader will offer it again", extra={"kv": fields})
             if isinstance(failure, NoSpaceError):
                 self._full_at = self._receiver.last_index
-                await asyncio.sleep(NO_ROOM_S)
+                await asyncio.sleep(NO_SPACE_S)
         except asyncio.CancelledError:
             given_up.set()
             transfers.failed += 1
@@ -224,7 +224,7 @@ class Installer:
             self.saves.observe(loop.time() - began_s)
             self._offer_to_core(message, receiving[0], facts)
         finally:
-            transfers.under_way -= 1
+            transfers.in_flight -= 1
 
     def _finish(self, received: ReceivedStore, facts: CopyFacts) -> None:
         """In a thread: check the copy, write this member's identity into it, and sync it."""
@@ -273,7 +273,7 @@ class Installer:
             self._on_failed(failure)
             return
         finally:
-            self._backend.refuse_pins = False
+            self._backend.reject_pins = False
         self._received = None
         self.installed += 1
         _log.info("the store was replaced by a copy", extra={"kv": {"index": snapshot.index, "term": snapshot.term}})
@@ -287,7 +287,7 @@ class Installer:
         loop = asyncio.get_running_loop()
         patient_until_s = loop.time() + PATIENT_S
         while self._backend.blocking_pin_count:
-            self._backend.refuse_pins = loop.time() >= patient_until_s
+            self._backend.reject_pins = loop.time() >= patient_until_s
             await asyncio.sleep(RETRY_S)
 
     def stop(self) -> None:

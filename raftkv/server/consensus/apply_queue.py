@@ -16,7 +16,7 @@ from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.raft import Ready
-    from raftkv.server.consensus.apply_stage import Applying
+    from raftkv.server.consensus.apply_stage import ApplyStage
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.store_space import StoreSpace
     from raftkv.server.scheduler import Scheduler
@@ -29,9 +29,9 @@ SETTLE_POLL_S: Final = 0.005
 
 
 class ApplyQueue:
-    def __init__(self, raft: RaftNode, applying: Applying, space: StoreSpace, scheduler: Scheduler) -> None:
+    def __init__(self, raft: RaftNode, applying: ApplyStage, space: StoreSpace, scheduler: Scheduler) -> None:
         self._raft = raft
-        self._applying = applying
+        self._apply_stage = applying
         self._space = space
         self._scheduler = scheduler
         self._entries: deque[Entry] = deque()
@@ -45,7 +45,7 @@ class ApplyQueue:
     @property
     def applied(self) -> int:
         """The index of the last applied entry, or of the snapshot that replaced the store."""
-        return self._applying.index
+        return self._apply_stage.index
 
     @property
     def lags(self) -> bool:
@@ -73,8 +73,8 @@ class ApplyQueue:
             if not lacked_space:
                 self._raft.wake()  # the next batch was waiting for this apply
             return False  # the next tick tries again
-        long_entry = self._applying.apply(entries)
-        if self._applying.index >= entries[0].index:
+        long_entry = self._apply_stage.apply(entries)
+        if self._apply_stage.index >= entries[0].index:
             self._advance()
         if long_entry is not None:
             self._in_long_entry = True
@@ -99,7 +99,7 @@ class ApplyQueue:
         self._raft.wake()
 
     def _advance(self) -> None:
-        index = self._applying.index
+        index = self._apply_stage.index
         while self._entries and self._entries[0].index <= index:
             self._entries.popleft()
         self._raft.core.advance_apply(index)

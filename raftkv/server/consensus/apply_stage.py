@@ -52,7 +52,7 @@ class ApplyMetrics:
         _log.info("applied an entry in slices", extra={"kv": {"index": index, "busy_ms": round(busy_s * 1000, 3)}})
 
 
-class Applying:
+class ApplyStage:
     def __init__(
         self,
         raft: RaftNode,

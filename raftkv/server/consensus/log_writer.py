@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.server.consensus.wal_syncer import Flusher
+from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.hooks import Hook
 from raftkv.storage.wal import FlushResult, KernelSync, LogPosition, WalError
 
@@ -30,7 +30,7 @@ class LogWriter:
         self._wal = wal
         self._storage = storage
         self._on_failed = on_failed
-        self._flusher = Flusher(loop, wal, self._on_flushed, on_failed, KernelSync.open())
+        self._syncer = WalSyncer(loop, wal, self._on_flushed, on_failed, KernelSync.open())
         self._staged: list[Ready] = []
         """Waiting for the next fsync, in order."""
         self._syncing: list[Ready] = []
@@ -45,7 +45,7 @@ class LogWriter:
 
     @property
     def is_syncing(self) -> bool:
-        return self._flusher.busy
+        return self._syncer.busy
 
     @property
     def is_backlogged(self) -> bool:
@@ -63,9 +63,9 @@ class LogWriter:
         """Write what is staged and begin an fsync, unless one is in flight. Call this after taking all Readys."""
         if not self._wal.backlogged:
             self._accepted_bytes = 0  # entries that were not staged were duplicates
-        if self._staged and not self._flusher.busy:
+        if self._staged and not self._syncer.busy:
             self._syncing, self._staged = self._staged, []
-            self._flusher.kick()
+            self._syncer.kick()
 
     def _on_flushed(self, result: FlushResult) -> None:
         saved, self._syncing = self._syncing, []
@@ -83,7 +83,7 @@ class LogWriter:
 
     def stop(self, *, flush: bool) -> None:
         """Wait for the fsync in flight. `flush`: then write what is staged, so that the next start has it. Blocks."""
-        if self._flusher.stop() and self._staged and flush:
+        if self._syncer.stop() and self._staged and flush:
             try:
                 self._wal.flush()
             except WalError as failure:
@@ -117,5 +117,5 @@ class LogWriter:
         if was_full:
             self._wal.retry_preallocation()
         # This usually follows a flush. A member that started without a spare segment may accept nothing to flush.
-        self._flusher.maintain_log()
-        return was_full and not (room_was_made and self._wal.disk_has_room())
+        self._syncer.maintain_log()
+        return was_full and not (room_was_made and self._wal.disk_has_space())

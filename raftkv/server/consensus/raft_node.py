@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import LogDamaged
+from raftkv.raft import WalCorrupt
 from raftkv.server.errors import Stopped, TooManyRequests
 from raftkv.server.hooks import Hook
 
@@ -88,7 +88,7 @@ class RaftNode:
         """Give the core a message of another member. Raises BadMessage."""
         try:
             self.core.step(message)
-        except LogDamaged as damage:
+        except WalCorrupt as damage:
             self.life.fail(damage)
         else:
             self.wake()

@@ -35,7 +35,7 @@ Job: TypeAlias = Callable[[], Callable[[], None]]
 """Runs in the thread; what it returns is then called on the loop."""
 
 
-class Flusher:
+class WalSyncer:
     """`kick()` on the loop; `on_flushed` or `on_failed` comes back on the loop, later."""
 
     __slots__ = (

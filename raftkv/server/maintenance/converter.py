@@ -19,7 +19,7 @@ PAUSE_S: Final = 0.005
 """Between slices, so that clients have most of the loop."""
 RETRY_S: Final = 5.0
 """After the disk was full."""
-PAGES_PER_SLICE: Final = 1500
+PAGES_PER_STEP: Final = 1500
 """Each record may copy a leaf page; large values need pages for their bytes too."""
 
 
@@ -49,7 +49,7 @@ class Converter(BackgroundWriter):
             yield from self._wait_for_store()
             conversion = self._store.conversion
             try:
-                self._write(PAGES_PER_SLICE, conversion.convert_batch)
+                self._write(PAGES_PER_STEP, conversion.convert_batch)
                 if self._backend.commit_due or not conversion.pending:
                     self._backend.commit()
             except NoSpaceError as failure:

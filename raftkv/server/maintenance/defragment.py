@@ -42,7 +42,7 @@ class Rebindable(Protocol):
         """The store was reopened, so the old table handles are invalid."""
 
 
-class DefragmentRefused(NodeError):
+class DefragmentRejected(NodeError):
     """A defragmentation is under way already, long reads kept the old store open, or the member stops."""
 
 
@@ -72,11 +72,11 @@ class Defragmenter:
         return self._running
 
     async def run(self) -> None:
-        """Raises DefragmentRefused, NoSpaceError, BackendError or OSError; the store is then as it was."""
+        """Raises DefragmentRejected, NoSpaceError, BackendError or OSError; the store is then as it was."""
         if self._running:
-            raise DefragmentRefused("a defragmentation is under way")
+            raise DefragmentRejected("a defragmentation is under way")
         if self._exchange.locked():
-            raise DefragmentRefused("the store is being replaced by another member's; it needs no defragmentation")
+            raise DefragmentRejected("the store is being replaced by another member's; it needs no defragmentation")
         self._running = True
         started_s = perf_counter()
         await self._exchange.acquire()
@@ -111,12 +111,12 @@ class Defragmenter:
             await asyncio.sleep(RETRY_S)
 
     async def _copy_and_swap(self) -> None:
-        self._refuse_if_halted()
+        self._reject_if_halted()
         job = self._job = self._backend.begin_defragment()
         try:
             await asyncio.get_running_loop().run_in_executor(None, job.run)
             await self._readers_gone()
-            self._refuse_if_halted()
+            self._reject_if_halted()
         except BaseException:
             self._backend.abandon_defragment(job)
             raise
@@ -131,9 +131,9 @@ class Defragmenter:
         for each in self._rebindables:
             each.rebind(self._backend.tables)
 
-    def _refuse_if_halted(self) -> None:
+    def _reject_if_halted(self) -> None:
         if self._halted:
-            raise DefragmentRefused("this member stops")
+            raise DefragmentRejected("this member stops")
 
     async def _readers_gone(self) -> None:
         """Wait until no read uses the old store. Copies of it go on without."""
@@ -141,5 +141,5 @@ class Defragmenter:
         give_up = loop.time() + WAIT_FOR_READERS_S
         while self._backend.blocking_pin_count and not self._halted:
             if loop.time() >= give_up:
-                raise DefragmentRefused("long reads are using the store; try again when they are done")
+                raise DefragmentRejected("long reads are using the store; try again when they are done")
             await asyncio.sleep(RETRY_S)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.system.libc import find_function
 
 if TYPE_CHECKING:
-    from raftkv.state.mvcc.range_cache import FrameCache
+    from raftkv.state.mvcc.range_cache import RangeCache
 
 INTERVAL_S: Final = 10.0
 """The event loop waits meanwhile: about 7 ms for 100 MB."""
@@ -23,7 +23,7 @@ _trim: Final = find_function("malloc_trim")
 class FreeMemory:
     __slots__ = ("_cache", "_given_s")
 
-    def __init__(self, now_s: float, cache: FrameCache) -> None:
+    def __init__(self, now_s: float, cache: RangeCache) -> None:
         self._given_s = now_s
         self._cache = cache
 

@@ -117,10 +117,10 @@ class FullMembers:
             self._full_since_s = None
             if not self._reported_s:
                 return True
-        with_room = {each for each in conf_state.voters + conf_state.voters_outgoing if self._has_room(each, is_full)}
+        with_space = {each for each in conf_state.voters + conf_state.voters_outgoing if self._has_room(each, is_full)}
         groups = (conf_state.voters, conf_state.voters_outgoing)
-        enough = all(2 * len(with_room.intersection(group)) > len(group) for group in groups if group)
-        return enough and (not is_full or self._hand_over(sorted(with_room.intersection(conf_state.voters)), now))
+        enough = all(2 * len(with_space.intersection(group)) > len(group) for group in groups if group)
+        return enough and (not is_full or self._hand_over(sorted(with_space.intersection(conf_state.voters)), now))
 
     def _has_room(self, member_id: int, is_full: bool) -> bool:
         if member_id == self._own_id:

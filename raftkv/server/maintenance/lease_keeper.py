@@ -32,7 +32,7 @@ class LeaseKeeper:
     __slots__ = (
         "_checkpoints",
         "_extend_s",
-        "_has_room_for",
+        "_has_space_for",
         "_heard_s",
         "_in_flight",
         "_last_scan_s",
@@ -54,14 +54,14 @@ class LeaseKeeper:
         term: Callable[[], int],
         election_timeout_s: float,
         late_s: float,
-        has_room_for: Callable[[int, bytes], bool],
+        has_space_for: Callable[[int, bytes], bool],
         *,
         checkpoints: bool = False,
     ) -> None:
         """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
-        `has_room_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
+        `has_space_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
         self._checkpoints = checkpoints
-        self._has_room_for = has_room_for
+        self._has_space_for = has_space_for
         self._lessor = lessor
         self._propose = propose
         self._term = term
@@ -108,7 +108,7 @@ class LeaseKeeper:
         for lease_id in self._lessor.expired(now, room) if room else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
             message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._led_term).SerializeToString()
-            if self._has_room_for(Kind.LEASE_EXPIRE, message):  # else the lessor names it again later
+            if self._has_space_for(Kind.LEASE_EXPIRE, message):  # else the lessor names it again later
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
         if self._checkpoints:

@@ -30,8 +30,8 @@ class Quota:
     __slots__ = (
         "_backend",
         "_limit_bytes",
-        "_refused_bytes",
-        "_refuses_on_full_disk",
+        "_rejected_bytes",
+        "_rejects_on_full_disk",
         "_wal_is_full",
         "disk_is_full",
         "headroom_bytes",
@@ -43,8 +43,8 @@ class Quota:
         self._backend = backend
         self._limit_bytes = limit_bytes
         self._wal_is_full = False
-        self._refuses_on_full_disk = True
-        self._refused_bytes = 0
+        self._rejects_on_full_disk = True
+        self._rejected_bytes = 0
         """Cost of the last request that was refused."""
         self.disk_is_full = False
         """The last try to reserve blocks failed. Tried again by `retry`."""
@@ -62,7 +62,7 @@ class Quota:
         self.measure()
         if cost_bytes < self.headroom_bytes:
             return True
-        self._refused_bytes = cost_bytes
+        self._rejected_bytes = cost_bytes
         return False
 
     def measure(self) -> None:
@@ -78,14 +78,14 @@ class Quota:
         if self._limit_bytes is None:
             return self.headroom_bytes > 0
         # One request that never fits must not keep the alarm for ever.
-        refused_bytes = min(2 * self._refused_bytes, self._limit_bytes // 2)
-        return self.headroom_bytes > max(self._limit_bytes // RELIEF_PART, refused_bytes)
+        rejected_bytes = min(2 * self._rejected_bytes, self._limit_bytes // 2)
+        return self.headroom_bytes > max(self._limit_bytes // RELIEF_PART, rejected_bytes)
 
     def update(self) -> None:
         """After every commit."""
         if not self.disk_is_full:
             self._reserve()
-        if self.has_full_disk and self._refuses_on_full_disk:
+        if self.has_full_disk and self._rejects_on_full_disk:
             self.headroom_bytes = 0
         elif self._limit_bytes is None:
             self.headroom_bytes = 1 << 62
@@ -108,11 +108,11 @@ class Quota:
         self.is_tight = self.disk_is_full or free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES
         self.update()
 
-    def refuse_on_full_disk(self, refuses: bool) -> None:
+    def reject_on_full_disk(self, rejects: bool) -> None:
         """Whether requests are refused because this disk is full. They are not while a majority of members has
         space."""
-        if refuses != self._refuses_on_full_disk:
-            self._refuses_on_full_disk = refuses
+        if rejects != self._rejects_on_full_disk:
+            self._rejects_on_full_disk = rejects
             self.update()
 
     @property

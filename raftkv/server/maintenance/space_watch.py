@@ -87,7 +87,7 @@ class SpaceWatch:
             return  # the next regular check, or the next write, decides about the alarm
         has_majority = self._others.has_majority_with_space(is_full=quota.has_full_disk)
         self._others_suffice = has_majority and not self._others.is_alone
-        quota.refuse_on_full_disk(self._lags() or not self._others_suffice)
+        quota.reject_on_full_disk(self._lags() or not self._others_suffice)
         if not has_majority or (quota.headroom_bytes == 0 and not was_full):
             self.raise_alarm()
         elif self._auto_disarm and not quota.has_full_disk:
@@ -160,5 +160,5 @@ class SpaceWatch:
         self._proposed = False
         self._raised = self._is_active()
 
-    def has_room_for(self, kind: int, message: bytes) -> bool:
+    def has_space_for(self, kind: int, message: bytes) -> bool:
         return self._store_space.fits_request(kind, message)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend
 
-EVENTS_PER_SLICE: Final = 500
+EVENTS_PER_STEP: Final = 500
 """A few milliseconds' work."""
 
 
@@ -42,6 +42,6 @@ class WatchCatchUp:
             self._scheduler.add(self._catch_up())
 
     def _catch_up(self) -> Steps[None]:
-        while self._hub.catch_up(self._backend.read(), EVENTS_PER_SLICE):
+        while self._hub.catch_up(self._backend.read(), EVENTS_PER_STEP):
             yield
         self._running = False

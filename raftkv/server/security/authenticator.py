@@ -150,8 +150,8 @@ class Authenticator:
         assert self._signed is not None
         try:
             return self._signed.verify(token)
-        except InvalidAuthToken as refusal:
-            return refusal
+        except InvalidAuthToken as rejection:
+            return rejection
 
     def on_applied(self, applied: int) -> None:
         enabled = self._auth.enabled
@@ -170,14 +170,14 @@ class Authenticator:
             if late:
                 self._waiting = [each for each in self._waiting if each.until_s > now]
                 heapq.heapify(self._waiting)
-                self._refuse(sorted(late), InvalidAuthToken())
+                self._reject(sorted(late), InvalidAuthToken())
 
     def fail_all(self, error: NodeError) -> None:
         waiting, self._waiting = self._waiting, []
-        self._refuse(sorted(waiting), error)
+        self._reject(sorted(waiting), error)
 
     @staticmethod
-    def _refuse(waiting: list[_Waiting], error: Exception) -> None:
+    def _reject(waiting: list[_Waiting], error: Exception) -> None:
         for each in waiting:
             each.found(each.context, error)
 

@@ -151,7 +151,7 @@ def load_jwt(setting: AuthToken) -> JwtTokens:
         public = _load_key("pub-key", options["pub-key"], method, _parse_public)
     tokens = JwtTokens(method, ttl_s, private, public)
     if tokens.signs:
-        _refuse_other_pair(tokens, options)
+        _reject_other_pair(tokens, options)
     else:
         _log.warning(
             "this member verifies tokens but cannot issue them: call Authenticate on another one",
@@ -160,7 +160,7 @@ def load_jwt(setting: AuthToken) -> JwtTokens:
     return tokens
 
 
-def _refuse_other_pair(tokens: JwtTokens, options: Mapping[str, str]) -> None:
+def _reject_other_pair(tokens: JwtTokens, options: Mapping[str, str]) -> None:
     try:
         tokens.verify(tokens.sign("", 0))
     except InvalidAuthToken:

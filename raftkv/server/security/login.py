@@ -17,5 +17,5 @@ _AUTHENTICATE: Final = b"/etcdserverpb.Auth/Authenticate"
 async def log_in(channel: Channel, user: str, password: str, timeout_s: float) -> str:
     """The token for the metadata of later calls. Raises RpcError, and DecodeError for a malformed answer."""
     request = rpc_pb2.AuthenticateRequest(name=user, password=password)
-    answer = await channel.unary_future(_AUTHENTICATE, request.SerializeToString(), timeout_s)
-    return rpc_pb2.AuthenticateResponse.FromString(answer).token
+    response = await channel.unary_future(_AUTHENTICATE, request.SerializeToString(), timeout_s)
+    return rpc_pb2.AuthenticateResponse.FromString(response).token

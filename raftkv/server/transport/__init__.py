@@ -12,17 +12,16 @@ from raftkv.server.transport.protocol import (
     Identity,
     PeerCallError,
     Refused,
-    RefusedAsRemoved,
-    RefusedByCluster,
-    RefusedWithOtherData,
+    RejectedAsRemoved,
+    RejectedByCluster,
+    RejectedWithOtherData,
 )
 from raftkv.server.transport.service import PeerService
 from raftkv.server.transport.snapshot_fetch import CopyFacts, fetch_copy
-from raftkv.server.transport.snapshot_server import Copies
+from raftkv.server.transport.snapshot_server import SnapshotServer
 
 __all__ = [
     "TEXT_NOT_LEADER",
-    "Copies",
     "CopyFacts",
     "Identity",
     "KnownDirectories",
@@ -31,8 +30,9 @@ __all__ = [
     "PeerCallError",
     "PeerService",
     "Refused",
-    "RefusedAsRemoved",
-    "RefusedByCluster",
-    "RefusedWithOtherData",
+    "RejectedAsRemoved",
+    "RejectedByCluster",
+    "RejectedWithOtherData",
+    "SnapshotServer",
     "fetch_copy",
 ]

@@ -48,7 +48,7 @@ minutes after a network outage."""
 RECENT_TRIPS: Final = 16
 REPORT_EVERY_S: Final = 30.0
 """How often a peer that cannot be reached is logged."""
-REFUSED_RETRY_S: Final = 1.0
+REJECTED_RETRY_S: Final = 1.0
 """After a refusal: the other member may not know this one yet."""
 RTT_WEIGHT: Final = 0.125
 """Weight of the newest round trip in the mean, as in TCP (RFC 6298)."""
@@ -97,7 +97,7 @@ class LinkOwner(Protocol):
     def on_link_down(self, peer_id: int) -> None:
         """Messages may have been lost."""
 
-    def on_refused(self, peer_id: int, refusal: Refused) -> None:
+    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
         """The other member refuses this one."""
 
 
@@ -158,7 +158,7 @@ class Link:
         return self.up_since_s is not None
 
     @property
-    def least_rtt_s(self) -> float:
+    def min_rtt_s(self) -> float:
         """The shortest of the last round trips: the distance of the peer without its load. 0 before the first."""
         return min(self._recent_rtt_s, default=0.0)
 
@@ -233,7 +233,7 @@ class Link:
     def check(self) -> None:
         """The member list has changed, and may say that the peer has lost its data."""
         if self.up and not self._owner.accepts(self.peer_id, self._data_id):
-            self._refuse()
+            self._reject()
 
     def close(self) -> None:
         self._closed = True
@@ -284,11 +284,11 @@ class Link:
         """The other member accepts messages. It sends nothing else on this stream."""
         if self.up_since_s is None:
             if len(welcome) != WELCOME.size:
-                self._refuse()
+                self._reject()
                 return
             (self._data_id,) = WELCOME.unpack(welcome)
             if not self._owner.accepts(self.peer_id, self._data_id):
-                self._refuse()
+                self._reject()
                 return
             self.up_since_s = self._loop.time()
             self._addresses.found(self.url)
@@ -298,8 +298,8 @@ class Link:
             )
             self._owner.on_link_up(self.peer_id)
 
-    def _refuse(self) -> None:
-        self._next_try_s = self._loop.time() + REFUSED_RETRY_S
+    def _reject(self) -> None:
+        self._next_try_s = self._loop.time() + REJECTED_RETRY_S
         self._drop_connection()
 
     def on_writable(self) -> None: ...
@@ -317,11 +317,11 @@ class Link:
             fields = {"peer": f"{self.peer_id:x}", "reason": text}
             _log.warning("lost the connection to a member", extra={"kv": fields})
             self._owner.on_link_down(self.peer_id)
-        refusal = error_of(code, text)
-        if isinstance(refusal, Refused):
-            self._next_try_s = self._loop.time() + REFUSED_RETRY_S
+        rejection = error_of(code, text)
+        if isinstance(rejection, Refused):
+            self._next_try_s = self._loop.time() + REJECTED_RETRY_S
             self._try_another()  # another member may listen at this URL now
-            self._owner.on_refused(self.peer_id, refusal)
+            self._owner.on_rejected(self.peer_id, rejection)
 
     # --- round trips --------------------------------------------------------------------------------------------------
 

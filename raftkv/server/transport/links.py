@@ -132,7 +132,7 @@ class Links:
     def quorum_rtt_s(self, voters: Collection[int]) -> float:
         """The round trip that a commit takes without load: to the farthest of the nearest members that form a quorum
         with this one. 0 if it needs no other member, or is not known."""
-        trips = sorted(link.least_rtt_s for each in voters if (link := self._links.get(each)) is not None)
+        trips = sorted(link.min_rtt_s for each in voters if (link := self._links.get(each)) is not None)
         needed = len(voters) // 2
         return trips[needed - 1] if 0 < needed <= len(trips) else 0.0
 

@@ -97,22 +97,22 @@ class Refused(PeerCallError):
     """Another member refuses this one. Subclasses are the reasons that need a reaction."""
 
 
-class RefusedByCluster(Refused):
+class RejectedByCluster(Refused):
     """The other member belongs to another cluster."""
 
 
-class RefusedAsRemoved(Refused):
+class RejectedAsRemoved(Refused):
     """This member was removed from the cluster."""
 
 
-class RefusedWithOtherData(Refused):
+class RejectedWithOtherData(Refused):
     """This member's data directory is not the one with which it joined."""
 
 
-_REFUSALS: Final = {
-    TEXT_OTHER_CLUSTER: RefusedByCluster,
-    TEXT_REMOVED: RefusedAsRemoved,
-    TEXT_OTHER_DATA: RefusedWithOtherData,
+_REJECTIONS: Final = {
+    TEXT_OTHER_CLUSTER: RejectedByCluster,
+    TEXT_REMOVED: RejectedAsRemoved,
+    TEXT_OTHER_DATA: RejectedWithOtherData,
     TEXT_WRONG_MEMBER: Refused,
     TEXT_PROTOCOL: Refused,
 }
@@ -121,7 +121,7 @@ _REFUSALS: Final = {
 def error_of(code: Code, text: str) -> PeerCallError:
     """The exception for a gRPC status from another member."""
     if code is Code.FAILED_PRECONDITION:
-        return _REFUSALS.get(text, PeerCallError)(code, text)
+        return _REJECTIONS.get(text, PeerCallError)(code, text)
     return PeerCallError(code, text)
 
 

@@ -21,7 +21,7 @@ from raftkv.server.transport.transfers import MAX_MEMBERS
 if TYPE_CHECKING:
     from raftkv.raft import Message
     from raftkv.rpc.service import Call
-    from raftkv.server.transport.snapshot_server import Copies
+    from raftkv.server.transport.snapshot_server import SnapshotServer
     from raftkv.state.membership import Members
 
 _log = logging.getLogger(__name__)
@@ -80,7 +80,7 @@ class Inbox(Protocol):
 
 
 class PeerService:
-    def __init__(self, host: Host, inbox: Inbox, copies: Copies) -> None:
+    def __init__(self, host: Host, inbox: Inbox, copies: SnapshotServer) -> None:
         self._host = host
         self._inbox = inbox
         self._copies = copies
@@ -117,7 +117,7 @@ class PeerService:
         """Close the streams of a removed member, and make room for the counters of the next one."""
         for stream in list(self._streams):
             if stream.sender == member_id:
-                stream.refuse(protocol.TEXT_REMOVED)
+                stream.reject(protocol.TEXT_REMOVED)
         self.received_from.pop(member_id, None)
         self.malformed_from.pop(member_id, None)
 
@@ -128,7 +128,7 @@ class PeerService:
 
     # --- the caller's identity ----------------------------------------------------------------------------------------
 
-    def refusal(self, call: Call) -> str | None:
+    def rejection(self, call: Call) -> str | None:
         """Why this caller is refused, or None."""
         identity, members = self._host.identity, self._host.members
         if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION:
@@ -148,9 +148,9 @@ class PeerService:
         self, parse: Callable[[bytes], Request], handle: Callable[[Call, Request], None]
     ) -> Callable[[Call, bytes], None]:
         def handler(call: Call, message: bytes) -> None:
-            refusal = self.refusal(call)
-            if refusal is not None:
-                call.fail(Code.FAILED_PRECONDITION, refusal)
+            rejection = self.rejection(call)
+            if rejection is not None:
+                call.fail(Code.FAILED_PRECONDITION, rejection)
                 return
             try:
                 request = parse(message)
@@ -165,10 +165,10 @@ class PeerService:
 
     def _open(self, call: Call) -> MessageReceiver:
         stream = MessageReceiver(self, call)
-        refusal = self.refusal(call)
-        if refusal is not None:
-            _log_refusal(call, refusal)
-            stream.refuse(refusal)
+        rejection = self.rejection(call)
+        if rejection is not None:
+            _log_rejection(call, rejection)
+            stream.reject(rejection)
             return stream
         self._streams[stream] = None
         urls = [each for each in (call.metadata(protocol.KEY_URLS) or "").split(",") if each]
@@ -238,10 +238,10 @@ class MessageReceiver:
 
     def check(self) -> None:
         """A removed member is refused later, when it has heard of its removal."""
-        if self._service.refusal(self._call) == protocol.TEXT_OTHER_DATA:
-            self.refuse(protocol.TEXT_OTHER_DATA)
+        if self._service.rejection(self._call) == protocol.TEXT_OTHER_DATA:
+            self.reject(protocol.TEXT_OTHER_DATA)
 
-    def refuse(self, why: str) -> None:
+    def reject(self, why: str) -> None:
         self._call.fail(Code.FAILED_PRECONDITION, why)
 
     def end(self) -> None:
@@ -274,6 +274,6 @@ def _hex(text: str | None) -> int:
         return 0
 
 
-def _log_refusal(call: Call, why: str) -> None:
+def _log_rejection(call: Call, why: str) -> None:
     fields = {"caller": f"{caller_of(call):x}", "address": call.peer, "reason": why}
     _log.warning("refused a call from another member", extra={"kv": fields})

@@ -30,7 +30,7 @@ Answer = TypeVar("Answer", bound=Message)
 
 PIECE_BYTES: Final = 256 << 10
 """Small enough not to delay the event loop on either side."""
-PIECES_UNDER_WAY: Final = 8
+PIECES_IN_FLIGHT: Final = 8
 CALL_TIMEOUT_S: Final = 10.0
 CLOSE_TIMEOUT_S: Final = 1.0
 GIVE_UP_S: Final = 30.0
@@ -111,7 +111,7 @@ class _Fetch:
         self._moved_s = self._loop.time()
         offsets = iter(range(0, facts.size_bytes, PIECE_BYTES))
         # Each worker takes the next offset after it has written its piece, so this disk sets the pace.
-        workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(PIECES_UNDER_WAY)]
+        workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(PIECES_IN_FLIGHT)]
         try:
             await asyncio.gather(*workers)
         finally:
@@ -143,10 +143,10 @@ class _Fetch:
         ask = peer_pb2.ReadCopyRequest(copy_id=self._copy_id, offset=offset, size_bytes=size).SerializeToString()
         while True:
             try:
-                answer = _parsed(peer_pb2.ReadCopyResponse, await self._call(READ_COPY, ask))
-                if len(answer.data) == size and google_crc32c.value(answer.data) == answer.crc32c:
+                response = _parsed(peer_pb2.ReadCopyResponse, await self._call(READ_COPY, ask))
+                if len(response.data) == size and google_crc32c.value(response.data) == response.crc32c:
                     self._moved_s = self._loop.time()
-                    return answer.data
+                    return response.data
                 raise PeerCallError(Code.DATA_LOSS, f"the piece at {offset} does not arrive whole")
             except PeerCallError as failure:
                 if failure.code not in _WORTH_A_RETRY or self._loop.time() - self._moved_s >= GIVE_UP_S:
@@ -181,9 +181,9 @@ class _Fetch:
                 return  # the other member closes a copy that is not read any more
 
 
-def _parsed(kind: type[Answer], answer: bytes) -> Answer:
+def _parsed(kind: type[Answer], response: bytes) -> Answer:
     try:
-        return kind.FromString(answer)
+        return kind.FromString(response)
     except DecodeError as damage:
         raise PeerCallError(Code.DATA_LOSS, f"an answer does not arrive whole: {damage}") from damage
 

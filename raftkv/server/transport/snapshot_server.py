@@ -56,7 +56,7 @@ class _OpenCopy:
         """Whether the reader has all of it. None: the reader has opened another copy instead."""
 
 
-class Copies:
+class SnapshotServer:
     """`on_ended(member_id, received)` is called when a member has received its copy, or failed to."""
 
     def __init__(
@@ -120,7 +120,7 @@ class Copies:
     def open(self, call: Call, reader: int, request: peer_pb2.OpenCopyRequest) -> None:
         reads = request.schema_version or 1
         if reads < SCHEMA_VERSION:
-            self._refuse_too_old(call, reader, reads)
+            self._reject_too_old(call, reader, reads)
             return
         for copy_id in [key for key, each in self._open.items() if each.reader == reader]:
             self._end_when_read(copy_id, received=None)
@@ -141,19 +141,19 @@ class Copies:
         self._too_old.discard(reader)
         copy_id = secrets.randbits(64) or 1
         self._open[copy_id] = _OpenCopy(copy, reader, self._loop.time())
-        self.transfers.of(reader).under_way += 1
+        self.transfers.of(reader).in_flight += 1
         fields = {"for": f"{reader:x}", "size_bytes": copy.size_bytes, "index": copy.consistent_index}
         _log.info("another member reads a copy of the store", extra={"kv": fields})
-        answer = peer_pb2.OpenCopyResponse(
+        response = peer_pb2.OpenCopyResponse(
             copy_id=copy_id,
             size_bytes=copy.size_bytes,
             index=copy.consistent_index,
             term=copy.term,
             conf_state=self._conf_state(),
         )
-        call.reply(answer.SerializeToString())
+        call.reply(response.SerializeToString())
 
-    def _refuse_too_old(self, call: Call, reader: int, reads: int) -> None:
+    def _reject_too_old(self, call: Call, reader: int, reads: int) -> None:
         """Refuse before the transfer, because the member could not read the store afterwards."""
         if reader in self._expected:
             self._expected[reader] = self._loop.time() + TOO_OLD_S
@@ -229,7 +229,7 @@ class Copies:
         """`received` None: the reader has opened another copy, so the transfer goes on."""
         opened = self._open.pop(copy_id)
         transfers = self.transfers.of(opened.reader)
-        transfers.under_way -= 1
+        transfers.in_flight -= 1
         if received:
             self.sent += 1
             transfers.succeeded += 1

@@ -13,12 +13,12 @@ MAX_MEMBERS: Final = 64
 class Transfers:
     """Of one member."""
 
-    __slots__ = ("durations", "failed", "succeeded", "under_way")
+    __slots__ = ("durations", "failed", "in_flight", "succeeded")
 
     def __init__(self, family: str) -> None:
         self.succeeded = 0
         self.failed = 0
-        self.under_way = 0
+        self.in_flight = 0
         self.durations = new_histogram(family)
         """Seconds, of those that succeeded."""
 

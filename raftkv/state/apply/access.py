@@ -102,7 +102,7 @@ def _check_lease_keys(caller: Caller, lease_id: int, of_kind: Callable[[Rights],
     auth.check_authenticated(identity)
     if not auth.enabled or auth.has_root_role(identity.user) or lease_id not in lessor:
         return
-    ranges = of_kind(auth.rights_for(identity))
+    ranges = of_kind(auth.permissions_for(identity))
     key = lessor.first_key(txn, lease_id)
     while key is not None:
         end = ranges.end_of(key)

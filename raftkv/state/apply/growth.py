@@ -79,13 +79,13 @@ class Growth:
         if lease_id not in self._lessor:
             return 0
         count = key_bytes = 0
-        for keys in self._lessor.keys_in_slices(self._backend.read(), lease_id):
+        for keys in self._lessor.keys_in_steps(self._backend.read(), lease_id):
             count += len(keys)
             key_bytes += sum(map(len, keys))
         return _with_new_pages(count, 2 * key_bytes + DELETE_BYTES * count)
 
     def _keys_to_delete(self, key: bytes, range_end: bytes) -> int:
-        return _with_new_pages(self._store.most_keys(key, range_end), self._store.delete_bytes(key, range_end))
+        return _with_new_pages(self._store.max_keys(key, range_end), self._store.delete_bytes(key, range_end))
 
 
 def _with_new_pages(keys: int, new_bytes: int) -> int:

@@ -191,7 +191,7 @@ class Handlers:
         key, range_end = request.key, request.range_end
         if range_end:
             scope.charge_interval(key, range_end, with_values=request.prev_kv and scope.responder.is_building)
-            self._backend.reserve_more(PAGES_PER_REQUEST * scope.store.most_keys(key, range_end))
+            self._backend.reserve_more(PAGES_PER_REQUEST * scope.store.max_keys(key, range_end))
 
     def _respond(self, scope: Scope, body: bytes) -> Response:
         """End a put, delete or transaction. Raises ResponseTooLarge."""
@@ -256,7 +256,7 @@ class Handlers:
 
     def _mark_time(self, scope: Scope, request: peer_pb2.LeaseCheckpoints) -> None:
         try:
-            self._backend.reserve_more(times.MOST_PAGES)
+            self._backend.reserve_more(times.MAX_PAGES)
         except NoSpaceError:
             if request.replaces_later_times:
                 raise

@@ -12,7 +12,7 @@ from raftkv.pb.responses import SUCCEEDED, range_op_head
 from raftkv.state.apply.responder import UNLIMITED
 from raftkv.state.apply.txn import Snapshot, choose
 from raftkv.state.mvcc import MvccError, RangeQuery, RangeScan
-from raftkv.state.mvcc.scan import SLICE_BYTES
+from raftkv.state.mvcc.scan import BYTES_PER_STEP
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -72,7 +72,7 @@ class ReadOnlyTxn:
         """For each complete range, the pieces of its RangeResponse after the header."""
         self._done_bytes = 0
         """Their size."""
-        self._walks, self._step_end_bytes = 0, SLICE_BYTES
+        self._walks, self._step_end_bytes = 0, BYTES_PER_STEP
         """The step ends at MAX_WALKS, or when the responses have this size."""
         self.is_done = False
 
@@ -82,8 +82,8 @@ class ReadOnlyTxn:
         queries = [RangeQuery.from_request(op.request_range) for op in branch]
         try:
             return [RangeScan(store, txn, query, store.current_revision) for query in queries]
-        except MvccError as refusal:
-            return refusal
+        except MvccError as rejection:
+            return rejection
 
     @property
     def txn(self) -> ReadTxn:
@@ -135,7 +135,7 @@ class ReadOnlyTxn:
         yield
         if self._done_bytes > self._max_bytes:
             raise TooManyRanges(self._max_bytes)
-        self._walks, self._step_end_bytes = 0, self.held_bytes + SLICE_BYTES
+        self._walks, self._step_end_bytes = 0, self.held_bytes + BYTES_PER_STEP
 
     def pieces(self) -> Iterator[bytes]:
         """The body of the TxnResponse, without its header."""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _MIX: Final = Struct(">QQQQII")
 _HASH_BYTES: Final = 8
-_REFUSED: Final = (1 << 64) - 1
+_REJECTED: Final = (1 << 64) - 1
 """Takes the place of the revision for a refusal."""
 NO_EVENTS: Final = 0
 """What `sum_of` returns for an entry without events."""
@@ -102,7 +102,7 @@ def _results_crc(results: Sequence[Result], with_bodies: bool) -> int:
             revisions.append(result.revision)
             bodies.append(b"")
         else:  # only the class name counts, since the text may contain something local
-            revisions.append(_REFUSED)
+            revisions.append(_REJECTED)
             bodies.append(type(result).__name__.encode())
     crc: int = crc32c(_packed(revisions))
     if any(bodies):

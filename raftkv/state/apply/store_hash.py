@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
     from raftkv.storage.backend import ReadTxn, Tables
 
-SLICE_RECORDS: Final = 2000
+RECORDS_PER_STEP: Final = 2000
 """Most records per step. They take a few milliseconds."""
-SLICE_BYTES: Final = 4 << 20
+BYTES_PER_STEP: Final = 4 << 20
 """Most bytes per step. The last record may exceed it."""
 
 _WHOLE_TABLES: Final = ("leases", "auth_users", "auth_roles", "members", "members_removed")
@@ -50,14 +50,14 @@ _META: Final = (
 
 def hash_store(txn: ReadTxn, tables: Tables) -> Steps[int]:
     """`txn`: a pinned snapshot."""
-    crc, records_left, bytes_left = 0, SLICE_RECORDS, SLICE_BYTES
+    crc, records_left, bytes_left = 0, RECORDS_PER_STEP, BYTES_PER_STEP
     for record in _records(txn, tables):
         crc = google_crc32c.extend(crc, record)
         records_left -= 1
         bytes_left -= len(record)
         if records_left <= 0 or bytes_left <= 0:
             yield
-            records_left, bytes_left = SLICE_RECORDS, SLICE_BYTES
+            records_left, bytes_left = RECORDS_PER_STEP, BYTES_PER_STEP
     return crc
 
 

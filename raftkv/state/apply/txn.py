@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 _Compare = rpc_pb2.Compare
 
-SLICE_KEYS: int = 1000
+KEYS_PER_STEP: int = 1000
 """Keys that compares read in one step."""
-SLICE_BYTES: int = 1 << 20
+BYTES_PER_STEP: int = 1 << 20
 """Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
 
 Operation: TypeAlias = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest
@@ -163,7 +163,7 @@ class _StepSize:
     def is_full_after(self, state: KeyState | None) -> bool:
         self._keys += 1
         self._read_bytes += 0 if state is None else len(state.value)
-        if self._keys < SLICE_KEYS and self._read_bytes < SLICE_BYTES:
+        if self._keys < KEYS_PER_STEP and self._read_bytes < BYTES_PER_STEP:
             return False
         self._keys = self._read_bytes = 0
         return True
@@ -296,7 +296,7 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
             frame = _previous(writer, revision, responder)
             prev_kvs.append(responses.as_prev_kv(frame))
             read_bytes += len(frame)
-            if read_bytes >= SLICE_BYTES:
+            if read_bytes >= BYTES_PER_STEP:
                 read_bytes = 0
                 yield
     return responses.delete_body(count, prev_kvs) if responder.is_building else b""

@@ -74,7 +74,7 @@ class Rights(NamedTuple):
     write: KeyRanges
 
 
-def merge_rights(is_root: bool, permissions: Iterable[auth_pb2.Permission]) -> Rights:
+def merge_permissions(is_root: bool, permissions: Iterable[auth_pb2.Permission]) -> Rights:
     """permissions: those of all roles of the user."""
     granted = list(permissions)
     return Rights(is_root, _ranges(granted, _READERS), _ranges(granted, _WRITERS))

@@ -34,7 +34,7 @@ from raftkv.state.auth.errors import (
     UserExists,
     UserNotFound,
 )
-from raftkv.state.auth.permissions import TO_THE_END, Rights, is_interval, merge_rights
+from raftkv.state.auth.permissions import TO_THE_END, Rights, is_interval, merge_permissions
 from raftkv.state.auth.tokens import SimpleTokens
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import Meta, pack_u64, short_key, unpack_u64
@@ -260,7 +260,7 @@ class AuthStore:
 
     def has_root_role(self, user: str) -> bool:
         """The user exists and has the role root."""
-        return user in self._users and self._rights_of(user).is_root
+        return user in self._users and self._permissions_of(user).is_root
 
     # --- checks: each raises an error or returns nothing; with authentication disabled, all pass ---------------------
 
@@ -291,14 +291,14 @@ class AuthStore:
             raise UserEmpty
         if user not in self._users:
             raise UserNotFound
-        if not self._rights_of(user).is_root:
+        if not self._permissions_of(user).is_root:
             raise PermissionDenied
 
     def check_read(self, identity: Identity, key: bytes, range_end: bytes = b"") -> None:
         """Raises UserEmpty, AuthOldRevision or PermissionDenied, in this order."""
         if not self.enabled:
             return
-        rights = self.rights_for(identity)
+        rights = self.permissions_for(identity)
         if not (rights.is_root or rights.read.cover(key, range_end)):
             raise PermissionDenied
 
@@ -306,11 +306,11 @@ class AuthStore:
         """Raises like `check_read`."""
         if not self.enabled:
             return
-        rights = self.rights_for(identity)
+        rights = self.permissions_for(identity)
         if not (rights.is_root or rights.write.cover(key, range_end)):
             raise PermissionDenied
 
-    def rights_for(self, identity: Identity) -> Rights:
+    def permissions_for(self, identity: Identity) -> Rights:
         """With authentication enabled. Raises UserEmpty, AuthOldRevision, or PermissionDenied for an unknown user."""
         user, revision = identity
         if not user:
@@ -321,16 +321,16 @@ class AuthStore:
         if rights is None:
             if user not in self._users:
                 raise PermissionDenied
-            rights = self._rights_of(user)
+            rights = self._permissions_of(user)
         return rights
 
-    def _rights_of(self, user: str) -> Rights:
+    def _permissions_of(self, user: str) -> Rights:
         rights = self._rights.get(user)
         if rights is None:
             names = self._users[user].roles
             roles = (self._roles[each] for each in names if each in self._roles)
             permissions = (permission for role in roles for permission in role.keyPermission)
-            rights = self._rights[user] = merge_rights(ROOT in names, permissions)
+            rights = self._rights[user] = merge_permissions(ROOT in names, permissions)
         return rights
 
     # --- changing -----------------------------------------------------------------------------------------------------

@@ -30,15 +30,15 @@ Progress = Callable[[int, int], None]
 
 _MIN_TTL_S: Final = 2
 """etcd raises shorter TTLs when it starts, if it has the default election timeout."""
-_MOST_TIMES: Final = 8
+_MAX_TIMES: Final = 8
 """A store is never so many times as large as etcd's database."""
 _STEP_ITEMS: Final = 4096
 """Revisions between two reports of progress."""
 
 
 def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None) -> None:
-    """Makes the file `path`. Raises DamagedError, NoSpaceError, OSError; then there is no file."""
-    store = NewStore(path, _MOST_TIMES * database.size_bytes)
+    """Makes the file `path`. Raises CorruptionError, NoSpaceError, OSError; then there is no file."""
+    store = NewStore(path, _MAX_TIMES * database.size_bytes)
     try:
         leases = _write_leases(store, database)
 

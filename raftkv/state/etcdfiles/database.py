@@ -1,7 +1,7 @@
 """What etcd's database contains. `buckets.py` has its layout.
 
 The file comes from elsewhere, and even one with the right checksum may be of another program. So every value is
-checked, and anything unexpected raises a DamagedError that names the file.
+checked, and anything unexpected raises a CorruptionError that names the file.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftkv.state.etcdfiles.bbolt.layout import BboltError
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader, Bucket
 from raftkv.state.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE, U64
 from raftkv.state.membership import Member
-from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.errors import CorruptionError
 
 NEWEST: Final = (3, 7)
 """The newest etcd whose files are known."""
@@ -43,21 +43,21 @@ class EtcdDatabase:
     __slots__ = ("_file", "path", "revision", "version")
 
     def __init__(self, path: Path) -> None:
-        """Raises DamagedError unless it is the whole database of an etcd that is known, OSError."""
+        """Raises CorruptionError unless it is the whole database of an etcd that is known, OSError."""
         self.path = path
         with self._explained():
             self._file = BboltReader(path)
         try:
             names = {name for name, _ in self._buckets()}
             if buckets.KEY not in names or buckets.META not in names:
-                raise DamagedError(
+                raise CorruptionError(
                     path,
                     "this is a bbolt file, but not one of etcd: it has no keys",
                     "name a snapshot of etcd, or its data directory",
                 )
             self.version = self.meta(buckets.Meta.STORAGE_VERSION).decode("ascii", "replace")
             """Of the storage format, such as 3.6.0; empty before 3.6."""
-            self._refuse_newer()
+            self._reject_newer()
         except BaseException:
             self._file.close()
             raise
@@ -88,15 +88,15 @@ class EtcdDatabase:
         try:
             yield
         except BboltError as error:
-            raise DamagedError(
+            raise CorruptionError(
                 self.path, f"cut off, damaged, or copied while etcd was writing: {error}", TAKE_ANOTHER
             ) from error
 
-    def _refuse_newer(self) -> None:
+    def _reject_newer(self) -> None:
         parts = self.version.split(".")
         if len(parts) > 1 and all(part.isdigit() for part in parts[:2]) and tuple(map(int, parts[:2])) > NEWEST:
             known = ".".join(map(str, NEWEST))
-            raise DamagedError(
+            raise CorruptionError(
                 self.path,
                 f"written by etcd {parts[0]}.{parts[1]}, and this raftkv reads the files of etcd 3.4 to {known}",
                 "upgrade raftkv, or downgrade that etcd first: etcdctl downgrade",
@@ -118,9 +118,9 @@ class EtcdDatabase:
         if bucket is not None:
             yield from self._read(bucket)
 
-    def damaged(self, found: str) -> DamagedError:
+    def damaged(self, found: str) -> CorruptionError:
         """The error to raise for something wrong in this file."""
-        return DamagedError(self.path, f"damaged: {found}", TAKE_ANOTHER)
+        return CorruptionError(self.path, f"damaged: {found}", TAKE_ANOTHER)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -255,7 +255,7 @@ class EtcdDatabase:
         """What `etcdutl snapshot status` prints. Reads everything."""
         crc, extend = 0, google_crc32c.extend
         counter, main = _KeyCounter(*self.compaction()), 0
-        most_bytes = self.read_bytes + 2 * self.size_bytes
+        max_bytes = self.read_bytes + 2 * self.size_bytes
         for name, items in self._buckets():
             crc = extend(crc, name)
             for key, value in items:
@@ -263,7 +263,7 @@ class EtcdDatabase:
                 if name == buckets.KEY:
                     main, _, is_tombstone = self._revision(key)
                     counter.add(main, self._key_value(main, value), is_tombstone)
-            if self.read_bytes > most_bytes:
+            if self.read_bytes > max_bytes:
                 raise self.damaged("several buckets have the same pages")
         return Summary(int(crc), main, counter.live_keys)
 

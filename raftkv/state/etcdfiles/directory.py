@@ -21,7 +21,7 @@ from raftkv.pb.etcdfiles_pb2 import ConfChange, Entry, InternalRaftRequest
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.recognition import DATABASE, LOG, has_log
 from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
-from raftkv.storage.backend.errors import DamagedError, LockedError
+from raftkv.storage.backend.errors import CorruptionError, LockedError
 from raftkv.system.paths import exists, files_ending, is_file
 
 _COPY_OLD_KEYS: Final = "raftkv has the v3 API only; copy the keys with a program that reads them through the v2 API"
@@ -38,7 +38,7 @@ class EtcdDirectory:
     def __init__(self, data_dir: Path, wal_dir: Path | None = None) -> None:
         """`wal_dir`: the directory of the log, if it is not in `data_dir`. Reads the log.
 
-        Raises LockedError if etcd uses the directory, DamagedError, OSError.
+        Raises LockedError if etcd uses the directory, CorruptionError, OSError.
         """
         path = data_dir / DATABASE
         wal_dir = wal_dir or data_dir / LOG
@@ -59,9 +59,9 @@ class EtcdDirectory:
                 self._use_received(path)
                 self.last = self._last_committed()
                 """The last entry that is known to be committed."""
-                self._refuse_old_keys(path.parent)
+                self._reject_old_keys(path.parent)
             except DecodeError as error:
-                raise DamagedError(wal_dir, f"an entry of the log cannot be read: {error}", USE_SNAPSHOT) from error
+                raise CorruptionError(wal_dir, f"an entry of the log cannot be read: {error}", USE_SNAPSHOT) from error
             opened.pop_all()
 
     def __enter__(self) -> Self:
@@ -81,7 +81,7 @@ class EtcdDirectory:
         received = path.with_name(f"{self.log.snapshot:016x}.snap.db")
         if not exists(received):
             found = f"it ends at log entry {self.applied}, and {received.name}, which should continue it, is missing"
-            raise DamagedError(path, found, USE_SNAPSHOT)
+            raise CorruptionError(path, found, USE_SNAPSHOT)
         outdated, self.database = self.database, EtcdDatabase(received)
         outdated.close()
         self.applied = self.database.position()[0]
@@ -94,10 +94,10 @@ class EtcdDirectory:
         log, applied = self.log, self.applied
         if applied > log.last:
             found = f"it has applied log entry {applied}, and the log ends at {log.last}: they do not belong together"
-            raise DamagedError(self.database.path, found, USE_SNAPSHOT)
+            raise CorruptionError(self.database.path, found, USE_SNAPSHOT)
         if log.first > applied + 1:
             found = f"it ends at log entry {applied}, and the log begins at {log.first}: entries are missing"
-            raise DamagedError(self.database.path, found, USE_SNAPSHOT)
+            raise CorruptionError(self.database.path, found, USE_SNAPSHOT)
         last = max(applied, min(log.commit, log.last))
         # Rather from the log: the database may still list members of a cluster that it was restored from.
         known, state = log.configuration or (applied, None)
@@ -112,8 +112,8 @@ class EtcdDirectory:
                 break
         return last
 
-    def _refuse_old_keys(self, snap_dir: Path) -> None:
-        """Raises DamagedError if this etcd was used through the v2 API only: the result would be an empty store."""
+    def _reject_old_keys(self, snap_dir: Path) -> None:
+        """Raises CorruptionError if this etcd was used through the v2 API only: the result would be an empty store."""
         if next(self.database.history(), None) is not None:
             return
         has_old = any(_OLD_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_ending(snap_dir, ".snap")[-1:])
@@ -125,7 +125,7 @@ class EtcdDirectory:
                 elif request.HasField("put") or request.HasField("txn"):
                     return
         if has_old:
-            raise DamagedError(snap_dir.parents[1], "this etcd has keys of the v2 API only", _COPY_OLD_KEYS)
+            raise CorruptionError(snap_dir.parents[1], "this etcd has keys of the v2 API only", _COPY_OLD_KEYS)
 
     @property
     def left_out(self) -> int:
@@ -144,18 +144,18 @@ def _change_voters(voters: set[int], entry: Entry) -> None:
 
 
 def _check(data_dir: Path, path: Path, wal_dir: Path) -> None:
-    """Raises DamagedError unless there is a database and a log."""
+    """Raises CorruptionError unless there is a database and a log."""
     has_wal = has_log(wal_dir)
     if not is_file(path):
         if has_wal:
-            raise DamagedError(data_dir, "this is a directory of etcd 2: it has no member/snap/db", _COPY_OLD_KEYS)
-        raise DamagedError(
+            raise CorruptionError(data_dir, "this is a directory of etcd 2: it has no member/snap/db", _COPY_OLD_KEYS)
+        raise CorruptionError(
             data_dir,
             "this is no data directory of etcd: it has no member/snap/db",
             "name the directory that etcd has as --data-dir",
         )
     if not has_wal:
-        raise DamagedError(
+        raise CorruptionError(
             wal_dir,
             "there is no log of etcd",
             "if that etcd has a --wal-dir, name it with --etcd-wal-dir; if the log is lost, restore member/snap/db "

@@ -15,7 +15,7 @@ from raftkv.pb.etcdfiles_pb2 import ConfChange, Entry
 from raftkv.state.etcdfiles.database import parse_member
 from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
 from raftkv.state.membership import Member
-from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.errors import CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.state.etcdfiles.directory import EtcdDirectory
@@ -32,7 +32,7 @@ class Membership(NamedTuple):
 
 
 def read_membership(directory: EtcdDirectory) -> Membership:
-    """Raises DamagedError, OSError."""
+    """Raises CorruptionError, OSError."""
     database, log = directory.database, directory.log
     records = {each.id: each for each in database.members()}
     removed = set(database.removed_members())
@@ -58,6 +58,6 @@ def read_membership(directory: EtcdDirectory) -> Membership:
                 if change.context and member_id not in records:
                     records[member_id] = parse_member(change.context)
     except (DecodeError, ValueError) as error:
-        raise DamagedError(log.directory, f"a membership change cannot be read: {error}", USE_SNAPSHOT) from error
+        raise CorruptionError(log.directory, f"a membership change cannot be read: {error}", USE_SNAPSHOT) from error
     members = tuple(records.get(each, Member(each, ())) for each in sorted(ids))
     return Membership(members, tuple(sorted(removed - ids)))

@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb.etcdfiles_pb2 import ConfState, Entry, HardState, Metadata, Record, SnapshotMark
 from raftkv.state.etcdfiles.recognition import LOG_FILE
-from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.errors import CorruptionError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -67,7 +67,7 @@ class EtcdLog:
     __slots__ = ("_marks", "_places", "_segments", "cluster_id", "commit", "directory", "first", "member_id")
 
     def __init__(self, directory: Path, index: int) -> None:
-        """Reads everything from the file with this entry on. Raises DamagedError, OSError."""
+        """Reads everything from the file with this entry on. Raises CorruptionError, OSError."""
         self._segments = _segments_from(directory, index)
         self.directory = directory
         self.member_id = 0
@@ -130,7 +130,7 @@ class EtcdLog:
                         handlers[record.type](record.data)
                 except (DecodeError, KeyError):
                     found = f"the record at offset {offset:,} has the type {record.type} and cannot be read"
-                    raise DamagedError(segment.path, found, USE_SNAPSHOT) from None
+                    raise CorruptionError(segment.path, found, USE_SNAPSHOT) from None
             crc = reader.crc
 
     def _on_metadata(self, data: bytes) -> None:
@@ -164,7 +164,7 @@ def _segments_from(directory: Path, index: int) -> Sequence[_Segment]:
     chosen = segments[begin:]
     for before, after in pairwise(chosen):
         if after.sequence != before.sequence + 1:
-            raise DamagedError(after.path, "the file of the log before this one is missing", USE_SNAPSHOT)
+            raise CorruptionError(after.path, "the file of the log before this one is missing", USE_SNAPSHOT)
     return chosen
 
 
@@ -178,7 +178,7 @@ class _SegmentReader:
         """The checksum so far; 0: this is the first file that is read."""
 
     def records(self) -> Iterator[tuple[int, Record]]:
-        """(offset, record), except for records that have only a checksum. Raises DamagedError."""
+        """(offset, record), except for records that have only a checksum. Raises CorruptionError."""
         with self._path.open("rb") as file:
             size = os.fstat(file.fileno()).st_size
             offset = 0
@@ -220,13 +220,13 @@ class _SegmentReader:
         return record
 
     def _end_torn(self, offset: int, found: str, raw: bytes | None = None) -> None:
-        """Returns if the record can be one that was being written when etcd stopped. Raises DamagedError otherwise.
+        """Returns if the record can be one that was being written when etcd stopped. Raises CorruptionError otherwise.
 
         `raw`: its bytes, if all are there. Then a part of it, a whole sector, must still be zeros.
         """
         if self._is_last and (raw is None or _has_empty_sector(offset + _LENGTH.size, raw)):
             return
-        raise DamagedError(self._path, f"the record at offset {offset:,} is damaged: {found}", USE_SNAPSHOT)
+        raise CorruptionError(self._path, f"the record at offset {offset:,} is damaged: {found}", USE_SNAPSHOT)
 
 
 def _record_bytes(length: int) -> tuple[int, int]:

@@ -15,7 +15,7 @@ from typing import Final
 
 REVOKE_RATE: Final = 1000
 """After a change of leader, at most this many leases expire per second. The others get more time."""
-SLICE_LEASES: Final = 5000
+LEASES_PER_STEP: Final = 5000
 """Leases whose time a new leader starts at once: some 15 ms. The others follow with each look for expired ones, those
 that expire first before the others. So none is late."""
 REVOKE_RETRY_S: Final = 7.0
@@ -138,10 +138,10 @@ class ExpiryClock:
         return lease.expires_at_s
 
     def _start_inherited(self) -> None:
-        """Start the time of the next SLICE_LEASES. Each deadline is put off as little as possible so that no second has
-        more than REVOKE_RATE of them."""
+        """Start the time of the next LEASES_PER_STEP. Each deadline is put off as little as possible so that no second
+        has more than REVOKE_RATE of them."""
         spread = self._spread
-        for lease in islice(self._inherited, SLICE_LEASES):
+        for lease in islice(self._inherited, LEASES_PER_STEP):
             if lease.expires_at_s == math.inf:
                 deadline_s = self.deadline_s(lease)
                 if len(spread) == spread.maxlen:

@@ -41,7 +41,7 @@ from raftkv.storage.backend.schema import (
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
 
-SLICE_KEYS: Final = 500
+KEYS_PER_STEP: Final = 500
 """Keys that are detached in one step when a lease is revoked."""
 _ORDERED_BYTES: Final = LEASE_ID.size + SHORT_KEY_PREFIX_BYTES
 """The first bytes of a key in `lease_keys`. Up to here, the table has the order of the user keys."""
@@ -121,8 +121,8 @@ class Lessor:
         return lease.ttl_s
 
     def revoke_in_steps(self, txn: WriteTxn, lease_id: int) -> Iterator[list[bytes]]:
-        """Remove a lease, and yield its keys in order, about SLICE_KEYS at a time. The caller deletes them in the same
-        transaction. The lease exists until the last step. Raises LeaseNotFound."""
+        """Remove a lease, and yield its keys in order, about KEYS_PER_STEP at a time. The caller deletes them in the
+        same transaction. The lease exists until the last step. Raises LeaseNotFound."""
         lease = self._lease(lease_id)
         while entries := self._first_entries(txn, lease_id):
             for key, _ in entries:
@@ -139,7 +139,7 @@ class Lessor:
         order. They all go into the same slice."""
         entries: list[tuple[bytes, bytes]] = []
         for entry in self._entries(txn, lease_id):
-            if len(entries) >= SLICE_KEYS and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
+            if len(entries) >= KEYS_PER_STEP and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
                 break
             entries.append(entry)
         return entries
@@ -180,7 +180,7 @@ class Lessor:
         self._lease(lease_id)
         return sorted(user_key for _, user_key in self._entries(txn, lease_id))
 
-    def keys_in_slices(self, txn: ReadTxn, lease_id: int) -> Iterator[list[bytes]]:
+    def keys_in_steps(self, txn: ReadTxn, lease_id: int) -> Iterator[list[bytes]]:
         """The same with at most LISTED_KEYS keys per step. Long keys may be out of order. Nothing if `txn` has no such
         lease."""
         entries = self._entries(txn, lease_id)

@@ -137,7 +137,7 @@ class Members:
             raise MemberRemoved
         if member.id in self._by_id:
             raise MemberExists
-        self._refuse_known_urls(member)
+        self._reject_known_urls(member)
 
     def add(self, txn: WriteTxn, member: Member) -> None:
         """Raises MemberRemoved, MemberExists or PeerURLExists."""
@@ -183,7 +183,7 @@ class Members:
     def update(self, txn: WriteTxn, member_id: int, peer_urls: Iterable[str]) -> None:
         """Change the peer URLs of a member. Raises MemberNotFound or PeerURLExists."""
         moved = replace(self._must_get(member_id), peer_urls=tuple(sorted(peer_urls)))
-        self._refuse_known_urls(moved)
+        self._reject_known_urls(moved)
         self._put(txn, moved)
 
     def publish(self, txn: WriteTxn, member_id: int, name: str, client_urls: Iterable[str], data_id: int = 0) -> None:
@@ -206,7 +206,7 @@ class Members:
             raise MemberNotFound
         return member
 
-    def _refuse_known_urls(self, member: Member) -> None:
+    def _reject_known_urls(self, member: Member) -> None:
         """Raises PeerURLExists if another member has one of these URLs."""
         urls = set(member.peer_urls)
         if any(urls.intersection(other.peer_urls) for other in self if other.id != member.id):

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
     from raftkv.storage.backend.handles import ReadTxn
 
-SLICE_CHILDREN: Final = 50
+CHILDREN_PER_STEP: Final = 50
 """Per step: a few milliseconds."""
-SLICE_KEYS: Final = 2000
+KEYS_PER_STEP: Final = 2000
 """Deleted keys that a step may pass."""
 
 
@@ -61,10 +61,10 @@ def list_children(
                 found.append(child)
                 position = prefix_end(child.name) if child.is_prefix else key + b"\0"
                 break
-            if passed >= SLICE_KEYS:
+            if passed >= KEYS_PER_STEP:
                 position = key + b"\0"
                 break
-        if passed >= SLICE_KEYS or (child is not None and len(found) % SLICE_CHILDREN == 0):
+        if passed >= KEYS_PER_STEP or (child is not None and len(found) % CHILDREN_PER_STEP == 0):
             passed = 0
             yield
     return found, position

@@ -30,9 +30,9 @@ from raftkv.storage.backend.schema import (
     unpack_u64,
 )
 
-SLICE_EVENTS: Final = 1000
+EVENTS_PER_STEP: Final = 1000
 """Events per step, like etcd's --compaction-batch-limit."""
-SLICE_BYTES: Final = 4 << 20
+BYTES_PER_STEP: Final = 4 << 20
 """Bytes of events per step. The last one may exceed it."""
 
 
@@ -80,7 +80,7 @@ class Compaction:
         self.unhashed = (state.compacted_revision, revision)
         state.compacted_revision = revision
 
-    def remove_batch(self, txn: WriteTxn, max_events: int = SLICE_EVENTS) -> None:
+    def remove_batch(self, txn: WriteTxn, max_events: int = EVENTS_PER_STEP) -> None:
         """Processes the next events in the open write transaction. Call it while `pending`.
 
         No Writer may be open in `txn`.
@@ -92,7 +92,7 @@ class Compaction:
         end = pack_revision(compacted, LAST_SUB)
         tombstones_below = pack_revision(compacted, 0)
         cursor, history = txn.cursor(tables.events), txn.cursor(tables.history)
-        bytes_left = SLICE_BYTES
+        bytes_left = BYTES_PER_STEP
         done = True
         found = cursor.set_range(self._position)
         while found:

@@ -15,9 +15,9 @@ from raftkv.state.mvcc.state import StoreState
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, LIVE, NODE_ID_BYTES, Meta
 
-SLICE_RECORDS: Final = 500
+RECORDS_PER_STEP: Final = 500
 """Records per step: one or two milliseconds."""
-SLICE_BYTES: Final = 1 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """Bytes read per step. The last record may exceed it."""
 
 _LIVE_BYTES: Final = CURRENT_HEADER_BYTES + len(LIVE)
@@ -47,7 +47,7 @@ class Conversion:
             return
         number, resume = position[0], position[1:]
         db = self._table(number)
-        records_left, bytes_left = SLICE_RECORDS, SLICE_BYTES
+        records_left, bytes_left = RECORDS_PER_STEP, BYTES_PER_STEP
         cursor = txn.cursor(db)
         found = cursor.set_range(resume) if resume else cursor.first()
         while found:

@@ -29,9 +29,9 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
 
-SLICE_EVENTS: Final = 2000
+EVENTS_PER_STEP: Final = 2000
 """Events per step: about 3 ms."""
-SLICE_BYTES: Final = 4 << 20
+BYTES_PER_STEP: Final = 4 << 20
 """Bytes of events per step, before compression. The last one may exceed it."""
 
 _BUCKET: Final = b"key"
@@ -85,7 +85,7 @@ class _Sums:
     def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
         """Adds the events of one step. Returns where the next step begins, or None at the end."""
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
-        events_left, bytes_left = SLICE_EVENTS, SLICE_BYTES
+        events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
         cursor = txn.cursor(self._state.tables.events)
         if not cursor.set_range(position):
             return None

@@ -12,7 +12,7 @@ from raftkv.state.mvcc.codec import frame_key, parse_event
 from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame
-from raftkv.state.mvcc.scan import SLICE_BYTES, SLICE_KEYS
+from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import walk
 from raftkv.storage.backend.handles import ReadTxn
@@ -58,10 +58,10 @@ class RangePages:
         As large as a slice of RangeScan at most, and a cached run more. Raises CompactedError.
         """
         self._state.check_readable(self.revision)
-        cache, keys_only = self._state.frame_cache, self._query.keys_only
+        cache, keys_only = self._state.range_cache, self._query.keys_only
         newer = newer_than(self.revision)
         pieces: list[bytes] = []
-        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while keys_left > 0 and bytes_left > 0 and not self.done:
             run, border = (None, None) if keys_only else cache.find(self._resume)
             if run is not None and run.newest < newer:
@@ -113,7 +113,7 @@ class RangePages:
                 end = key + b"\x00"
                 break
         if newest < newer and not query.keys_only:
-            self._state.frame_cache.add(start, end, frames, newest[:8])
+            self._state.range_cache.add(start, end, frames, newest[:8])
         self.returned += len(frames)
         if self.is_cut and end is not None:
             self._resume = end

@@ -57,7 +57,7 @@ class Run(NamedTuple):
         return bisect_left(range(len(self.ends)), key, key=lambda number: frame_key(self.frame(number)))
 
 
-class FrameCache:
+class RangeCache:
     """The runs, disjoint and in key order."""
 
     __slots__ = ("_budget_bytes", "_by_age", "_refused", "_runs", "_starts", "_used", "changes", "held_bytes")

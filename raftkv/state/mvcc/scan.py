@@ -30,9 +30,9 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES, pack_revision
 
-SLICE_KEYS: int = 2000
+KEYS_PER_STEP: int = 2000
 """Keys or events per step: 1 to 4 ms."""
-SLICE_BYTES: Final = 1 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """Bytes of frames or events per step. The last one may exceed it."""
 CACHED_QUICKER: Final = 8
 """A step takes so many times more bytes from the cache, because these are neither looked up nor copied."""
@@ -87,7 +87,7 @@ class RangeScan:
         self.query = query
         self._newest = newest
         self._revision = query.revision or newest
-        self._changes = state.frame_cache.changes
+        self._changes = state.range_cache.changes
         """The cache's count of writes at the start. If it has changed, the result of this scan must not be cached."""
         self._count = 0
         self._resume = query.key
@@ -169,7 +169,7 @@ class RangeScan:
                 yield joined.pop()
             yield b"".join(self._frames)
         else:
-            count = max(min(SLICE_KEYS, SLICE_BYTES * self._order.kept // max(self.held_bytes, 1)), 1)
+            count = max(min(KEYS_PER_STEP, BYTES_PER_STEP * self._order.kept // max(self.held_bytes, 1)), 1)
             frames = self._order.frames()
             while piece := b"".join(islice(frames, count)):
                 yield piece
@@ -189,11 +189,11 @@ class RangeScan:
 
     def _collect_plain(self) -> bool:
         """Takes whole frames in key order, from the cache if it has them, else from the tables."""
-        query, cache = self.query, self._state.frame_cache
+        query, cache = self.query, self._state.range_cache
         newer = newer_than(self._revision)
         # A compaction that has overtaken this scan may have removed tombstones, which `newest` of a run then lacks.
         runs_before = newer if self._revision >= self._state.compacted_revision else b""
-        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while keys_left > 0 and bytes_left > 0:
             held_bytes = self.held_bytes
             run, border = cache.find(self._resume)
@@ -239,11 +239,11 @@ class RangeScan:
 
         Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
         """
-        tables, cache, start = self._state.tables, self._state.frame_cache, self._resume
+        tables, cache, start = self._state.tables, self._state.range_cache, self._resume
         get, events, frames = self.txn.get, tables.events, self._frames
         self._join()
         stop = self.query.fetch - self._joined_count
-        most_bytes = bytes_left
+        max_bytes = bytes_left
         newest, last, is_enough = b"", None, False
         for key, record in walk(self.txn, tables, start, end):
             if record > newest:
@@ -265,7 +265,7 @@ class RangeScan:
                 last = key
                 break
         end = end if last is None else last + b"\x00"
-        self.held_bytes += most_bytes - bytes_left
+        self.held_bytes += max_bytes - bytes_left
         if newest < newer and cache.changes == self._changes:
             cache.add(start, end, frames, newest[:8])
         return (last if is_enough else None), end, keys_left
@@ -282,7 +282,7 @@ class RangeScan:
         query, order = self.query, self._order
         filters, sort_key = query.filters, query.sort_key
         newer = newer_than(self._revision)
-        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         seen, found = 0, self._joined_count if order is None else order.found
         for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
             is_older = record >= newer
@@ -372,7 +372,7 @@ class RangeScan:
     def _count_edges(self) -> bool:
         tables = self._state.tables
         newer = newer_than(self._newest if self._by_counters else self._revision)
-        keys_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while self._edges:
             start, end = self._edges.pop()
             count = 0
@@ -396,7 +396,7 @@ class RangeScan:
     def _count_events(self) -> bool:
         """Corrects the count for a past revision: undoes how each event since then changed the number of live keys."""
         start, end = self.query.key, self.query.end
-        events_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+        events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         cursor = self.txn.cursor(self._state.tables.events)
         if not cursor.set_range(self._resume_event):
             return True

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv.state.mvcc.blocks import TARGET_ENTRIES, Blocks
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
-from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.storage.backend.schema import Tables
 
 FIRST_REVISION: Final = 1
@@ -30,8 +30,8 @@ class StoreState:
         "deletes",
         "deletions",
         "follows_36",
-        "frame_cache",
         "puts",
+        "range_cache",
         "ranges",
         "tables",
         "transactions",
@@ -47,7 +47,7 @@ class StoreState:
         self.compacted_revision = NEVER
         """The oldest revision that can be read. Never decreases. Compaction deletes older ones later."""
         self.blocks = Blocks(tables, block_entries)
-        self.frame_cache = FrameCache(cache_bytes)
+        self.range_cache = RangeCache(cache_bytes)
         self.compress = compress
         """Whether large values that are written from now on are compressed. Both forms can be read."""
         self.follows_36 = False

@@ -53,7 +53,7 @@ class Store(StoreState):
     def load(self, txn: ReadTxn) -> None:
         """Reads the state from disk. Raises SchemaError if it contradicts itself."""
         tables = self.tables
-        self.frame_cache.clear()
+        self.range_cache.clear()
         self.compaction.load(txn)
         self.conversion.load(txn)
         newest = txn.cursor(tables.events)
@@ -85,7 +85,7 @@ class Store(StoreState):
     def join(self, fork: Store, spans: Iterable[tuple[bytes, bytes]]) -> None:
         """Takes over the state of the fork. `spans`: (first key, last key) of the intervals with all changed keys."""
         for first, last in spans:
-            self.frame_cache.forget_all(first, last)
+            self.range_cache.forget_all(first, last)
         self.compaction.follow(fork.compaction)
         self.blocks = fork.blocks
         for name in _COPIED:
@@ -93,7 +93,7 @@ class Store(StoreState):
         for name in _COUNTERS:
             setattr(self, name, getattr(self, name) + getattr(fork, name))
 
-    def most_keys(self, key: bytes, range_end: bytes) -> int:
+    def max_keys(self, key: bytes, range_end: bytes) -> int:
         """An upper bound for the number of live keys in an interval. Uses only the block counters."""
         return self.blocks.most(*interval(key, range_end))
 

@@ -28,13 +28,13 @@ WEEK_S: Final = 7 * 24 * 3600
 MINUTE_S: Final = 60
 
 # Members of all releases must use the same numbers, or their tables differ.
-MOST_THINNED: Final = 8
+MAX_THINNED: Final = 8
 """Records that one mark looks at to keep only one a minute."""
-MOST_FORGOTTEN: Final = 64
+MAX_FORGOTTEN: Final = 64
 """Records of compacted revisions that one mark removes."""
-MOST_REPLACED: Final = 256
+MAX_REPLACED: Final = 256
 """Records with a wrong time that one mark removes."""
-MOST_PAGES: Final = 32
+MAX_PAGES: Final = 32
 """More than one mark changes: a page has 150 records, and those that are removed lie together in up to three places."""
 
 
@@ -50,7 +50,7 @@ def mark(
     cursor = txn.cursor(tables.times)
     is_found = cursor.last()
     if replaces_later:
-        for _ in range(MOST_REPLACED):
+        for _ in range(MAX_REPLACED):
             if not is_found or unpack_u64(cursor.value()) <= time_s:
                 break
             cursor.delete()
@@ -65,7 +65,7 @@ def mark(
 
 def _forget(cursor: Cursor, compacted: int) -> None:
     """Remove the first records, up to the one that has the time of the compact revision."""
-    for _ in range(MOST_FORGOTTEN):
+    for _ in range(MAX_FORGOTTEN):
         if not (cursor.first() and cursor.next()) or unpack_u64(cursor.key()) > compacted:
             return
         cursor.first()
@@ -79,7 +79,7 @@ def _thin(txn: WriteTxn, tables: Tables, before_s: int) -> None:
     if not cursor.set_range(pack_u64(position)) or unpack_u64(cursor.value()) >= before_s:
         return
     kept, minute = unpack_u64(cursor.key()), unpack_u64(cursor.value()) // MINUTE_S
-    for _ in range(MOST_THINNED):
+    for _ in range(MAX_THINNED):
         if not cursor.set_range(pack_u64(kept + 1)) or unpack_u64(cursor.value()) >= before_s:
             break
         if unpack_u64(cursor.value()) // MINUTE_S == minute:

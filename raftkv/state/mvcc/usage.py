@@ -17,12 +17,12 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import Tables
 
-SLICE_KEYS: Final = 1000
+KEYS_PER_STEP: Final = 1000
 """Keys or events per step: a few milliseconds."""
-SLICE_BYTES: Final = 1 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """Bytes of stored events per step. The last one may exceed it."""
-MOST_PREFIXES: Final = 100_000
-MOST_PARENTS: Final = 100_000
+MAX_PREFIXES: Final = 100_000
+MAX_PARENTS: Final = 100_000
 
 
 class TooManyPrefixesError(MvccError):
@@ -61,13 +61,13 @@ def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Step
     for number, (key, record) in enumerate(walk(txn, tables, prefix, prefix_end(prefix)), 1):
         if is_live(record):
             prefixes.usage_of(key).keys += 1
-        if number % SLICE_KEYS == 0:
+        if number % KEYS_PER_STEP == 0:
             yield
     events_left = bytes_left = 0
     for _, stored in txn.cursor(tables.events):
         if events_left <= 0 or bytes_left <= 0:
             yield
-            events_left, bytes_left = SLICE_KEYS, SLICE_BYTES
+            events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         events_left -= 1
         bytes_left -= len(stored)
         event = head(stored)
@@ -87,10 +87,10 @@ class _Prefixes:
         self._begin = begin
         self._depth = depth
         self.found: dict[bytes, Usage] = {}
-        """Prefix -> what is below it. At most MOST_PREFIXES."""
+        """Prefix -> what is below it. At most MAX_PREFIXES."""
         self._by_parent: dict[bytes, Usage] = {}
         """A cache: a key up to its last slash -> the same. The prefix depends on nothing else, and takes longer to
-        find. Cleared at MOST_PARENTS."""
+        find. Cleared at MAX_PARENTS."""
 
     def usage_of(self, key: bytes) -> Usage:
         parent = key[: key.rfind(b"/") + 1]
@@ -100,10 +100,10 @@ class _Prefixes:
         name = prefix_of(key, self._begin, self._depth)
         found = self.found.get(name)
         if found is None:
-            if len(self.found) >= MOST_PREFIXES:
-                raise TooManyPrefixesError(f"there are more than {MOST_PREFIXES} prefixes")
+            if len(self.found) >= MAX_PREFIXES:
+                raise TooManyPrefixesError(f"there are more than {MAX_PREFIXES} prefixes")
             found = self.found[name] = Usage()
-        if len(self._by_parent) >= MOST_PARENTS:
+        if len(self._by_parent) >= MAX_PARENTS:
             self._by_parent.clear()
         self._by_parent[parent] = found
         return found

@@ -42,7 +42,7 @@ _unpack_header = CURRENT_HEADER.unpack_from
 
 LARGE_BYTES: Final = 4096
 """A longer record is of format 1 and has pages of its own. See `_free_pages`."""
-SLICE_KEYS: int = 500
+KEYS_PER_STEP: int = 500
 """Keys that a long delete reads in one step: 1 to 3 ms."""
 DELETE_BYTES: Final = 60
 """What a deleted key adds to `history` and `events`, besides the key itself in both."""
@@ -108,7 +108,7 @@ class Writer:
         self._tables = tables
         self._blocks = state.blocks
         self._compress = state.compress
-        self._forget = state.frame_cache.forget
+        self._forget = state.range_cache.forget
         current = txn.cursor(tables.current)
         self._get = current.get
         self._put = current.put
@@ -207,8 +207,8 @@ class Writer:
         return self.put(key, value, lease)
 
     def delete_in_steps(self, key: bytes, range_end: bytes = b"") -> Iterator[list[bytes]]:
-        """Deletes the live keys of the interval in key order, SLICE_KEYS at a time. Each step yields the revisions of
-        the deleted keys, for `frame`. Nothing else may be written between two steps.
+        """Deletes the live keys of the interval in key order, KEYS_PER_STEP at a time. Each step yields the revisions
+        of the deleted keys, for `frame`. Nothing else may be written between two steps.
 
         If there are no live keys, no new revision is used.
         """
@@ -234,11 +234,11 @@ class Writer:
     def _delete_slice(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
         """(revisions of the deleted keys, start of the next slice or None)."""
         start, end = interval(key, range_end)
-        entries = list(islice(walk(self._txn, self._tables, start, end), SLICE_KEYS))
+        entries = list(islice(walk(self._txn, self._tables, start, end), KEYS_PER_STEP))
         found = [entry for entry in entries if len(entry[1]) > HEADER_BYTES]
         self._delete_all(found)
         return [record[:REVISION_BYTES] for _, record in found], (
-            entries[-1][0] + b"\x00" if len(entries) == SLICE_KEYS else None
+            entries[-1][0] + b"\x00" if len(entries) == KEYS_PER_STEP else None
         )
 
     def _delete_all(self, found: Sequence[tuple[bytes, bytes]]) -> None:
@@ -259,7 +259,7 @@ class Writer:
         headers = list(map(_pack_header, repeat(main, size), count(self._sub), repeat(0), repeat(0), repeat(0)))
         revisions = [record[:REVISION_BYTES] for record in records]
         events = delete_events(keys, main)
-        self._state.frame_cache.forget_all(keys[0], keys[-1])
+        self._state.range_cache.forget_all(keys[0], keys[-1])
         txn, tables = self._txn, self._tables
         txn.cursor(tables.current).putmulti(zip(keys, headers, strict=True))
         txn.cursor(tables.history).putmulti(zip(keys, revisions, strict=True))

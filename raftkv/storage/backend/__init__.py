@@ -20,7 +20,7 @@ from raftkv.storage.backend.durability.last_commit import forget_commits, last_a
 from raftkv.storage.backend.durability.recovery import Recovered
 from raftkv.storage.backend.errors import (
     BackendError,
-    DamagedError,
+    CorruptionError,
     LimitError,
     LockedError,
     NoSpaceError,
@@ -33,7 +33,7 @@ from raftkv.storage.backend.pins import MAX_PINS, ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.backend.snapshot.hot_copy import HotCopy
-from raftkv.storage.backend.snapshot.info import StoreFacts, store_facts
+from raftkv.storage.backend.snapshot.info import StoreInfo, store_info
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedStore, settle_received
 
 __all__ = [
@@ -42,8 +42,8 @@ __all__ = [
     "Backend",
     "BackendError",
     "Checkpoint",
+    "CorruptionError",
     "Cursor",
-    "DamagedError",
     "Db",
     "Defragmentation",
     "Expected",
@@ -58,7 +58,7 @@ __all__ = [
     "ReceivedStore",
     "Recovered",
     "SchemaError",
-    "StoreFacts",
+    "StoreInfo",
     "Tables",
     "TooManyPinsError",
     "WriteTxn",
@@ -66,5 +66,5 @@ __all__ = [
     "install",
     "last_applied",
     "settle_received",
-    "store_facts",
+    "store_info",
 ]

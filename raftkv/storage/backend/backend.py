@@ -89,7 +89,7 @@ class Backend:
         "failed",
         "is_torn",
         "recovered",
-        "refuse_pins",
+        "reject_pins",
         "size_bytes",
         "tables",
     )
@@ -130,7 +130,7 @@ class Backend:
         self._map_size_bytes = map_size_bytes
         self._step_bytes = step_bytes
         self._pins = Pins()
-        self.refuse_pins = False
+        self.reject_pins = False
         """Set while the open pins must end: `pin` and `begin_copy` raise TooManyPinsError then."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
@@ -166,7 +166,7 @@ class Backend:
 
         A store that was not closed goes back to its last checkpoint; `recovered` says so. `quota_bytes`: what the store
         must be able to hold; None: as much as the disk. `map_size_bytes` and `boot_id` are found out unless given.
-        Raises LockedError, LimitError, DamagedError, OSError.
+        Raises LockedError, LimitError, CorruptionError, OSError.
         """
         datadir.make_directory(directory)
         lock = datadir.DirectoryLock(directory)
@@ -273,7 +273,7 @@ class Backend:
         """
         txn = self._write
         if txn is None:
-            self._refuse_if_poisoned()
+            self._reject_if_poisoned()
             assert self._held is None, "a held transaction must be released first"
             txn = self._write = self._env.begin(write=True)
         return txn
@@ -307,7 +307,7 @@ class Backend:
 
     def commit(self) -> None:
         """Commits the open transaction, if there is one. Ends the transaction of `read`."""
-        self._refuse_if_poisoned()
+        self._reject_if_poisoned()
         txn = self._write
         if txn is None:
             return
@@ -338,7 +338,7 @@ class Backend:
         if not self.failed.done():
             self.failed.set_result(failure)
 
-    def _refuse_if_poisoned(self) -> None:
+    def _reject_if_poisoned(self) -> None:
         if self._poisoned is not None:
             raise BackendError(f"{self._path}: no more writes after a failure; restart this member") from self._poisoned
 
@@ -375,14 +375,14 @@ class Backend:
     def pin(self) -> ReadPin:
         """Commits, and pins the newest state as a snapshot, for work in slices.
 
-        Raises TooManyPinsError at MAX_PINS, and while `refuse_pins`.
+        Raises TooManyPinsError at MAX_PINS, and while `reject_pins`.
         """
         return self._pin(of_copy=False)
 
     def _pin(self, *, of_copy: bool) -> ReadPin:
-        if self.refuse_pins:
+        if self.reject_pins:
             raise TooManyPinsError("the store is about to be replaced; try again in a moment")
-        self._pins.check_room()
+        self._pins.check_space()
         self.commit()
         return self._pins.add(self._env.begin(), of_copy=of_copy)
 
@@ -560,7 +560,7 @@ class Backend:
 
         Only after the log has a durable record of it: see `settle_received`. The open transaction is dropped, `tables`
         are new, the transaction of `read` ends, and all state in memory must be loaded again. Raises PinsOpenError
-        while snapshots are pinned: wait (`blocking_pin_count`, `refuse_pins`) and call again. Raises BackendError after
+        while snapshots are pinned: wait (`blocking_pin_count`, `reject_pins`) and call again. Raises BackendError after
         an earlier failure, and OSError if the swap fails, which leaves the backend closed. End the process in both
         cases; the next start finishes the swap.
         """

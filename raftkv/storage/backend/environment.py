@@ -12,7 +12,7 @@ from typing import Final
 
 import lmdb
 
-from raftkv.storage.backend.errors import REBUILD, BackendError, DamagedError, NoSpaceError, SchemaError
+from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError, SchemaError
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import (
@@ -31,7 +31,7 @@ _NEW_STORE_BYTES: Final = 1 << 20
 
 
 def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> lmdb.Environment:
-    """Raises DamagedError if LMDB does not know the file, OSError if the system refuses something."""
+    """Raises CorruptionError if LMDB does not know the file, OSError if the system refuses something."""
     try:
         return lmdb.open(
             os.fsencode(directory),
@@ -128,7 +128,7 @@ def make_data_file(directory: Path) -> None:
 
 
 def open_meta(env: lmdb.Environment, path: Path) -> Db:
-    """The meta table. Raises DamagedError unless this raftkv can read the store. `path`: for the message."""
+    """The meta table. Raises CorruptionError unless this raftkv can read the store. `path`: for the message."""
     try:
         meta = env.open_db(b"meta", create=False)
         with env.begin() as txn:
@@ -136,12 +136,12 @@ def open_meta(env: lmdb.Environment, path: Path) -> Db:
     except lmdb.Error as error:
         if not isinstance(error, lmdb.NotFoundError):
             raise from_lmdb(error, path) from error
-        raise DamagedError(path, "not a raftkv store (it has no table meta)", "check the data directory") from error
+        raise CorruptionError(path, "not a raftkv store (it has no table meta)", "check the data directory") from error
     except SchemaError as error:
-        raise DamagedError(path, f"not a raftkv store ({error})", "check the data directory") from error
+        raise CorruptionError(path, f"not a raftkv store ({error})", "check the data directory") from error
     if version not in READABLE_VERSIONS:
         found = f"schema version {version}, this raftkv knows {SCHEMA_VERSION}"
-        raise DamagedError(path, found, "start the raftkv version that wrote it")
+        raise CorruptionError(path, found, "start the raftkv version that wrote it")
     return meta
 
 
@@ -153,7 +153,7 @@ def consistent_index(txn: ReadTxn, meta: Db, path: Path) -> tuple[int, int]:
     try:
         return unpack_consistent_index(raw)
     except SchemaError as error:
-        raise DamagedError(path, str(error), REBUILD) from error
+        raise CorruptionError(path, str(error), REBUILD) from error
 
 
 def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
@@ -164,5 +164,5 @@ def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
     if code is not None and code > 0:
         return OSError(code, os.strerror(code), str(path))
     if isinstance(error, (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError, lmdb.VersionMismatchError)):
-        return DamagedError(path, str(error), REBUILD)
+        return CorruptionError(path, str(error), REBUILD)
     return BackendError(f"{path}: {error}")

@@ -54,7 +54,7 @@ class LockedError(BackendError):
     """Another process, or another Backend of this process, uses the data directory."""
 
 
-class DamagedError(BackendError):
+class CorruptionError(BackendError):
     """A file is damaged. It is not repaired, because guessing could invent or lose data.
 
     `path`: the file. `found`: what is wrong. `remedy`: what an operator can do.

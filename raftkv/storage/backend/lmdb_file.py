@@ -23,7 +23,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
-from raftkv.storage.backend.errors import REBUILD, DamagedError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError
 
 DATA_NAME: Final = "data.mdb"
 READER_TABLE_NAME: Final = "lock.mdb"
@@ -89,11 +89,11 @@ def parse_metas(raw: bytes) -> MetaPages | None:
 
 
 def read_metas(fd: int, path: Path) -> MetaPages:
-    """The meta pages of an open data file. Raises DamagedError if it is not one."""
+    """The meta pages of an open data file. Raises CorruptionError if it is not one."""
     raw = os.pread(fd, 2 * MAX_PAGE_BYTES, 0)
     metas = parse_metas(raw)
     if metas is None:
-        raise DamagedError(
+        raise CorruptionError(
             path,
             "this is not an LMDB 0.9 data file" if raw else "the file is empty",
             REBUILD,
@@ -118,24 +118,24 @@ _U64: Final = Struct("<Q")
 
 def count_free_pages(fd: int, meta: MetaPage, path: Path) -> int:
     """Pages on the free list of a snapshot: LMDB uses them before the file grows. There must be no commit while this
-    runs. Raises DamagedError."""
+    runs. Raises CorruptionError."""
     return sum(count for count, _ in _free_lists(fd, meta, path))
 
 
 def free_pages(fd: int, meta: MetaPage, path: Path) -> Iterator[int]:
-    """Their numbers, in any order. Raises DamagedError."""
+    """Their numbers, in any order. Raises CorruptionError."""
     for count, offset in _free_lists(fd, meta, path):
         numbers = os.pread(fd, count * _U64.size, offset)
         if len(numbers) < count * _U64.size:
-            raise _damaged_list(path)
+            raise _corrupt_list(path)
         for (number,) in _U64.iter_unpack(numbers):
             if number > meta.last_page:
-                raise _damaged_list(path)
+                raise _corrupt_list(path)
             yield number
 
 
-def _damaged_list(path: Path) -> DamagedError:
-    return DamagedError(path, "the list of its free pages is damaged", REBUILD)
+def _corrupt_list(path: Path) -> CorruptionError:
+    return CorruptionError(path, "the list of its free pages is damaged", REBUILD)
 
 
 def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]]:
@@ -155,16 +155,16 @@ def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]
         number = todo.pop()
         pages_left -= 1
         if number > meta.last_page or pages_left < 0:
-            raise _damaged_list(path)
+            raise _corrupt_list(path)
         try:
             children, lists = _read_free_page(fd, size, number, meta.last_page)
         except (struct.error, TypeError):
-            raise _damaged_list(path) from None
+            raise _corrupt_list(path) from None
         todo += children
         for count, begin in lists:
             pages_left -= count
             if pages_left < 0:
-                raise _damaged_list(path)
+                raise _corrupt_list(path)
             yield count, begin
 
 

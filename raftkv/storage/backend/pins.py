@@ -44,7 +44,7 @@ class Pins:
     def __len__(self) -> int:
         return len(self._open)
 
-    def check_room(self) -> None:
+    def check_space(self) -> None:
         """Raises TooManyPinsError at the limit."""
         if len(self._open) >= self.limit:
             raise TooManyPinsError(f"{self.limit} snapshots are pinned already")

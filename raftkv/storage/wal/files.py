@@ -173,7 +173,7 @@ class SegmentPool:
         """Let `prepare_next` try again after the disk was full. `failed` stays set until that attempt succeeds."""
         self._gave_up = False
 
-    def disk_has_room(self) -> bool:
+    def disk_has_space(self) -> bool:
         """The file system reports enough free space for the next segment. Only an attempt shows it for certain."""
         counts = os.statvfs(self._directory)
         return counts.f_bavail * counts.f_frsize >= self.next_bytes
@@ -195,13 +195,13 @@ class SegmentPool:
             raise
         return descriptor
 
-    def size_for(self, least_bytes: int) -> int:
-        """The size of the next segment if it must hold at least `least_bytes`."""
-        assert least_bytes <= MAX_SEGMENT_BYTES, "a unit is larger than the largest segment"
+    def size_for(self, min_bytes: int) -> int:
+        """The size of the next segment if it must hold at least `min_bytes`."""
+        assert min_bytes <= MAX_SEGMENT_BYTES, "a unit is larger than the largest segment"
         size_bytes = self.next_bytes
-        while size_bytes < least_bytes and size_bytes < self._largest_bytes:
+        while size_bytes < min_bytes and size_bytes < self._largest_bytes:
             size_bytes = min(2 * size_bytes, self._largest_bytes)
-        return max(size_bytes, least_bytes)
+        return max(size_bytes, min_bytes)
 
     def close(self) -> None:
         """Close the file that is being prepared. It is deleted when the log is opened again."""

@@ -77,7 +77,7 @@ class _Event(ctypes.Structure):
 class KernelSync:
     """One fdatasync at a time: call `submit`, wait until `fileno()` is readable, then call `finish`."""
 
-    __slots__ = ("_context", "_event", "_eventfd", "_iocb", "_numbers", "_pointers", "_syscall", "_under_way")
+    __slots__ = ("_context", "_event", "_eventfd", "_in_flight", "_iocb", "_numbers", "_pointers", "_syscall")
 
     def __init__(self, numbers: _Numbers) -> None:
         """Use `open`. Raises OSError."""
@@ -91,7 +91,7 @@ class KernelSync:
         self._iocb = _Iocb(opcode=_FDSYNC, flags=_RESFD, resfd=self._eventfd)
         self._pointers = (ctypes.c_void_p * 1)(ctypes.addressof(self._iocb))
         self._event = _Event()
-        self._under_way = False
+        self._in_flight = False
         """A request was submitted, and `finish` has not been called for it."""
 
     @classmethod
@@ -113,7 +113,7 @@ class KernelSync:
         """Start an fdatasync of an open file. Raises OSError if it was not started."""
         self._iocb.fd = descriptor
         self._call(self._numbers.submit, self._context, ctypes.c_long(1), self._pointers)
-        self._under_way = True
+        self._in_flight = True
 
     def finish(self) -> None:
         """Wait for the request if it has not ended, and raise its OSError if it has failed.
@@ -127,7 +127,7 @@ class KernelSync:
             poll.register(self._eventfd, select.POLLIN)
             poll.poll()
             os.read(self._eventfd, 8)
-        self._under_way = False
+        self._in_flight = False
         one = ctypes.c_long(1)
         self._call(self._numbers.getevents, self._context, one, one, ctypes.byref(self._event), None)
         if self._event.result:
@@ -137,7 +137,7 @@ class KernelSync:
     def close(self) -> None:
         """Wait for a request that has not ended, then free all resources. Raises like `finish`."""
         try:
-            if self._under_way:
+            if self._in_flight:
                 self.finish()
         finally:
             self._call(self._numbers.destroy, self._context)

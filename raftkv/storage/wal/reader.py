@@ -149,7 +149,7 @@ class LogReader:
         assert self._replay is not None
         needed = max(self.contents.hard_state.commit, self.contents.base.index)
         if self._replay.last_index < needed:
-            self._refuse(f"the log ends at entry {self._replay.last_index}, but entry {needed} was committed")
+            self._reject(f"the log ends at entry {self._replay.last_index}, but entry {needed} was committed")
 
     def _read(self, path: Path) -> bytes:
         try:
@@ -215,7 +215,7 @@ class LogReader:
         replay, contents = self._replay, self.contents
         assert replay is not None
         if frame.previous != self._chain:
-            self._refuse(f"the records before segment {path.name} are missing or damaged")
+            self._reject(f"the records before segment {path.name} are missing or damaged")
         if header.metadata != contents.metadata:
             raise WalMetadataError(f"segment {path} belongs to another member or cluster than the segments before it")
         position = header.first_index - 1, header.last_term
@@ -229,7 +229,7 @@ class LogReader:
         except MalformedRecord as error:
             raise WalCorruptError(path, frame.offset, str(error)) from error
 
-    def _refuse(self, reason: str) -> None:
+    def _reject(self, reason: str) -> None:
         assert self._ended_at is not None
         raise WalCorruptError(*self._ended_at, reason)
 

@@ -308,9 +308,9 @@ class Wal:
         """The disk has no space for the next segment. `room_bytes` are left until writes fail."""
         return self._pool.failed
 
-    def disk_has_room(self) -> bool:
+    def disk_has_space(self) -> bool:
         """The file system reports enough free space for the next segment."""
-        return self._pool.disk_has_room()
+        return self._pool.disk_has_space()
 
     def retry_preallocation(self) -> None:
         """Space may have been freed: let the next `maintain` try again."""

@@ -8,13 +8,13 @@ from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
 from raftkv.state.mvcc import Store, times
-from raftkv.storage.backend import DamagedError, Meta, store_facts
+from raftkv.storage.backend import CorruptionError, Meta, store_info
 from raftkv.storage.backend.schema import unpack_u64
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_pieces
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
 from raftkv.tools.backup.catalog import FORMAT, Base
-from raftkv.tools.backup.errors import DamagedBackup
+from raftkv.tools.backup.errors import CorruptBackup
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 async def take_store(client: AsyncClient, path: Path) -> None:
     """Write a member's snapshot, in raftkv's own format, to a file that may have no name to rename it to.
 
-    Raises EtcdError, DamagedError, OSError."""
+    Raises EtcdError, CorruptionError, OSError."""
     with path.open("wb") as file:
         writer = SnapshotWriter(file.fileno())
         async with aclosing(client.maintenance.snapshot_chunks(own_format=True)) as chunks:
@@ -37,10 +37,10 @@ async def take_store(client: AsyncClient, path: Path) -> None:
 
 
 def describe(path: Path, generation: str, taken_s: int) -> Base:
-    """What a snapshot contains. Raises DamagedError, SchemaError, OSError."""
-    facts = store_facts(path)
+    """What a snapshot contains. Raises CorruptionError, SchemaError, OSError."""
+    facts = store_info(path)
     if facts.cluster_id is None:
-        raise DamagedError(path, "it does not name its cluster", "take it again")
+        raise CorruptionError(path, "it does not name its cluster", "take it again")
     with SavedStore(path) as saved:
         store = Store(saved.tables)
         store.load(saved.txn)
@@ -73,7 +73,7 @@ def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients)
 def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Identities = NO_IDENTITIES) -> None:
     """Copy a store from the backup to `path`, decrypted. `hint`: what to do if it is damaged.
 
-    Raises DamagedBackup, TargetError, EncryptionError, and OSError if there is no room."""
+    Raises CorruptBackup, TargetError, EncryptionError, and OSError if there is no room."""
     with path.open("wb") as file:
         if not base.recipients:
             file.writelines(pieces(target, base, hint))
@@ -82,17 +82,17 @@ def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Id
         try:
             identities.decrypt(pieces(target, base, hint), file.write, base.name)
         except (CorruptCiphertext, EncryptionError) as damage:  # the key is right, so a mismatch is a corrupt header
-            raise DamagedBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from damage
+            raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from damage
 
 
 def pieces(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
-    """A store in the backup. Raises DamagedBackup behind the last piece, and TargetError."""
+    """A store in the backup. Raises CorruptBackup behind the last piece, and TargetError."""
     digest = sha256()
     for piece in target.pieces(base.name):
         digest.update(piece)
         yield piece
     if digest.hexdigest() != base.sha256:
-        raise DamagedBackup(f"{base.name} is damaged: its SHA-256 does not match", hint)
+        raise CorruptBackup(f"{base.name} is damaged: its SHA-256 does not match", hint)
 
 
 def _sha256(path: Path) -> str:

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.targets.names import GENERATION
 
@@ -98,13 +98,13 @@ class Span(NamedTuple):
     """Until then it has everything."""
 
 
-class DamagedBase(NamedTuple):
+class CorruptBase(NamedTuple):
     """A copy of the store whose JSON file cannot be read, so that it cannot be used."""
 
     last_index: int
     name: str
     """Of the JSON file."""
-    why: DamagedBackup
+    why: CorruptBackup
 
 
 @dataclass
@@ -118,8 +118,8 @@ class Generation:
     """(index, name) of all files with stores, also of incomplete bases."""
     ends: list[Status] = field(default_factory=list)
     """What the last log file of each span says. The status is written less often. Set by `read_restorable`."""
-    damaged: list[DamagedBase] = field(default_factory=list)
-    lost_later: DamagedBackup | None = None
+    damaged: list[CorruptBase] = field(default_factory=list)
+    lost_later: CorruptBackup | None = None
     """A later generation cannot be restored because of this. So the newest moment of this one is not the newest."""
 
     def chain(self, index: int) -> list[LogName]:
@@ -211,7 +211,7 @@ def read_catalog(target: Target) -> list[Generation]:
     statuses: dict[str, Status] = {}
     names = target.names()
     for name in filter(_STATUS.fullmatch, names):
-        with suppress(DamagedBackup, _Deleted):  # nothing is lost with it, and the service writes it anew
+        with suppress(CorruptBackup, _Deleted):  # nothing is lost with it, and the service writes it anew
             statuses[name] = Status(**_numbers(_json_of(target, name), Status._fields))
     # A list is not of one moment. If the service joins files meanwhile, it may have neither the small ones nor the
     # large one. Then the small ones are in the first list.
@@ -231,8 +231,8 @@ def read_catalog(target: Target) -> list[Generation]:
     for generation, index, name in manifests:
         try:
             generation.bases.append(_base_of(_json_of(target, name), name))
-        except DamagedBackup as damage:  # the log may lead there from an earlier copy
-            generation.damaged.append(DamagedBase(index, name, damage))
+        except CorruptBackup as damage:  # the log may lead there from an earlier copy
+            generation.damaged.append(CorruptBase(index, name, damage))
         except _Deleted:
             continue
     for generation in generations.values():
@@ -241,7 +241,7 @@ def read_catalog(target: Target) -> list[Generation]:
 
 
 def read_restorable(target: Target) -> list[Generation]:
-    """As `restorable`. Raises TargetError, BackupError, and DamagedBackup if nothing can be restored because of it."""
+    """As `restorable`. Raises TargetError, BackupError, and CorruptBackup if nothing can be restored because of it."""
     generations = read_catalog(target)
     for generation in generations:
         generation.ends = [_end_of(target, generation, span.bases[0]) for span in generation.spans()]
@@ -261,7 +261,7 @@ def _end_of(target: Target, generation: Generation, base: Base) -> Status:
             return generation.status
         try:
             summary = logfile.summary_of(target.get(log.name), log.name)
-        except DamagedBackup:
+        except CorruptBackup:
             continue  # `verify` reports it
         except TargetError:
             if log.name in target.names():
@@ -297,9 +297,9 @@ def _json_of(target: Target, name: str) -> dict[str, Any]:
             raise
         raise _Deleted from None
     except ValueError as damage:
-        raise DamagedBackup(f"{name} is damaged: it is not JSON") from damage
+        raise CorruptBackup(f"{name} is damaged: it is not JSON") from damage
     if not isinstance(found, dict):
-        raise DamagedBackup(f"{name} is damaged: it is not a JSON object")
+        raise CorruptBackup(f"{name} is damaged: it is not a JSON object")
     return found
 
 
@@ -315,7 +315,7 @@ def _base_of(found: dict[str, Any], name: str) -> Base:
     fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
     for each in Base._fields:
         if type(fields.get(each)) is not expected.get(each, int):
-            raise DamagedBackup(f"{name} is damaged: it has no {each}")
+            raise CorruptBackup(f"{name} is damaged: it has no {each}")
     return Base(**{each: fields[each] for each in Base._fields})
 
 

@@ -17,5 +17,5 @@ class TargetFull(TargetError):
     """It has no room. Another try helps when something was deleted."""
 
 
-class DamagedBackup(BackupError):
+class CorruptBackup(BackupError):
     """A file of the backup is not what was written."""

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import backup_pb2
 from raftkv.raft.codec import WireError
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, Identities, Recipients, encrypt, is_encrypted
-from raftkv.tools.backup.errors import DamagedBackup
+from raftkv.tools.backup.errors import CorruptBackup
 from raftkv.tools.backup.position import Position, position_after
 
 _MAGIC: Final = b"raftkv backup log 2\n"
@@ -27,7 +27,7 @@ _MAGIC_1: Final = b"raftkv backup log 1\n"
 _SUMMARY: Final = Struct(">Q4Q4Qqq")
 _DIGEST_BYTES: Final = 32
 _HEAD_BYTES: Final = len(_MAGIC) + _DIGEST_BYTES
-MOST_BYTES: Final = 1 << 30
+MAX_BYTES: Final = 1 << 30
 """Most bytes of an uncompressed file. The service writes far smaller ones."""
 
 
@@ -62,7 +62,7 @@ def encode(summary: Summary, pieces: Iterable[backup_pb2.LogPiece], recipients: 
 
 
 def summary_of(data: bytes, name: str) -> Summary:
-    """Verifies the checksum of the whole file. `name`: for messages. Raises DamagedBackup."""
+    """Verifies the checksum of the whole file. `name`: for messages. Raises CorruptBackup."""
     summary, _ = _split(data, name)
     if summary is not None:
         return summary
@@ -70,7 +70,7 @@ def summary_of(data: bytes, name: str) -> Summary:
     try:
         before, after = Position(pieces[0].index, pieces[0].term), position_after(pieces[-1])
     except (WireError, IndexError) as damage:
-        raise DamagedBackup(f"{name} cannot be read: {damage}") from damage
+        raise CorruptBackup(f"{name} cannot be read: {damage}") from damage
     revision, time_s = next(((each.revision, each.time) for each in reversed(pieces) if each.revision), (0, 0))
     return Summary(0, before, after, revision, time_s)
 
@@ -79,19 +79,19 @@ def _split(data: bytes, name: str) -> tuple[Summary | None, bytes]:
     """(summary, compressed entries)"""
     magic, rest = data[: len(_MAGIC)], data[_HEAD_BYTES:]
     if magic not in (_MAGIC, _MAGIC_1):
-        raise DamagedBackup(f"{name} is not a log file of a backup, or of a newer raftkv")
+        raise CorruptBackup(f"{name} is not a log file of a backup, or of a newer raftkv")
     if sha256(rest).digest() != data[len(_MAGIC) : _HEAD_BYTES]:
-        raise DamagedBackup(f"{name} is damaged: its SHA-256 does not match")
+        raise CorruptBackup(f"{name} is damaged: its SHA-256 does not match")
     if magic == _MAGIC_1:
         return None, rest
     if len(rest) < _SUMMARY.size:
-        raise DamagedBackup(f"{name} cannot be read: it is truncated")
+        raise CorruptBackup(f"{name} cannot be read: it is truncated")
     origin, *places, revision, time_s = _SUMMARY.unpack_from(rest)
     return Summary(origin, Position(*places[:4]), Position(*places[4:]), revision, time_s), rest[_SUMMARY.size :]
 
 
 def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Sequence[backup_pb2.LogPiece]:
-    """`name`: for messages. Raises DamagedBackup, EncryptionError."""
+    """`name`: for messages. Raises CorruptBackup, EncryptionError."""
     _, body = _split(data, name)
     try:
         if is_encrypted(body):
@@ -99,10 +99,10 @@ def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Se
             identities.decrypt([body], parts.append, name)
             body = b"".join(parts)
         size = zstandard.frame_content_size(body)
-        if not 0 <= size <= MOST_BYTES:
-            raise DamagedBackup(f"{name} says that it has {size:,} bytes, which no backup writes")
-        return backup_pb2.LogFile.FromString(zstandard.decompress(body, MOST_BYTES)).pieces
+        if not 0 <= size <= MAX_BYTES:
+            raise CorruptBackup(f"{name} says that it has {size:,} bytes, which no backup writes")
+        return backup_pb2.LogFile.FromString(zstandard.decompress(body, MAX_BYTES)).pieces
     except CorruptCiphertext as damage:
-        raise DamagedBackup(str(damage)) from damage
+        raise CorruptBackup(str(damage)) from damage
     except (zstandard.ZstdError, DecodeError) as damage:
-        raise DamagedBackup(f"{name} cannot be read: {damage}") from damage
+        raise CorruptBackup(f"{name} cannot be read: {damage}") from damage

@@ -22,7 +22,7 @@ from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.paths import sync_directory
 from raftkv.tools.backup import bases, logfile
 from raftkv.tools.backup.catalog import Plan, plan, read_catalog
-from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.scratch import scratch_directory
 from raftkv.tools.snapshot.replay import apply_offline, load_applier
 from raftkv.tools.snapshot.restore import copy_store
@@ -75,7 +75,7 @@ class State(NamedTuple):
     state_hash: int
 
 
-class _Diverged(DamagedBackup):
+class _Diverged(CorruptBackup):
     """The log leads to another state than the members had."""
 
     def __init__(self, name: str, good: State) -> None:
@@ -104,7 +104,7 @@ def make_snapshot(
     if found is None:
         raise _too_early(target, generations)
     if moment == Moment() and (damage := found.generation.lost_later) is not None:
-        raise DamagedBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
+        raise CorruptBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
     try:
         return _replayed(target, found, moment, path, progress, identities)
     except _Diverged as diverged:
@@ -130,8 +130,8 @@ def _agreed(
         for each in candidates:
             try:
                 made = make_snapshot(target, [each], moment, snapshot, progress, identities)
-            except DamagedBackup as damage:
-                raise DamagedBackup(f"several histories have that moment, and {damage.text}", hint) from damage
+            except CorruptBackup as damage:
+                raise CorruptBackup(f"several histories have that moment, and {damage.text}", hint) from damage
             states.add((made.revision, snapshot_hash(snapshot).hash))
             if len(states) > 1:
                 raise BackupError("several histories have that moment, with different contents", hint)
@@ -173,7 +173,7 @@ def replay_from(
     """Restore this base in scratch space, and apply the log up to `last_index` or its end; (first state, last state).
     `proves`: stop earlier, at the first hash that confirms this entry.
 
-    Raises DamagedBackup, TargetError, EncryptionError, BackendError, OSError."""
+    Raises CorruptBackup, TargetError, EncryptionError, BackendError, OSError."""
     found = Plan(generation, base, None)
     with scratch_directory("replay", work_dir) as scratch:
         bases.fetch(target, base, scratch / "base", identities=identities)
@@ -194,13 +194,13 @@ def _open(target: Target, found: Plan, moment: Moment, directory: Path, identiti
 def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
     """The base of the plan. If it is damaged or missing, an earlier one from which the log reaches it."""
     generation, wanted = found.generation, found.base
-    failure: DamagedBackup | None = None
+    failure: CorruptBackup | None = None
     for base in reversed(generation.bases):
         if not base.last_index <= wanted.last_index <= generation.reach(base.last_index):
             continue
         try:
             bases.fetch(target, base, path, "Restore an earlier moment", identities)
-        except DamagedBackup as damage:
+        except CorruptBackup as damage:
             failure = failure or damage
         except EncryptionError:
             if failure is None:  # else the key is only wrong for this substitute
@@ -208,7 +208,7 @@ def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities)
         except TargetError:
             if base.name in target.names():
                 raise
-            failure = failure or DamagedBackup(f"{base.name} is missing", "Restore an earlier moment")
+            failure = failure or CorruptBackup(f"{base.name} is missing", "Restore an earlier moment")
         else:
             return base
     assert failure is not None
@@ -227,7 +227,7 @@ def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError
 def _replay_log(
     target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None, identities: Identities
 ) -> None:
-    """Until the moment or the end of the log. Raises DamagedBackup, TargetError."""
+    """Until the moment or the end of the log. Raises CorruptBackup, TargetError."""
     logs, done = found.generation.chain(found.base.last_index), 0
     while logs and not replay.is_done:
         if progress is not None:
@@ -236,12 +236,12 @@ def _replay_log(
         try:
             data = target.get(name)
             if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
-                raise DamagedBackup(f"{name} is of another history than {found.base.name}")
+                raise CorruptBackup(f"{name} is of another history than {found.base.name}")
             pieces = logfile.decode(data, name, identities)
-        except DamagedBackup as damage:
+        except CorruptBackup as damage:
             if replay.has_revision:
                 return
-            raise DamagedBackup(damage.text, _up_to(replay)) from damage
+            raise CorruptBackup(damage.text, _up_to(replay)) from damage
         except TargetError:
             if name in target.names():
                 raise
@@ -262,7 +262,7 @@ def _taken_back(target: Target, identities: Identities, generation: str, index: 
     for each in _joined(target, generation, index):
         try:
             pieces = logfile.decode(target.get(each.name), each.name, identities)
-        except DamagedBackup:
+        except CorruptBackup:
             return 0
         except TargetError:
             if each.name in target.names():
@@ -294,7 +294,7 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
     if is_whole and wanted.time_s is not None and wanted.time_s <= complete_s:
         return
     if replay.index < found.generation.last_index:
-        raise DamagedBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(replay))
+        raise CorruptBackup(f"the file with entry {replay.index + 1} of the log is missing", _up_to(replay))
     if found.gap_before is not None:
         raise BackupError(
             f"the backup has no log between revision {revision} and revision {found.gap_before.revision}",
@@ -349,17 +349,17 @@ class _Replay:
         return self.revision == self.moment.revision
 
     def apply(self, pieces: Sequence[backup_pb2.LogPiece], name: str) -> None:
-        """Raises DamagedBackup."""
+        """Raises CorruptBackup."""
         for piece in pieces:
             try:
                 entries = decode_entries(piece.entries)
             except WireError as damage:
-                raise DamagedBackup(f"{name} cannot be read: {damage}") from damage
+                raise CorruptBackup(f"{name} cannot be read: {damage}") from damage
             for entry in entries:
                 if entry.index <= self._applier.index or self.is_done:
                     continue
                 if entry.index != self._applier.index + 1:
-                    raise DamagedBackup(f"{name} lacks the entries {self._applier.index + 1} to {entry.index - 1}")
+                    raise CorruptBackup(f"{name} lacks the entries {self._applier.index + 1} to {entry.index - 1}")
                 self._apply_entry(entry)
             if self.is_done:
                 return

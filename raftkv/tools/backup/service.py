@@ -8,7 +8,7 @@ Three tasks share the state of one Service:
 
 A fourth one may run restore drills (drill.py).
 
-Whatever fails is tried again, for ever. While the target is away, entries wait in memory up to MOST_WAITING_BYTES. Then
+Whatever fails is tried again, for ever. While the target is away, entries wait in memory up to MAX_WAITING_BYTES. Then
 nothing more is read; when the target is back, the log may have a gap, and a new generation fills it.
 """
 
@@ -33,7 +33,7 @@ from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.bases import describe, encrypted, take_store
 from raftkv.tools.backup.catalog import Generation, Status, expired, read_catalog, restorable
-from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError, TargetFull
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetFull
 from raftkv.tools.backup.position import Position, has_entry, has_state, open_log, position_after
 
 if TYPE_CHECKING:
@@ -48,8 +48,8 @@ _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-MOST_WAITING_BYTES: Final = 256 << 20
-MOST_FILE_BYTES: Final = 64 << 20
+MAX_WAITING_BYTES: Final = 256 << 20
+MAX_FILE_BYTES: Final = 64 << 20
 """Uncompressed."""
 JOINED_BYTES: Final = 8 << 20
 JOINED_FILES: Final = 300
@@ -60,7 +60,7 @@ CHECK_EVERY_S: Final = 300.0
 FIRST_PAUSE_S: Final = 1.0
 LONGEST_PAUSE_S: Final = 30.0
 REPORT_EVERY_S: Final = 60.0
-MOST_FAILURES_ONCE: Final = 5
+MAX_FAILURES_ONCE: Final = 5
 _BEGAN: Final = "%Y%m%dT%H%M%SZ"
 _GAP: Final = (Code.OUT_OF_RANGE, Code.FAILED_PRECONDITION)
 
@@ -119,10 +119,10 @@ class Service:
         """Set when entries were read or written, or the stream has ended."""
         self._follows = asyncio.Event()
         """Set while a member sends the log that goes on where this backup ends."""
-        self._refusals = 0
+        self._rejections = 0
         """So many members one after the other do not have that position."""
         self._waiting: list[_Piece] = []
-        """Not written yet. Bounded by MOST_WAITING_BYTES."""
+        """Not written yet. Bounded by MAX_WAITING_BYTES."""
         self._has_room = asyncio.Event()
         self._has_room.set()
         self._has_much = asyncio.Event()
@@ -142,7 +142,7 @@ class Service:
         """Files of `_generation` that will be joined."""
         self._is_complete = asyncio.Event()
         """Everything was in the backup at a moment after the start."""
-        self._most_failures = 0
+        self._max_failures = 0
         """Then the service gives up; 0: never."""
         self._failing_since: dict[str, float] = {}
         """What fails at the moment -> when that was last reported."""
@@ -151,7 +151,7 @@ class Service:
         """For ever. `once`: until the backup has everything up to a moment after the start. `drills` is called when it
         has. Raises BackupError if the target cannot be used for this cluster."""
         if once:
-            self._most_failures = MOST_FAILURES_ONCE
+            self._max_failures = MAX_FAILURES_ONCE
             self._schedule = self._schedule._replace(write_every_s=min(self._schedule.write_every_s, FIRST_PAUSE_S))
         await asyncio.to_thread(self._target.claim)
         await self._find_end()
@@ -201,7 +201,7 @@ class Service:
             try:
                 data = await asyncio.to_thread(self._target.get, name)
                 position = logfile.summary_of(data, name).after
-            except DamagedBackup as damage:
+            except CorruptBackup as damage:
                 _log.error(
                     "the last file of the backup is damaged: beginning anew", extra={"kv": {"error": str(damage)}}
                 )
@@ -224,21 +224,21 @@ class Service:
             try:
                 await self._follow()
                 continue
-            except PermissionDenied as refusal:
-                self._failed("read the log", f"{refusal}. With authentication on, only root may")
-            except Refused as refusal:
-                if refusal.code is Code.UNIMPLEMENTED:
+            except PermissionDenied as rejection:
+                self._failed("read the log", f"{rejection}. With authentication on, only root may")
+            except Refused as rejection:
+                if rejection.code is Code.UNIMPLEMENTED:
                     raise BackupError(
                         "this server is etcd or an earlier raftkv, which cannot be backed up this way"
                     ) from None
-                if refusal.code in _GAP and self._position.last_index:
-                    self._refusals += 1
-                    if self._refusals < len(self._client.endpoints):
+                if rejection.code in _GAP and self._position.last_index:
+                    self._rejections += 1
+                    if self._rejections < len(self._client.endpoints):
                         continue  # the log of another member may reach back further
-                    _log.warning("a new copy of the store is needed", extra={"kv": {"reason": str(refusal)}})
+                    _log.warning("a new copy of the store is needed", extra={"kv": {"reason": str(rejection)}})
                     self._begin_generation()
                     continue
-                self._failed("read the log", str(refusal))
+                self._failed("read the log", str(rejection))
             except (EtcdError, WireError) as failure:
                 self._failed("read the log", str(failure))
             finally:
@@ -260,7 +260,7 @@ class Service:
                 self._begin_generation()
                 return
             self._recovered("read the log")
-            self._refusals = 0
+            self._rejections = 0
             self._follows.set()
             await self._take(first)
             async for piece in pieces:
@@ -278,7 +278,7 @@ class Service:
         """Names sort by time, also if the clock was set back."""
         self._began_s = max(int(time.time()), self._began_s + 1)
         self._generation = f"{time.strftime(_BEGAN, time.gmtime(self._began_s))}-{secrets.token_hex(4)}"
-        self._position, self._base_index, self._refusals = Position(), -1, 0
+        self._position, self._base_index, self._rejections = Position(), -1, 0
         self._confirmed, self._heard_s = Status(), 0.0
 
     def _check_cluster(self, piece: backup_pb2.LogPiece) -> None:
@@ -310,11 +310,11 @@ class Service:
     def _count_waiting(self, more_bytes: int) -> None:
         self._progress.set()
         self._health.waiting_bytes += more_bytes
-        if self._health.waiting_bytes < MOST_FILE_BYTES:
+        if self._health.waiting_bytes < MAX_FILE_BYTES:
             self._has_much.clear()
         else:
             self._has_much.set()
-        if self._health.waiting_bytes < MOST_WAITING_BYTES:
+        if self._health.waiting_bytes < MAX_WAITING_BYTES:
             self._has_room.set()
         else:
             self._has_room.clear()
@@ -363,7 +363,7 @@ class Service:
         generation, size_bytes = self._waiting[0].generation, 0
         pieces: list[_Piece] = []
         for each in self._waiting[:most]:
-            if each.generation != generation or (pieces and size_bytes + len(each.piece.entries) > MOST_FILE_BYTES):
+            if each.generation != generation or (pieces and size_bytes + len(each.piece.entries) > MAX_FILE_BYTES):
                 break
             pieces.append(each)
             size_bytes += len(each.piece.entries)
@@ -514,7 +514,7 @@ class Service:
 
     def _failed(self, what: str, reason: str) -> None:
         self._health.failures += 1
-        if self._health.failures == self._most_failures:
+        if self._health.failures == self._max_failures:
             raise BackupError(f"cannot {what}: {reason}")
         now_s = time.monotonic()
         if now_s - self._failing_since.get(what, -REPORT_EVERY_S) >= REPORT_EVERY_S:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.storage.encryption import NO_IDENTITIES, Identities
 from raftkv.tools.backup import bases, logfile
 from raftkv.tools.backup.catalog import Base, read_catalog, read_restorable
-from raftkv.tools.backup.errors import DamagedBackup, TargetError
+from raftkv.tools.backup.errors import CorruptBackup, TargetError
 from raftkv.tools.backup.replay import replay_from
 
 if TYPE_CHECKING:
@@ -50,10 +50,10 @@ def verify(
     """`progress`: (files done, files in all). `full`: also restore everything, below `work_dir`. Generations of format
     1 always are, since nothing else shows that their files fit together.
 
-    Raises DamagedBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
+    Raises CorruptBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
         if each.damaged:
-            raise DamagedBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
+            raise CorruptBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
     for file in _files(generations):
         if full and isinstance(file, Base) and file.recipients:
             identities.require(file.recipients, file.name)  # before everything is downloaded
@@ -70,7 +70,7 @@ def verify(
             generations = read_restorable(target)
             files = _files(generations)
             if file in files:
-                raise DamagedBackup(f"{file.name} is missing", _OTHERS_MAY_BE_GOOD) from None
+                raise CorruptBackup(f"{file.name} is missing", _OTHERS_MAY_BE_GOOD) from None
             left = [each for each in files if each.name not in good]
         if progress is not None:
             progress(len(good), len(good) + len(left))
@@ -101,7 +101,7 @@ def _read(target: Target, file: Base | LogName) -> _File:
     summary = logfile.summary_of(data, file.name)
     first, last = summary.before.last_index + 1, summary.after.last_index
     if (first, last) != (file.first, file.last):
-        raise DamagedBackup(f"{file.name} has the entries {first} to {last}, not those in its name")
+        raise CorruptBackup(f"{file.name} has the entries {first} to {last}, not those in its name")
     return _File(len(data), summary.origin, (summary.before, summary.after))
 
 
@@ -109,16 +109,16 @@ def _check_chain(generation: Generation, good: Mapping[str, _File]) -> None:
     """Each log file begins at the position at which the one before it ends, so they agree on it if they are of one
     history."""
     if generation.has_gap:
-        raise DamagedBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
+        raise CorruptBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
     first = generation.bases[0]
     seen: dict[int, tuple[Position, str]] = {}
     for file in _files([generation]):
         if good[file.name].origin != first.origin:
-            raise DamagedBackup(f"{file.name} is of another history than {first.name}", _OTHERS_MAY_BE_GOOD)
+            raise CorruptBackup(f"{file.name} is of another history than {first.name}", _OTHERS_MAY_BE_GOOD)
         for position in good[file.name].positions:
             known, other = seen.setdefault(position.last_index, (position, file.name))
             if position.contradicts(known):
-                raise DamagedBackup(
+                raise CorruptBackup(
                     f"{file.name} does not fit {other}: they differ at entry {position.last_index}", _OTHERS_MAY_BE_GOOD
                 )
 
@@ -132,10 +132,10 @@ def _restore(target: Target, generation: Generation, span: Span, work_dir: Path 
         try:
             first, last = replay_from(target, generation, base, until, work_dir, identities=identities)
             if reached not in (None, first):
-                raise DamagedBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
+                raise CorruptBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
             if last.last_index < until if until is not None else last.revision < span.revision:
-                raise DamagedBackup(f"the log behind {base.name} ends early, at revision {last.revision}")
-        except (DamagedBackup, TargetError):
+                raise CorruptBackup(f"the log behind {base.name} ends early, at revision {last.revision}")
+        except (CorruptBackup, TargetError):
             if any(base in each.bases for each in read_catalog(target)):
                 raise
             reached = None  # a running service has deleted it meanwhile, because it was too old

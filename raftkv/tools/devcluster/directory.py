@@ -168,7 +168,7 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def refuse_taken_ports(members: Iterable[LocalMember], instead: str) -> None:
+def reject_taken_ports(members: Iterable[LocalMember], instead: str) -> None:
     """Checks all ports before anything is started. `instead`: a command that uses other ports. Raises StartError."""
     taken = []
     for port in [port for member in members for port in (member.client_port, member.peer_port)]:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.errors import StartError
-from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, refuse_taken_ports
+from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, reject_taken_ports
 from raftkv.tools.devcluster.hints import on_other_ports
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.devcluster.view import View, look
@@ -27,7 +27,7 @@ Say = Callable[[str], None]
 def spawn(cluster: LocalCluster, members: Sequence[LocalMember], say: Say, join: bool = False) -> None:
     """Raises StartError if a port is taken, before anything is started. The caller holds the lock of the directory."""
     # A cluster keeps its ports, so another one needs a directory of its own.
-    refuse_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
+    reject_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
     for member in members:
         state = ["--initial-cluster-state=existing"] if join else []
         pid = member.process.start([*cluster.command(member), *state], member.log)

@@ -100,13 +100,13 @@ def _ask(member: LocalMember) -> Answer:
     return member, pid, STARTING if state is State.RUNNING else state.value, None
 
 
-def make_view(answers: Iterable[Answer]) -> View:
-    answers = list(answers)
-    pages = [page for *_, page in answers if page is not None]
+def make_view(responses: Iterable[Answer]) -> View:
+    responses = list(responses)
+    pages = [page for *_, page in responses if page is not None]
     # A leader that was paused may still report the old term as its own: the higher term is right.
     leader = max((page for page in pages if page["role"] == "leader"), key=lambda page: page["term"], default=None)
     return View(
-        rows=tuple(_row(answer, leader, _known_ids(pages)) for answer in answers),
+        rows=tuple(_row(answer, leader, _known_ids(pages)) for answer in responses),
         leader=leader["name"] if leader is not None else None,
         term=max((page["term"] for page in pages), default=None),
         alarms=_alarms(pages),

@@ -41,7 +41,7 @@ class RoundTrips(NamedTuple):
     round_trip: Latencies
 
 
-class NoAnswer(NamedTuple):
+class NoResponse(NamedTuple):
     url: Url
     why: str
     advice: str = _CHECK_ADDRESS
@@ -49,7 +49,7 @@ class NoAnswer(NamedTuple):
 
 def measure(
     url: Url, duration_s: float, context: ssl.SSLContext | None, progress: Progress | None = None
-) -> RoundTrips | NoAnswer:
+) -> RoundTrips | NoResponse:
     """`context` is for https. Blocks for `duration_s`, and up to TIMEOUT_S more if the other side stops answering."""
     connection = _connection(url, context)
     try:
@@ -60,7 +60,7 @@ def measure(
         connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return RoundTrips(url, connect_s, Latencies.of(list(_asked(connection, duration_s, progress))))
     except (OSError, http.client.HTTPException, UnicodeError) as failure:
-        return NoAnswer(url, _reason(failure), _advice(url, failure))
+        return NoResponse(url, _reason(failure), _advice(url, failure))
     finally:
         connection.close()
 
@@ -125,14 +125,14 @@ def _advice(url: Url, failure: Exception) -> str:
     return _CHECK_ADDRESS
 
 
-def findings(measured: list[RoundTrips | NoAnswer]) -> list[Finding]:
+def findings(measured: list[RoundTrips | NoResponse]) -> list[Finding]:
     """Problems first. Without a problem the default timeouts fit."""
     found = [finding for each in measured for finding in _of_one(each)]
     return sorted(found, key=lambda finding: not finding.problem)
 
 
-def _of_one(measured: RoundTrips | NoAnswer) -> Iterator[Finding]:
-    if isinstance(measured, NoAnswer):
+def _of_one(measured: RoundTrips | NoResponse) -> Iterator[Finding]:
+    if isinstance(measured, NoResponse):
         yield Finding(True, f"{measured.url}: {measured.why}", measured.advice)
         return
     trips = measured.round_trip

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 PROBE_S: Final = 0.5
 """How often the source is asked for its newest revision."""
-MOST_WAITING_BYTES: Final = 16 << 20
+MAX_WAITING_BYTES: Final = 16 << 20
 """Of changes that are not applied yet. Beyond it the source has to wait."""
-MOST_PROBES: Final = 1000
+MAX_PROBES: Final = 1000
 """Answers that are kept. Beyond it later ones are left out: the oldest one says how far the import is behind."""
 
 
@@ -103,7 +103,7 @@ class Following:
             asked_at = time.monotonic()
             self.newest = max(await self._source.newest(), self.newest)
             if self.newest > self.position:
-                if len(self._probes) < MOST_PROBES:
+                if len(self._probes) < MAX_PROBES:
                     self._probes.append((asked_at, self.newest))
                 if self._asks_for_progress and self.newest > self._come_to:
                     self._watch.request_progress()
@@ -113,16 +113,16 @@ class Following:
         while True:
             await self._room.wait()
             try:
-                answer = await self._watch.next_answer(PROBE_S)
+                response = await self._watch.next_answer(PROBE_S)
             except Unavailable:
                 await asyncio.sleep(RETRY_S)
                 continue
-            if answer is None:
+            if response is None:
                 continue
-            for number, events in groupby(answer.events, key=lambda event: event.revision):
+            for number, events in groupby(response.events, key=lambda event: event.revision):
                 self._add(number, events)
-            if not answer.events:
-                self._come_to = max(self._come_to, answer.revision)
+            if not response.events:
+                self._come_to = max(self._come_to, response.revision)
                 self._come.set()
 
     def _add(self, number: int, events: Iterator[Event]) -> None:
@@ -133,7 +133,7 @@ class Following:
         self._come_to = number
         self._last_change_at = time.monotonic()
         self._come.set()
-        if self._waiting_bytes >= MOST_WAITING_BYTES:
+        if self._waiting_bytes >= MAX_WAITING_BYTES:
             self._room.clear()
 
     # --- for the conductor --------------------------------------------------------------------------------------------
@@ -163,7 +163,7 @@ class Following:
             if self._failure is not None and not taken:
                 raise self._failure
             self.taken = max(self.taken, self._come_to)
-        if self._waiting_bytes < MOST_WAITING_BYTES // 2:
+        if self._waiting_bytes < MAX_WAITING_BYTES // 2:
             self._room.set()
         return taken
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
 
 _PROBE_S: Final = 2.0
-MOST_VERSION_BYTES: Final = 10_000
+MAX_VERSION_BYTES: Final = 10_000
 
 
 class Facts(NamedTuple):
@@ -45,8 +45,8 @@ async def facts(side: Side) -> Facts:
     request = rpc_pb2.RangeRequest(key=side.reserved, keys_only=True)
     try:
         answer = await client.call(RANGE.name, request, RANGE.answer, repeatable=True)
-    except PermissionDenied as refusal:
-        raise explained(refusal, side) from refusal
+    except PermissionDenied as rejection:
+        raise explained(rejection, side) from rejection
     except EtcdError as failure:
         raise await _unreachable(side, failure) from failure
     try:
@@ -89,7 +89,7 @@ def _version_by_http(address: str) -> str | None:
     connection = http.client.HTTPConnection(place, timeout=_PROBE_S)
     try:
         connection.request("GET", "/version")
-        answer = connection.getresponse().read(MOST_VERSION_BYTES)
+        answer = connection.getresponse().read(MAX_VERSION_BYTES)
     except (OSError, http.client.HTTPException, UnicodeError):
         return None
     finally:
@@ -100,7 +100,7 @@ def _version_by_http(address: str) -> str | None:
         return ""
 
 
-async def refuse_same_cluster(source: Side, target: Side, of_source: Facts, of_target: Facts) -> None:
+async def reject_same_cluster(source: Side, target: Side, of_source: Facts, of_target: Facts) -> None:
     """The cluster id alone proves nothing: clusters that were started with the same flags have the same one. But then
     they hold other keys, or have other revisions."""
     if of_source.cluster_id != of_target.cluster_id:
@@ -135,8 +135,8 @@ async def check_target(target: Side, first_key: bytes) -> None:
     request = rpc_pb2.TxnRequest(compare=[never], success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
     try:
         await target.call(TXN._replace(repeatable=True), request)
-    except Refused as refusal:
-        raise explained(refusal, target) from refusal
+    except Refused as rejection:
+        raise explained(rejection, target) from rejection
 
 
 def size_warning(of_source: Facts, of_target: Facts) -> str:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.leases import Leases
     from raftkv.tools.migrate.side import Side
 
-MOST_EXAMINED: Final = 512
+MAX_EXAMINED: Final = 512
 """Keys whose values are fetched together."""
 
 
@@ -68,7 +68,7 @@ class Comparison:
                 continue
             if kv is None or copy is None or self._has_changed(kv, copy):
                 changed.append(key)
-            if len(changed) == MOST_EXAMINED:
+            if len(changed) == MAX_EXAMINED:
                 for difference in await self._examined(changed):
                     yield difference
                 changed.clear()

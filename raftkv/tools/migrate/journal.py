@@ -115,13 +115,13 @@ class Journal:
             put.key, put.value = self.key, value
         while True:
             try:
-                answer = await self._target.call(TXN, request)
+                response = await self._target.call(TXN, request)
             except OutcomeUnknown as failure:
                 self._target.trouble = failure.text
                 await asyncio.sleep(RETRY_S)
                 continue
-            revision = answer.header.revision
-            if not answer.succeeded:
+            revision = response.header.revision
+            if not response.succeeded:
                 # An attempt without an answer may have succeeded. Then the key holds what it wrote.
                 stored = await self._stored()
                 if not value or stored is None or stored[0] != value:

@@ -35,8 +35,8 @@ MARGIN_S: Final = 2
 """How much longer a counterpart lives. Servers round the time that is left down to seconds."""
 LIST_S: Final = 2.0
 """How often the list of leases is read."""
-MOST_PAUSE_S: Final = 60.0
-LEAST_PAUSE_S: Final = 0.3
+MAX_PAUSE_S: Final = 60.0
+MIN_PAUSE_S: Final = 0.3
 AT_ONCE: Final = 32
 _EXISTS: Final = "lease already exists"
 
@@ -139,7 +139,7 @@ class Leases:
                 for lease in self._known.keys() - listed:
                     self._known[lease].look_at = now  # the list of one member may be old: ask for each
             await _each([lease for lease, copy in self._known.items() if copy.look_at <= now], self._look)
-            await asyncio.sleep(LEAST_PAUSE_S)
+            await asyncio.sleep(MIN_PAUSE_S)
 
     async def refresh(self) -> None:
         """Look at all leases now: at the end, when no import will do it any more."""
@@ -156,12 +156,12 @@ class Leases:
         while True:
             began = time.monotonic()
             try:
-                answer = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
-                return Counterpart(id, answer.TTL, began + answer.TTL)
+                response = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
+                return Counterpart(id, response.TTL, began + response.TTL)
             except OutcomeUnknown:
                 continue
-            except Refused as refusal:
-                if _EXISTS not in refusal.text:
+            except Refused as rejection:
+                if _EXISTS not in rejection.text:
                     raise
             # This import made it, perhaps in an earlier run.
             info = await _info(self._target, id)
@@ -180,15 +180,15 @@ class Leases:
             self._ended.append(Ended(copy.id, await self._source.newest()))
             return
         if copy.ends_at < now + info.left_s + 1:
-            answer = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=copy.id))
-            if answer.TTL <= 0:
+            response = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=copy.id))
+            if response.TTL <= 0:
                 self._known.pop(lease, None)
                 self._lost.add(lease)
                 return
-            copy.ends_at = now + answer.TTL
+            copy.ends_at = now + response.TTL
             copy.is_short = copy.granted_s < info.left_s
         pause_s = min(info.left_s, copy.ends_at - now) / 3
-        copy.look_at = now + min(max(pause_s, LEAST_PAUSE_S), MOST_PAUSE_S)
+        copy.look_at = now + min(max(pause_s, MIN_PAUSE_S), MAX_PAUSE_S)
 
     # --- by the conductor ---------------------------------------------------------------------------------------------
 
@@ -258,10 +258,10 @@ async def _each(leases: Iterable[int], do: Callable[[int], Awaitable[None]]) -> 
 async def _ids(side: Side) -> set[int]:
     try:
         return {each.ID for each in (await side.call(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
-    except Refused as refusal:
+    except Refused as rejection:
         # etcd before 3.3 has no such list, and a user with few permissions may not see it. Then the leases are found
         # through the copied keys.
-        if refusal.code not in (Code.UNIMPLEMENTED, Code.PERMISSION_DENIED):
+        if rejection.code not in (Code.UNIMPLEMENTED, Code.PERMISSION_DENIED):
             raise
         return set()
 
@@ -269,10 +269,10 @@ async def _ids(side: Side) -> set[int]:
 async def _info(side: Side, lease: int, *, keys: bool = False) -> Info | None:
     """None if the lease has ended."""
     try:
-        answer = await side.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys))
+        response = await side.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys))
     except NotFound:
         return None
-    if answer.TTL < 0 or answer.grantedTTL <= 0:
+    if response.TTL < 0 or response.grantedTTL <= 0:
         return None
-    concerned = frozenset(key for key in answer.keys if key.startswith(side.prefix))
-    return Info(answer.TTL, answer.grantedTTL, concerned, len(concerned) < len(answer.keys))
+    concerned = frozenset(key for key in response.keys if key.startswith(side.prefix))
+    return Info(response.TTL, response.grantedTTL, concerned, len(concerned) < len(response.keys))

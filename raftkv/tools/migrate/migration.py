@@ -20,7 +20,7 @@ from raftkv.tools.migrate.leases import Leases
 from raftkv.tools.migrate.preflight import begin
 from raftkv.tools.migrate.progress import counted
 from raftkv.tools.migrate.side import LARGEST_PAGE, PAGE_BYTES
-from raftkv.tools.migrate.writer import MOST_OPERATIONS, Writer, size_of
+from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.checks import Facts
@@ -37,8 +37,8 @@ ATTEMPTS: Final = 3
 """A difference counts if it is found so often."""
 SETTLE_S: Final = 2.0
 """Between these. A lease that has expired makes differences until the source has deleted its keys."""
-MOST_DIFFERENCES: Final = 1000
-MOST_SHOWN: Final = 5
+MAX_DIFFERENCES: Final = 1000
+MAX_SHOWN: Final = 5
 QUIET_S: Final = 1.0
 """Clients that write to the source at the end are noticed if they write once in this time."""
 
@@ -48,7 +48,7 @@ class Options(NamedTuple):
     """What the target holds may be deleted."""
     ends_when_synced: bool = False
     carries_users: bool = False
-    most_operations: int = MOST_OPERATIONS
+    max_operations: int = MAX_OPERATIONS
     takes_enter: bool = False
     """There is a person who can press Enter."""
 
@@ -74,7 +74,7 @@ class Conductor:
         self._display: Final = display
         self._journal: Final = Journal(target)
         self._leases: Final = Leases(source, target)
-        self._writer: Final = Writer(source, target, self._journal, self._leases, options.most_operations)
+        self._writer: Final = Writer(source, target, self._journal, self._leases, options.max_operations)
         self._following: Following | None = None
         self._following_task: asyncio.Task[None] | None = None
         self._equal_at = START
@@ -227,8 +227,8 @@ class Conductor:
             if attempt == ATTEMPTS - 1 and self._options.replaces:
                 await self._replace()
             await self._follow_for(SETTLE_S)
-        shown = "".join(f"\n        {visible(each.key)}: {each.what}" for each in found[:MOST_SHOWN])
-        count = ("at least " if len(found) == MOST_DIFFERENCES else "") + counted(len(found), "key")
+        shown = "".join(f"\n        {visible(each.key)}: {each.what}" for each in found[:MAX_SHOWN])
+        count = ("at least " if len(found) == MAX_DIFFERENCES else "") + counted(len(found), "key")
         raise ImportFailed(
             f"source and target differ in {count}, though all changes were copied:{shown}",
             "Does another program write to the target? Stop it, and add --replace to repair the keys. " + GOES_ON,
@@ -312,5 +312,5 @@ async def _collect(differences: AsyncIterator[Difference], found: list[Differenc
     """The first ones."""
     async for each in differences:
         found.append(each)
-        if len(found) == MOST_DIFFERENCES:
+        if len(found) == MAX_DIFFERENCES:
             break

@@ -27,7 +27,7 @@ async def begin(
     Returns what the source says of itself. Raises ImportFailed."""
     of_source = await checks.facts(source)
     of_target = await checks.facts(target)
-    await checks.refuse_same_cluster(source, target, of_source, of_target)
+    await checks.reject_same_cluster(source, target, of_source, of_target)
     newest = await source.newest()
     state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
     await checks.check_target(target, target.prefix or b"a")

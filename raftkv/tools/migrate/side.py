@@ -118,8 +118,8 @@ class Side:
             request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=each) for each in ranges])
             try:
                 answers = (await self.call(READ_TXN, request)).responses
-            except Refused as refusal:
-                if "too many operations" not in refusal.text or self._keys_at_once == 1:
+            except Refused as rejection:
+                if "too many operations" not in rejection.text or self._keys_at_once == 1:
                     raise
                 self._keys_at_once //= 2
                 continue

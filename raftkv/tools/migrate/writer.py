@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 Changes = Mapping[bytes, kv_pb2.KeyValue | None]
 """Key of the source -> what it holds. None: it is deleted."""
 
-MOST_OPERATIONS: Final = 128
+MAX_OPERATIONS: Final = 128
 """In a transaction, as etcd allows by default."""
-MOST_BYTES: Final = 1 << 20
+MAX_BYTES: Final = 1 << 20
 """In a transaction. etcd allows 1.5 MiB by default. One larger value goes alone."""
 AT_ONCE: Final = 16
 """Transactions on their way."""
@@ -32,15 +32,15 @@ _BYTES_AROUND: Final = 32
 
 class Writer:
     def __init__(
-        self, source: Side, target: Side, journal: Journal, leases: Leases, most_operations: int = MOST_OPERATIONS
+        self, source: Side, target: Side, journal: Journal, leases: Leases, max_operations: int = MAX_OPERATIONS
     ) -> None:
         self._source: Final = source
         self._target: Final = target
         self._journal: Final = journal
         self._leases: Final = leases
-        self.most_changes: Final = max(most_operations - 1, 1)
+        self.max_changes: Final = max(max_operations - 1, 1)
         """One operation is that of the journal."""
-        self._most_bytes = MOST_BYTES
+        self._max_bytes = MAX_BYTES
         """Less if the target has refused a request because of its size."""
 
     async def write(self, changes: Changes, state: State) -> None:
@@ -64,7 +64,7 @@ class Writer:
 
     def fits(self, count: int, size: int) -> bool:
         """Whether so many changes fit into one transaction."""
-        return count <= self.most_changes and size <= self._most_bytes
+        return count <= self.max_changes and size <= self._max_bytes
 
     def _parts(self, changes: Changes) -> Iterator[Changes]:
         part: dict[bytes, kv_pb2.KeyValue | None] = {}
@@ -89,9 +89,9 @@ class Writer:
             except NotFound:  # a lease expired in the target, because this process stood still
                 await self._leases.find_lost()
                 continue
-            except Refused as refusal:
-                if not changes or not _is_too_large(refusal):
-                    raise explained(refusal, self._target) from refusal
+            except Refused as rejection:
+                if not changes or not _is_too_large(rejection):
+                    raise explained(rejection, self._target) from rejection
             if state is None:
                 await self._write_smaller(changes, request)
                 return
@@ -102,7 +102,7 @@ class Writer:
         if len(changes) == 1:  # the value fills a request, so it goes without the guard
             await self._put_alone(refused.success[0].request_put)
             return
-        self._most_bytes = min(self._most_bytes, sum(size_of(key, kv) for key, kv in changes.items()) // 2)
+        self._max_bytes = min(self._max_bytes, sum(size_of(key, kv) for key, kv in changes.items()) // 2)
         for part in self._parts(changes):
             await self._write_part(part, None)
 
@@ -115,14 +115,14 @@ class Writer:
                 return
             except OutcomeUnknown:
                 continue
-            except Refused as refusal:
-                if not _is_too_large(refusal):
-                    raise explained(refusal, self._target) from refusal
+            except Refused as rejection:
+                if not _is_too_large(rejection):
+                    raise explained(rejection, self._target) from rejection
                 size = len(request.value)
                 raise ImportFailed(
                     f"the target refuses the value of {visible(request.key)}, which has {size:,} bytes",
                     "Start its members with a larger --max-request-bytes. " + GOES_ON,
-                ) from refusal
+                ) from rejection
 
     def _request(self, changes: Changes) -> rpc_pb2.TxnRequest:
         request = rpc_pb2.TxnRequest()
@@ -139,8 +139,8 @@ class Writer:
         return request
 
 
-def _is_too_large(refusal: Refused) -> bool:
-    return "request is too large" in refusal.text or "message larger than max" in refusal.text
+def _is_too_large(rejection: Refused) -> bool:
+    return "request is too large" in rejection.text or "message larger than max" in rejection.text
 
 
 def size_of(key: bytes, kv: kv_pb2.KeyValue | None) -> int:
@@ -151,13 +151,13 @@ def puts(kvs: Iterable[kv_pb2.KeyValue], reserved: bytes) -> dict[bytes, kv_pb2.
     return {kv.key: kv for kv in kvs if kv.key != reserved}
 
 
-def explained(refusal: EtcdError, side: Side) -> ImportFailed:
+def explained(rejection: EtcdError, side: Side) -> ImportFailed:
     """What a refusal means for the import."""
-    text = refusal.text
+    text = rejection.text
     if "space exceeded" in text:
         hint = "Raise --quota-backend-bytes or compact and defragment it, then `raftkv alarm disarm`. " + GOES_ON
         return ImportFailed(f"the {side.name} has no space left", hint)
-    if isinstance(refusal, PermissionDenied):
+    if isinstance(rejection, PermissionDenied):
         user = "--from-user" if side.name == "source" else "--user"
         access = "read" if side.name == "source" else "read and write"
         hint = f"The user of {user} must be allowed to {access} all keys that begin with {visible(side.prefix)}"

@@ -7,7 +7,7 @@ from pathlib import Path
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
+from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.storage.backend import Backend
 from raftkv.tools.snapshot.ownership import keeping_owner
 
@@ -18,7 +18,7 @@ def defragment_offline(data_dir: Path, wal_dir: Path | None) -> tuple[int, int]:
     Raises StartError if the member could not start either, BackendError, WalError, OSError.
     """
     config = load([f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])], {})
-    refuse_etcd_data(config.data_dir, config.wal_dir)
+    reject_etcd_data(config.data_dir, config.wal_dir)
     if not config.has_data():  # `boot` would make a new member
         raise StartError(
             f"there is no log in {config.wal_dir}, so there is no member to defragment",

@@ -84,7 +84,7 @@ class OnlineSave:
         self._clients = AsyncExitStack()
 
     async def run(self) -> Saved:
-        """Raises StartError, DamagedError, OSError; no file is left then."""
+        """Raises StartError, CorruptionError, OSError; no file is left then."""
         limit = asyncio.timeout(self._timeout_s)
         try:
             async with self._clients, limit, aclosing(self._sources()) as sources:

@@ -23,7 +23,7 @@ from raftkv.state.etcdfiles.recognition import DATABASE, is_etcd_directory
 from raftkv.state.lease import Lessor
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, DamagedError, Meta, install
+from raftkv.storage.backend import Backend, CorruptionError, Meta, install
 from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
 from raftkv.storage.backend.snapshot.info import claim_store
@@ -63,7 +63,7 @@ class EtcdSource:
         (self._directory or self._database).close()
 
     def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> Replayed | None:
-        """Replaces the store in `store_dir`. None: there is no log. Raises DamagedError, NoSpaceError, OSError."""
+        """Replaces the store in `store_dir`. None: there is no log. Raises CorruptionError, NoSpaceError, OSError."""
         path = store_dir / _CONVERTED_NAME
         convert(self._database, path, progress)
         claim_store(path, member_id)
@@ -90,7 +90,7 @@ def is_of_etcd(path: Path) -> bool:
 def open_etcd_source(
     path: Path, wal_dir: Path | None, *, skip_hash_check: bool, progress: Progress | None
 ) -> EtcdSource:
-    """Verifies what can be verified before anything is written. Raises StartError, DamagedError, LockedError,
+    """Verifies what can be verified before anything is written. Raises StartError, CorruptionError, LockedError,
     OSError."""
     if is_directory(path):
         directory = EtcdDirectory(path, wal_dir)
@@ -108,14 +108,14 @@ def open_etcd_source(
 
 
 def open_database(path: Path) -> EtcdDatabase:
-    """Raises DamagedError, LockedError if a running etcd uses it, OSError."""
+    """Raises CorruptionError, LockedError if a running etcd uses it, OSError."""
     in_use = f"{path}: a running etcd uses this file; take a snapshot of it instead: etcdctl snapshot save"
     os.close(lock_database(path, in_use))
     return EtcdDatabase(path)
 
 
 def verify_database(path: Path, progress: Progress | None) -> bool:
-    """Compares the checksum at the end. False: there is none. Raises DamagedError, OSError."""
+    """Compares the checksum at the end. False: there is none. Raises CorruptionError, OSError."""
     size = path.stat().st_size
     if not is_with_digest(size):
         return False
@@ -138,7 +138,9 @@ def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | Non
         apply_entries(backend, directory.log.entries(first, last), report)
     except (DecodeError, MalformedEntry) as error:
         found = f"its log has an entry that cannot be read: {error}"
-        raise DamagedError(directory.database.path, found, "take a snapshot from a running member instead") from error
+        raise CorruptionError(
+            directory.database.path, found, "take a snapshot from a running member instead"
+        ) from error
     return Replayed(total, directory.left_out)
 
 

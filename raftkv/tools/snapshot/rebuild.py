@@ -24,7 +24,7 @@ from raftkv.errors import StartError
 from raftkv.raft import NOBODY, HardState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
-from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
+from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.initial_cluster import ask_members
 from raftkv.server.transport import CopyFacts, Identity, PeerCallError, Refused, fetch_copy
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedStore, install, settle_received
@@ -64,7 +64,7 @@ async def rebuild(
 ) -> Rebuilt:
     """Fetch a copy from the member at the peer URL `url` (`tls`: for https) and put it in place. Raises StartError; the
     member is then unchanged, unless the text says otherwise."""
-    refuse_etcd_data(data_dir, wal_dir)
+    reject_etcd_data(data_dir, wal_dir)
     member_dir = data_dir / "member"
     if not _has_log(wal_dir):
         raise StartError(
@@ -183,16 +183,16 @@ class _Rebuild:
         self._wal.flush()
 
 
-def _find_peer(ids: Ids, url: str, answer: peer_pb2.MembersResponse) -> peer_pb2.MemberRecord:
+def _find_peer(ids: Ids, url: str, response: peer_pb2.MembersResponse) -> peer_pb2.MemberRecord:
     """The member that listens at that URL. Raises StartError if it cannot help."""
-    if answer.cluster_id != ids.cluster_id:
+    if response.cluster_id != ids.cluster_id:
         raise StartError(
-            f"the member at {url} belongs to cluster {answer.cluster_id:x}, this one to {ids.cluster_id:x}",
+            f"the member at {url} belongs to cluster {response.cluster_id:x}, this one to {ids.cluster_id:x}",
             "Give the peer URL of a member of the same cluster with --from",
         )
-    others = [each for each in answer.members if ids.member_id != each.ID]
-    if len(others) == len(answer.members):
-        gone = "was removed from" if ids.member_id in answer.removed else "does not belong to"
+    others = [each for each in response.members if ids.member_id != each.ID]
+    if len(others) == len(response.members):
+        gone = "was removed from" if ids.member_id in response.removed else "does not belong to"
         raise StartError(f"this member, {ids.member_id:x}, {gone} the cluster", _REPLACE)
     peer = next((each for each in others if url in each.peerURLs), None)
     if peer is None:
@@ -210,8 +210,8 @@ def _explained(data_dir: Path, url: str) -> Iterator[None]:
         raise StartError(str(failure), "Check --wal-dir") from failure
     except WalCorruptError as damage:
         raise StartError(str(damage), _REPLACE) from damage
-    except Refused as refusal:
-        raise StartError(f"the member at {url} refuses: {refusal}", _REPLACE) from refusal
+    except Refused as rejection:
+        raise StartError(f"the member at {url} refuses: {rejection}", _REPLACE) from rejection
     except PeerCallError as failure:
         behind = failure.code is Code.OUT_OF_RANGE
         hint = "Nothing was changed. Wait until it has caught up, or take another member" if behind else _TRY_ANOTHER

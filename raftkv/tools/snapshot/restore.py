@@ -32,13 +32,13 @@ from raftkv.state.apply.state_hash import NO_EVENTS, mix
 from raftkv.state.mvcc import Store
 from raftkv.storage.backend import (
     Backend,
-    DamagedError,
+    CorruptionError,
     Expected,
     Meta,
     ReceivedStore,
     forget_commits,
     install,
-    store_facts,
+    store_info,
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_u64, unpack_u64
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.server.bootstrap.initial_cluster import Founding
     from raftkv.state.membership import Member
-    from raftkv.storage.backend import StoreFacts, WriteTxn
+    from raftkv.storage.backend import StoreInfo, WriteTxn
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
     from raftkv.tools.snapshot.from_etcd import Replayed
 
@@ -97,7 +97,7 @@ def restore(
     data directory of a stopped etcd, whose log may be in `etcd_wal_dir`.
 
     `bump`: how much to add to the newest revision, which then counts as compacted; 0: leave both as they are.
-    Raises StartError, DamagedError, NoSpaceError, WalError, OSError; nothing is left behind then.
+    Raises StartError, CorruptionError, NoSpaceError, WalError, OSError; nothing is left behind then.
     """
     check_new(config)
     if not is_of_etcd(path):
@@ -256,16 +256,16 @@ class _Directory:
 
 def copy_store(
     saved: SnapshotFile, store_dir: Path, member_id: int, *, verify: bool = True, progress: Progress | None = None
-) -> StoreFacts:
+) -> StoreInfo:
     """Replace the empty store by the snapshot, which gets this member id. Returns the identity and position that the
     snapshot had."""
     received = ReceivedStore(store_dir, saved.size_bytes)
     try:
         for piece in store_pieces(saved, verify=verify, progress=progress):
             received.write(received.received_bytes, piece)
-        facts = store_facts(saved.path)
+        facts = store_info(saved.path)
         if facts.cluster_id is None or facts.conf_state is None:
-            raise DamagedError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
+            raise CorruptionError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
         expect = Expected(facts.consistent_index, facts.term, facts.cluster_id, facts.conf_state, member_id)
         received.finish(expect)
     except BaseException:

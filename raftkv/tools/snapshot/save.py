@@ -16,7 +16,7 @@ from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.raft import EntryType
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.etcd_data import refuse_etcd_data
+from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.snapshot import (
     ETCD_FORMAT,
@@ -72,12 +72,12 @@ def save_offline(
 ) -> SavedOffline:
     """Save the store of a stopped member, with all entries of its log that are known to be committed.
 
-    `path` may be a file descriptor. Raises StartError if the member could not start either, DamagedError,
+    `path` may be a file descriptor. Raises StartError if the member could not start either, CorruptionError,
     NoSpaceError, OSError.
     """
     flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
     config = load(flags, {})
-    refuse_etcd_data(config.data_dir, config.wal_dir)
+    reject_etcd_data(config.data_dir, config.wal_dir)
     if not config.has_data():  # `boot` would make a new member
         raise StartError(
             f"there is no log in {config.wal_dir}, so there is no member to take a snapshot of",
@@ -199,7 +199,7 @@ class SnapshotStatus(NamedTuple):
 
 
 def snapshot_status(path: Path, progress: Progress | None = None) -> SnapshotStatus:
-    """Verify a snapshot of raftkv or etcd, and read all of it. Raises DamagedError, SchemaError, OSError."""
+    """Verify a snapshot of raftkv or etcd, and read all of it. Raises CorruptionError, SchemaError, OSError."""
     if is_of_etcd(path):
         return _status_of_etcd(path, progress)
     saved = _verified(path, progress)
@@ -237,7 +237,7 @@ def snapshot_hash(path: Path, revision: int = 0, progress: Progress | None = Non
     """HashKV at a revision (0: the newest), the same as from the member that the snapshot was taken of.
 
     A snapshot of etcd is converted in the directory for temporary files first, which needs about as much room.
-    Raises CompactedError, FutureRevisionError, DamagedError, SchemaError, OSError.
+    Raises CompactedError, FutureRevisionError, CorruptionError, SchemaError, OSError.
     """
     if not is_of_etcd(path):
         _verified(path, progress)

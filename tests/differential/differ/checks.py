@@ -41,10 +41,13 @@ async def await_hash(runner: Runner, op: Call) -> None:
     await runner.catch_up()
     seen: list[int] = []
     while len(seen) < _SAME_HASHES or len(set(seen[-_SAME_HASHES:])) > 1:
-        answers = await runner.ask_fields(op.method, op.fields, op.member, op.user)
-        if any(answer.code != OK for answer in answers) or len({answer.message.hash for answer in answers}) == 1:
+        responses = await runner.ask_fields(op.method, op.fields, op.member, op.user)
+        if (
+            any(response.code != OK for response in responses)
+            or len({response.message.hash for response in responses}) == 1
+        ):
             return
-        seen.append(answers[0].message.hash)
+        seen.append(responses[0].message.hash)
         await asyncio.sleep(_HASH_POLL_S)
 
 

@@ -34,7 +34,7 @@ EXIT_CANNOT_RUN: Final = 3
 EXIT_INTERRUPTED: Final = 130
 
 _PLAIN_EVERY_S: Final = 10.0
-_MOST_BROKEN: Final = 3
+_MAX_BROKEN: Final = 3
 """Scripts that the tester itself failed to play; then there is no point in going on."""
 _SEEDS: Final = 10**9
 
@@ -142,7 +142,7 @@ def _run(campaign: Options, options: argparse.Namespace, console: Console) -> in
     results = play_many(campaign, seeds)
     for played in _shown(results, len(seeds), tally, console):
         tally.add(played)
-        if len(tally.first) >= options.stop_after or len(tally.broken) >= _MOST_BROKEN:
+        if len(tally.first) >= options.stop_after or len(tally.broken) >= _MAX_BROKEN:
             break
     results.close()
     seconds = time.monotonic() - began

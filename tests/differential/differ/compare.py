@@ -65,20 +65,20 @@ class Finding:
 
 
 def compare_answers(
-    method: str, requests: tuple[Any, Any], answers: tuple[Answer, Answer], sides: tuple[Side, Side]
+    method: str, requests: tuple[Any, Any], responses: tuple[Answer, Answer], sides: tuple[Side, Side]
 ) -> list[Difference]:
     """Differences between etcd's answer and raftkv's. Requests and messages are changed on the way."""
-    etcd, raftkv = answers
+    etcd, raftkv = responses
     if etcd.code != OK or raftkv.code != OK:
         return _different({"code": etcd.code, "text": etcd.text}, {"code": raftkv.code, "text": raftkv.text})
-    for answer, side in zip(answers, sides, strict=True):
-        if "header" in answer.message.DESCRIPTOR.fields_by_name:
-            normalise.tidy_header(answer.message, side)
+    for response, side in zip(responses, sides, strict=True):
+        if "header" in response.message.DESCRIPTOR.fields_by_name:
+            normalise.tidy_header(response.message, side)
     if etcd.message == raftkv.message and method not in _TIMED:
         return []
     flats = [
-        normalise.flat_answer(method, request, answer.message, side)
-        for request, answer, side in zip(requests, answers, sides, strict=True)
+        normalise.flat_answer(method, request, response.message, side)
+        for request, response, side in zip(requests, responses, sides, strict=True)
     ]
     return compare_flat(flats[0], flats[1])
 
@@ -119,10 +119,10 @@ def _different(etcd: Flat, raftkv: Flat) -> list[Difference]:
     ]
 
 
-def answer_text(answer: Answer) -> str:
-    if answer.code != OK:
-        return f"code {answer.code}: {answer.text!r}"
-    return _line(answer.message) or "(an empty message)"
+def answer_text(response: Answer) -> str:
+    if response.code != OK:
+        return f"code {response.code}: {response.text!r}"
+    return _line(response.message) or "(an empty message)"
 
 
 def _line(message: Any) -> str:

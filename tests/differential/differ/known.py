@@ -185,7 +185,7 @@ TABLE: Final = (
         "refused-watch",
         "W-23",
         "a watch without permission is refused with the id that the client asked for, and always with the same reason",
-        matches.refused_watch,
+        matches.rejected_watch,
         before=(3, 6),
     ),
     Known(

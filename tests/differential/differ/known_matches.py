@@ -29,7 +29,7 @@ def _is(finding: Finding, *methods: str) -> bool:
 
 EMPTY_RANGE_END: Final = b"\x12\x00"
 """Field 2 of RangeRequest and DeleteRangeRequest, encoded with no bytes in it."""
-_REFUSAL: Final = ("code", "text")
+_REJECTION: Final = ("code", "text")
 
 
 def newer_status_field(finding: Finding, difference: Difference) -> bool:
@@ -56,7 +56,7 @@ def alarm_blank(finding: Finding, difference: Difference) -> bool:
 
 def status_for_root(finding: Finding, difference: Difference) -> bool:
     texts = [each.etcd for each in finding.differences if each.path == "text"]
-    return _is(finding, "Auth.AuthStatus") and difference.path in _REFUSAL and _is_denial(texts)
+    return _is(finding, "Auth.AuthStatus") and difference.path in _REJECTION and _is_denial(texts)
 
 
 _CHECKED_IN_TXN: Final = frozenset(
@@ -73,12 +73,12 @@ def other_check_first(finding: Finding, difference: Difference) -> bool:
     """Both refuse, for two of the reasons that are looked for one after the other."""
     texts = {each.etcd for each in finding.differences if each.path == "text"}
     texts |= {each.raftkv for each in finding.differences if each.path == "text"}
-    return _is(finding, "KV.Txn") and difference.path in _REFUSAL and len(texts) == 2 and texts <= _CHECKED_IN_TXN
+    return _is(finding, "KV.Txn") and difference.path in _REJECTION and len(texts) == 2 and texts <= _CHECKED_IN_TXN
 
 
 def nested_puts_under_nospace(finding: Finding, difference: Difference) -> bool:
     texts = [each.raftkv for each in finding.differences if each.path == "text"]
-    if not _is(finding, "KV.Txn") or difference.path not in _REFUSAL:
+    if not _is(finding, "KV.Txn") or difference.path not in _REJECTION:
         return False
     request = _request(finding)
     flat_put = any(op.HasField("request_put") for op in (*request.success, *request.failure))
@@ -94,15 +94,15 @@ def promotion_by_a_follower(finding: Finding, difference: Difference) -> bool:
     texts = [(each.etcd, each.raftkv) for each in finding.differences if each.path == "text"]
     expected = ([("etcdserver: request timed out", reason)] for reason in _NOT_TO_BE_PROMOTED)
     is_forwarded = _is(finding, "Cluster.MemberPromote") and finding.facts["members"] > 1
-    return is_forwarded and difference.path in _REFUSAL and texts in expected
+    return is_forwarded and difference.path in _REJECTION and texts in expected
 
 
 def lost_member_change(finding: Finding, difference: Difference) -> bool:
     changes = (f"Cluster.Member{change}" for change in ("Add", "Remove", "Update", "Promote"))
-    if not _is(finding, *changes) or difference.path not in _REFUSAL:
+    if not _is(finding, *changes) or difference.path not in _REJECTION:
         return False
-    answer = finding.facts["answers"][0]
-    return answer.code == _DEADLINE_EXCEEDED or answer.text == "etcdserver: request timed out"
+    response = finding.facts["answers"][0]
+    return response.code == _DEADLINE_EXCEEDED or response.text == "etcdserver: request timed out"
 
 
 def always(_finding: Finding) -> bool:
@@ -110,7 +110,7 @@ def always(_finding: Finding) -> bool:
 
 
 def rights_on_no_keys(finding: Finding, difference: Difference) -> bool:
-    if not _is(finding, "KV.Range", "KV.DeleteRange", "KV.Txn") or difference.path not in _REFUSAL:
+    if not _is(finding, "KV.Range", "KV.DeleteRange", "KV.Txn") or difference.path not in _REJECTION:
         return False
     texts = [each.etcd for each in finding.differences if each.path == "text"]
     return _is_denial(texts) and any(map(_has_no_keys, _intervals(_request(finding))))
@@ -148,7 +148,7 @@ def granted_twice(finding: Finding, difference: Difference) -> bool:
 
 def rights_in_txn(finding: Finding, difference: Difference) -> bool:
     texts = [each.raftkv for each in finding.differences if each.path == "text"]
-    if not _is(finding, "KV.Txn") or difference.path not in _REFUSAL or not _is_denial(texts):
+    if not _is(finding, "KV.Txn") or difference.path not in _REJECTION or not _is_denial(texts):
         return False
     request = _request(finding)
     return any(map(_needs_more_than_its_keys, (*request.success, *request.failure)))
@@ -174,7 +174,7 @@ def natural_code(finding: Finding, difference: Difference) -> bool:
     return is_claim and difference.path == "code" and difference.etcd == 2 and len(finding.differences) == 1
 
 
-def refused_watch(finding: Finding, difference: Difference) -> bool:
+def rejected_watch(finding: Finding, difference: Difference) -> bool:
     is_reason = difference.path == "created[0].cancel_reason" and "PermissionDenied" in str(difference.etcd)
     is_id = difference.path == "created[0].watch_id" and difference.raftkv == -1
     others = {each.path for each in finding.differences} - {"created[0].cancel_reason", "created[0].watch_id"}
@@ -192,7 +192,7 @@ def not_enough_started(finding: Finding, difference: Difference) -> bool:
 def nothing_to_cancel(finding: Finding, difference: Difference) -> bool:
     texts = [each.etcd for each in finding.differences if each.path == "text"]
     cancels = _is(finding, "Maintenance.Downgrade") and _request(finding).action == 2
-    return cancels and difference.path in _REFUSAL and texts == ["etcdserver: no inflight downgrade job"]
+    return cancels and difference.path in _REJECTION and texts == ["etcdserver: no inflight downgrade job"]
 
 
 def stored_root_role(finding: Finding, difference: Difference) -> bool:
@@ -205,7 +205,7 @@ def empty_range_end(finding: Finding, _difference: Difference) -> bool:
 
 
 def hash_at_the_compacted(finding: Finding, difference: Difference) -> bool:
-    if not _is(finding, "Maintenance.HashKV") or difference.path not in _REFUSAL:
+    if not _is(finding, "Maintenance.HashKV") or difference.path not in _REJECTION:
         return False
     _etcd, raftkv = _messages(finding)
     texts = [each.etcd for each in finding.differences if each.path == "text"]
@@ -237,7 +237,7 @@ def late_storage_version(finding: Finding, difference: Difference) -> bool:
 
 
 def negative_revision_in_txn(finding: Finding, difference: Difference) -> bool:
-    if not _is(finding, "KV.Txn") or difference.path not in _REFUSAL:
+    if not _is(finding, "KV.Txn") or difference.path not in _REJECTION:
         return False
     request = _request(finding)
     texts = [each.etcd for each in finding.differences if each.path == "text"]
@@ -263,7 +263,7 @@ def ranges_of(txn: Any) -> Iterator[Any]:
 def unknown_sort(finding: Finding, difference: Difference) -> bool:
     """Whatever etcd answered: it does not look at the order before the revision and the key."""
     texts = [each.raftkv for each in finding.differences if each.path == "text"]
-    return _is(finding, "KV.Range") and texts == ["etcdserver: invalid sort option"] and difference.path in _REFUSAL
+    return _is(finding, "KV.Range") and texts == ["etcdserver: invalid sort option"] and difference.path in _REJECTION
 
 
 def negative_watch_id(finding: Finding, difference: Difference) -> bool:

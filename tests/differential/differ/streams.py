@@ -82,9 +82,9 @@ async def expire(runner: Runner, op: Expire) -> None:
         await runner.call(Call("KV.Put", {"key": key, "value": b"short-lived", "lease": op.lease}), "expiring: put")
     async with asyncio.timeout(_TIMEOUT_S):
         while True:
-            answers = await runner.ask_fields("Lease.LeaseTimeToLive", {"ID": op.lease})
+            responses = await runner.ask_fields("Lease.LeaseTimeToLive", {"ID": op.lease})
             # A remaining time of -1 may also be one second overdue (L-31).
-            if all(answer.code != OK or answer.message.grantedTTL == 0 for answer in answers):
+            if all(answer.code != OK or answer.message.grantedTTL == 0 for answer in responses):
                 break
             await asyncio.sleep(_POLL_S)
     await runner.call(Call("KV.Range", {"key": b"\0", "range_end": b"\0"}), "expiring: what is left")
@@ -93,8 +93,8 @@ async def expire(runner: Runner, op: Expire) -> None:
 async def move_leader(runner: Runner, op: MoveLeader) -> None:
     """MT-43. Both clusters have the same rank lead afterwards, so ranks mean the same again."""
     await runner.catch_up()
-    answers = await runner.call(Call("Maintenance.MoveLeader", {"targetID": MemberId(op.rank)}), "answer")
-    if answers[0].code == OK and op.rank:
+    responses = await runner.call(Call("Maintenance.MoveLeader", {"targetID": MemberId(op.rank)}), "answer")
+    if responses[0].code == OK and op.rank:
         user = await runner.as_root()
         for side in runner.sides:
             await _meet_again(side, user)
@@ -200,10 +200,10 @@ def _oldest(name: bytes) -> dict[str, Any]:
     return {"key": name + b"/", "range_end": name + b"0", "limit": 1, "sort_order": 1, "sort_target": 2}
 
 
-def note_leader(runner: Runner, op: Claim, answers: tuple[Answer, Answer]) -> None:
-    if op.method == "Election.Campaign" and answers[0].message is not None:
+def note_leader(runner: Runner, op: Claim, responses: tuple[Answer, Answer]) -> None:
+    if op.method == "Election.Campaign" and responses[0].message is not None:
         name, lease = op.fields["name"], op.fields.get("lease", 0)
-        runner.moment.leading[name, lease] = answers[0].message.leader.rev
+        runner.moment.leading[name, lease] = responses[0].message.leader.rev
 
 
 async def observe(runner: Runner, op: Observe) -> None:
@@ -233,14 +233,14 @@ async def observe(runner: Runner, op: Observe) -> None:
 
 
 async def _compare_observed(runner: Runner, streams: list[Any], where: str) -> None:
-    answers = await asyncio.gather(
+    responses = await asyncio.gather(
         *(_next_observed(stream, side) for stream, side in zip(streams, runner.sides, strict=True))
     )
-    messages = [[answer.message] if answer.message is not None else [] for answer in answers]
+    messages = [[answer.message] if answer.message is not None else [] for answer in responses]
     differences = compare_lists("observed", *messages, runner.sides)
-    if answers[0][:2] != answers[1][:2]:
-        differences.append(Difference("stream ended", answers[0][:2], answers[1][:2]))
-    runner.judge(runner.finding(where, differences, *(" ".join(str(answer).split()) for answer in answers)))
+    if responses[0][:2] != responses[1][:2]:
+        differences.append(Difference("stream ended", responses[0][:2], responses[1][:2]))
+    runner.judge(runner.finding(where, differences, *(" ".join(str(answer).split()) for answer in responses)))
 
 
 async def _next_observed(stream: Any, side: Side) -> Answer:

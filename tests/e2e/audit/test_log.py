@@ -40,7 +40,7 @@ class Member:
     _read = 0
 
 
-def watch_refused(client: Client, key: bytes) -> None:
+def watch_rejected(client: Client, key: bytes) -> None:
     """`client.watch` would ask for the newest revision first, and that is refused already."""
     stream = client._calls.open_stream(WATCH, client._calls.cluster.member)
     create = rpc_pb2.WatchCreateRequest(key=key)
@@ -93,7 +93,7 @@ def test_writes_are_there_with_their_keys_and_revisions(member: Member, client: 
     assert "secret value" not in member.log.read_text()
 
 
-def test_refused_calls_are_there_with_their_user_but_no_password(member: Member, client: Client) -> None:
+def test_rejected_calls_are_there_with_their_user_but_no_password(member: Member, client: Client) -> None:
     auth = client.auth
     auth.add_user("root", "root's password")
     auth.grant_role("root", "root")
@@ -115,8 +115,8 @@ def test_refused_calls_are_there_with_their_user_but_no_password(member: Member,
             ann.put("x/1", "1")
         with pytest.raises(PermissionDenied):
             ann.range(prefix="y/")
-        watch_refused(ann, b"y/1")
-    watch_refused(client, b"y/1")
+        watch_rejected(ann, b"y/1")
+    watch_rejected(client, b"y/1")
     with Client(endpoint, user="ann", password="wrong", timeout=60) as wrong, pytest.raises(EtcdError):
         wrong.get("x/1")
     with Client(endpoint, user="root", password="root's password", timeout=60) as root:

@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from raftkv.api.admission import RefusedStream
+from raftkv.api.admission import RejectedStream
 from raftkv.api.audit import recorder
 from raftkv.api.audit.calls import AuditedCall, Subject, audited
 from raftkv.api.audit.recorder import AuditRecorder
@@ -143,10 +143,10 @@ def test_a_snapshot_is_there_although_its_client_left_before_the_end() -> None:
     records: list[Any] = []
     kept: Any = SimpleNamespace(add=records.append)
 
-    def send_some(call: Any) -> RefusedStream:
+    def send_some(call: Any) -> RejectedStream:
         for _ in range(3):
             call.send(b"data")
-        return RefusedStream()
+        return RejectedStream()
 
     method = Method("/etcdserverpb.Maintenance/Snapshot", MethodKind.SERVER_STREAM, send_some)
     [made] = audited({b"": method}, method_rows(128), kept).values()
@@ -216,7 +216,7 @@ def test_the_log_goes_on_although_its_process_could_not_start(monkeypatch: pytes
     monkeypatch.setattr(recorder, "RESTART_S", 0.01)
     start, refused = recorder.subprocess.Popen, []
 
-    def refuse_once(*arguments: Any, **options: Any) -> Any:
+    def reject_once(*arguments: Any, **options: Any) -> Any:
         if not refused:
             refused.append(arguments)
             raise OSError(11, "Resource temporarily unavailable")
@@ -224,7 +224,7 @@ def test_the_log_goes_on_although_its_process_could_not_start(monkeypatch: pytes
 
     async def use() -> None:
         audit = AuditRecorder(asyncio.get_running_loop(), AuditConfig(str(tmp_path / "log"), ROTATION))
-        monkeypatch.setattr(recorder.subprocess, "Popen", refuse_once)
+        monkeypatch.setattr(recorder.subprocess, "Popen", reject_once)
         assert audit._process is not None
         audit._process.kill()
         await until(lambda: bool(refused))
@@ -237,7 +237,7 @@ def test_the_log_goes_on_although_its_process_could_not_start(monkeypatch: pytes
 
 
 def test_records_that_find_no_room_are_dropped_and_counted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(recorder, "MOST_WAITING", 1000)
+    monkeypatch.setattr(recorder, "MAX_WAITING", 1000)
 
     async def use() -> tuple[int, int]:
         """While there is no process that writes, or it hangs."""

@@ -68,8 +68,8 @@ def s3_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     def makes_bucket() -> bool:
         try:
             request = urllib.request.Request(f"{url}/backups", method="PUT")
-            with urllib.request.urlopen(request, timeout=5) as answer:
-                return answer.status == 200
+            with urllib.request.urlopen(request, timeout=5) as response:
+                return response.status == 200
         except (urllib.error.URLError, ConnectionError):
             return False
 

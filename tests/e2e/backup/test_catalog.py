@@ -41,7 +41,7 @@ from raftkv.testing._ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, plan, read_catalog, read_restorable
-from raftkv.tools.backup.errors import BackupError, DamagedBackup, TargetError
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position, position_after
 from raftkv.tools.backup.replay import Moment, _check_reached, _taken_back, make_snapshot
@@ -228,14 +228,14 @@ def test_a_wrong_clock_of_the_service_deletes_no_kept_moment(tmp_path: Path) -> 
     assert len(read_catalog(target)[0].bases) == 2
 
 
-def test_damaged_files_are_refused(tmp_path: Path) -> None:
+def test_corrupt_files_are_rejected(tmp_path: Path) -> None:
     data = _encode([backup_pb2.LogPiece(index=7, entries=encode_entries([Entry(1, 8)]))])
     assert logfile.decode(data, "f")[0].index == 7
     for at in (0, 25, len(data) - 1):
         damaged = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
-        with pytest.raises(DamagedBackup, match="f is"):
+        with pytest.raises(CorruptBackup, match="f is"):
             logfile.decode(damaged, "f")
-    with pytest.raises(DamagedBackup):
+    with pytest.raises(CorruptBackup):
         logfile.decode(b"", "f")
 
     target = open_target(str(tmp_path))
@@ -255,7 +255,7 @@ def test_damaged_files_are_refused(tmp_path: Path) -> None:
     assert found.bases[0].name == f"{base}.db"
 
 
-def test_a_damaged_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -> None:
+def test_a_corrupt_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -> None:
     target = open_target(str(tmp_path))
     newer = GENERATION.replace("00Z", "01Z")
     for index in (1, 5):
@@ -265,7 +265,7 @@ def test_a_damaged_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -
     target.put(f"{GENERATION}/base-00000000000000000005-00000000.json", b'{"format": 1, "clu')
     [found] = read_restorable(target)
     assert [base.last_index for base in found.bases] == [1], "the log leads from there to every moment"
-    with pytest.raises(DamagedBackup, match="not JSON"):
+    with pytest.raises(CorruptBackup, match="not JSON"):
         verify(target, [found])
     service = _service(target)
     asyncio.run(service._resume(read_catalog(target)))
@@ -277,7 +277,7 @@ def test_a_damaged_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -
     # Without any other copy the newest moment is lost. An older one is never given for it.
     _put_base(target, 20, generation=newer)
     target.put(f"{newer}/base-00000000000000000020-00000000.json", b"")
-    with pytest.raises(DamagedBackup, match=r"00020-00000000\.json is damaged.*--to=7"):
+    with pytest.raises(CorruptBackup, match=r"00020-00000000\.json is damaged.*--to=7"):
         make_snapshot(target, read_restorable(target), Moment(), tmp_path / "s.db")
 
 
@@ -297,7 +297,7 @@ def test_a_backup_can_be_read_while_old_files_are_deleted(tmp_path: Path, monkey
     assert [each.name for each in read_restorable(target)] == [GENERATION]
 
 
-def test_a_status_that_was_cut_refuses_no_backup(tmp_path: Path) -> None:
+def test_a_status_that_was_cut_rejects_no_backup(tmp_path: Path) -> None:
     """The service writes it anew."""
     target = open_target(str(tmp_path))
     _put_base(target, 7)
@@ -436,7 +436,7 @@ def test_verify_notices_that_the_last_file_is_missing(tmp_path: Path) -> None:
     target.put(f"{GENERATION}/status.json", b'{"confirmed": 9, "last_index": 1, "revision": 7}')
     assert verify(target, read_restorable(target)).files == 1
     target.put(f"{GENERATION}/status.json", b'{"confirmed": 9, "last_index": 2, "revision": 8}')
-    with pytest.raises(DamagedBackup, match="gap"):
+    with pytest.raises(CorruptBackup, match="gap"):
         verify(target, read_restorable(target))
 
 
@@ -474,7 +474,7 @@ def test_verify_notices_that_a_copy_of_the_store_is_missing(tmp_path: Path, monk
         return pieces(name)
 
     monkeypatch.setattr(target, "pieces", reads)
-    with pytest.raises(DamagedBackup, match=r"00005-00000000\.db is missing"):
+    with pytest.raises(CorruptBackup, match=r"00005-00000000\.db is missing"):
         verify(target, listed)
 
 
@@ -520,7 +520,7 @@ def test_what_does_not_fit_into_memory_is_written_before_its_time(monkeypatch: p
             await until(lambda: len(written) >= 2)
         task.cancel()
 
-    for name in ("MOST_WAITING_BYTES", "MOST_FILE_BYTES"):
+    for name in ("MAX_WAITING_BYTES", "MAX_FILE_BYTES"):
         monkeypatch.setattr(service_module, name, 30)
     asyncio.run(run())
 
@@ -584,11 +584,11 @@ def test_a_member_whose_clock_was_ahead_hides_no_backup_that_stands_still(
 def test_a_backup_that_is_written_seldom_is_healthy_in_between() -> None:
     def status() -> int:
         try:
-            with urllib.request.urlopen(f"http://{address}/health", timeout=5) as answer:
-                return int(answer.status)
-        except urllib.error.HTTPError as refusal:
-            with refusal:
-                return refusal.code
+            with urllib.request.urlopen(f"http://{address}/health", timeout=5) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as rejection:
+            with rejection:
+                return rejection.code
 
     health, address = _service(None, 600)._health, f"127.0.0.1:{free_port()}"
     server = serve_health(health, address)
@@ -695,7 +695,7 @@ def test_joined_files_have_every_entry_of_the_small_ones(tmp_path: Path, monkeyp
 def test_files_that_cannot_be_deleted_end_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys for S3 that may not delete are common: they protect old backups."""
 
-    def refuses(_names: list[str]) -> None:
+    def rejects(_names: list[str]) -> None:
         raise TargetError("cannot delete from s3://backups: AccessDenied")
 
     async def run() -> None:
@@ -707,7 +707,7 @@ def test_files_that_cannot_be_deleted_end_no_backup(tmp_path: Path, monkeypatch:
 
     monkeypatch.setattr(service_module, "JOINED_FILES", 4)
     target = open_target(str(tmp_path))
-    monkeypatch.setattr(target, "delete", refuses)
+    monkeypatch.setattr(target, "delete", rejects)
     service = _service(target)
     asyncio.run(run())
     assert read_catalog(target)[0].chain(0)[-1].last == 9
@@ -737,7 +737,7 @@ def test_a_part_of_a_backup_that_cannot_be_read_is_not_left_out(
         _put_base(target, 1, generation=generation)
     (tmp_path / "lost+found").mkdir()
 
-    def refuses(reads: Callable[..., Any]) -> Callable[..., Any]:
+    def rejects(reads: Callable[..., Any]) -> Callable[..., Any]:
         def read(place: Any = ".") -> Any:
             if str(place).endswith((newer, "lost+found")):
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), place)
@@ -746,7 +746,7 @@ def test_a_part_of_a_backup_that_cannot_be_read_is_not_left_out(
         return read
 
     for each in ("scandir", "listdir"):
-        monkeypatch.setattr(os, each, refuses(getattr(os, each)))
+        monkeypatch.setattr(os, each, rejects(getattr(os, each)))
     with pytest.raises(TargetError, match="Permission denied"):
         read_restorable(target)
     (tmp_path / newer).rename(tmp_path / "moved away")
@@ -816,10 +816,10 @@ def test_a_restore_that_is_ended_leaves_no_copy_of_the_store(tmp_path: Path, num
 
 
 def test_a_disk_without_locks_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuses(*_arguments: Any) -> None:
+    def rejects(*_arguments: Any) -> None:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
-    monkeypatch.setattr(fcntl, "flock", refuses)
+    monkeypatch.setattr(fcntl, "flock", rejects)
     with pytest.raises(BackupError, match=f"cannot lock {tmp_path}: No locks available"):
         open_target(str(tmp_path)).claim()
 

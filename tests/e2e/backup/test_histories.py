@@ -20,7 +20,7 @@ from raftkv.raft.codec import encode_entries
 from raftkv.state.apply import encode_batch
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, restorable
-from raftkv.tools.backup.errors import BackupError, DamagedBackup
+from raftkv.tools.backup.errors import BackupError, CorruptBackup
 from raftkv.tools.backup.health import Health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
@@ -180,7 +180,7 @@ def test_verify_finds_good_files_that_do_not_fit_together(raftkv_server, local_b
         (lambda each: each._replace(after=each.after._replace(last_index=99)), "not those in its name"),
     ):
         _rewrite(last, change)
-        with pytest.raises(DamagedBackup, match=why):
+        with pytest.raises(CorruptBackup, match=why):
             backup.command("verify")
         last.write_bytes(good)
     assert "Restored 1 " in backup.command("verify", "--full")
@@ -188,7 +188,7 @@ def test_verify_finds_good_files_that_do_not_fit_together(raftkv_server, local_b
         backup.command("verify", "--full", f"--work-dir={backup.path / 'missing'}")
 
     _rewrite(last, state_hash=1)
-    with pytest.raises(DamagedBackup, match="not the one that the members had"):
+    with pytest.raises(CorruptBackup, match="not the one that the members had"):
         backup.command("verify", "--full")
     # Only a restore reads the contents, which may be encrypted.
     monkeypatch.setattr(logfile, "decode", None)
@@ -220,7 +220,7 @@ def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the
         [mixed] = backup.listed()
         assert "an earlier release wrote" in capsys.readouterr().err
         for command in (("verify",), *(("restore", f"--snapshot={backup.snapshot}", f"--to={to}") for to in (6, 13))):
-            with pytest.raises(DamagedBackup, match=r"does not continue the history before it.*--to=4"):
+            with pytest.raises(CorruptBackup, match=r"does not continue the history before it.*--to=4"):
                 backup.command(*command)
         assert backup.restored("--to=4") == (4, lives.hashes[0][4])
 

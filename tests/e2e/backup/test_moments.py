@@ -186,7 +186,7 @@ def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Clie
 
 
 @pytest.mark.slow
-def test_an_earlier_copy_and_the_log_replace_a_damaged_copy(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_an_earlier_copy_and_the_log_replace_a_corrupt_copy(backup: Backup, client: Client, tmp_path: Path) -> None:
     target, snapshot = Path(backup.target), tmp_path / "s.db"
     backup.start("--base-every=1s")
     backup.wait_for(client.put("k", "v").revision)

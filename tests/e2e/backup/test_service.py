@@ -149,7 +149,7 @@ def test_a_member_that_restarts_is_backed_up_again(
 
 
 @pytest.mark.slow
-def test_damage_is_found_and_refused(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_corruption_is_found_and_rejected(backup: Backup, client: Client, tmp_path: Path) -> None:
     backup.start()
     backup.wait_for(client.put("k", "v").revision)
     for _ in range(2):  # each wait ends a file of the log, and a gap needs a file after it

@@ -24,7 +24,7 @@ from raftkv.storage.wal import WalFullError
 from raftkv.tools.doctor import disk as doctor_disk
 from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Latencies
-from raftkv.tools.doctor.network import NoAnswer, RoundTrips
+from raftkv.tools.doctor.network import NoResponse, RoundTrips
 from tests.support.processes import RAFTKV
 from tests.support.secure import SecureServer, ctl_flags
 from tests.support.small_disk import small_file_system
@@ -145,7 +145,7 @@ def test_a_real_directory(tmp_path: Path, capsys: Capture) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def refusal(capsys: Capture, directory: Path) -> str:
+def rejection(capsys: Capture, directory: Path) -> str:
     assert run(["doctor", "disk", f"--dir={directory}", "--duration=0.1"]) == 1
     captured = capsys.readouterr()
     assert captured.out == ""
@@ -153,7 +153,7 @@ def refusal(capsys: Capture, directory: Path) -> str:
 
 
 def test_no_directory(tmp_path: Path, capsys: Capture) -> None:
-    assert refusal(capsys, tmp_path / "a" / "b") == (
+    assert rejection(capsys, tmp_path / "a" / "b") == (
         f"raftkv: there is no directory {tmp_path}/a/b\n"
         f"        Create it, or measure in another directory on the same volume, perhaps --dir={tmp_path}\n"
     )
@@ -163,12 +163,12 @@ def test_no_directory(tmp_path: Path, capsys: Capture) -> None:
 def test_a_file_for_a_directory(tmp_path: Path, capsys: Capture) -> None:
     file = tmp_path / "file"
     file.touch()
-    assert refusal(capsys, file).startswith(f"raftkv: {file} is not a directory\n")
+    assert rejection(capsys, file).startswith(f"raftkv: {file} is not a directory\n")
 
 
 def test_a_path_that_cannot_be_read(tmp_path: Path, capsys: Capture) -> None:
     directory = tmp_path / ("x" * 300)
-    assert refusal(capsys, directory).startswith(f"raftkv: {directory} cannot be measured: ")
+    assert rejection(capsys, directory).startswith(f"raftkv: {directory} cannot be measured: ")
 
 
 def test_no_permission(tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -176,14 +176,14 @@ def test_no_permission(tmp_path: Path, capsys: Capture, monkeypatch: pytest.Monk
         monkeypatch.setattr(os, "access", lambda *_arguments: False)
     else:
         tmp_path.chmod(0o500)
-    assert refusal(capsys, tmp_path).startswith(
+    assert rejection(capsys, tmp_path).startswith(
         f"raftkv: this user cannot write in {tmp_path}\n        Run this as the user that will run the member\n"
     )
 
 
 def test_not_enough_space(tmp_path: Path, capsys: Capture) -> None:
     with small_file_system(tmp_path, 40):
-        assert refusal(capsys, tmp_path).startswith(
+        assert rejection(capsys, tmp_path).startswith(
             f"raftkv: not enough space in {tmp_path}: 42 MB free, 67 MB needed\n"
         )
         assert list(tmp_path.iterdir()) == []
@@ -262,9 +262,9 @@ def test_a_member(raftkv_server: Server, capsys: Capture) -> None:
 
 
 def test_answers(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    def measure(url: Url, *_arguments: Any) -> RoundTrips | NoAnswer:
+    def measure(url: Url, *_arguments: Any) -> RoundTrips | NoResponse:
         if url.host == "far":
-            return NoAnswer(url, "Connection refused")
+            return NoResponse(url, "Connection refused")
         return RoundTrips(url, 0.001, Latencies(200, 0.000_4, 0.000_6, 0.002, 0.003))
 
     monkeypatch.setattr("raftkv.tools.doctor.network.measure", measure)
@@ -298,9 +298,9 @@ def test_schemes(
     ca = Authority(tmp_path).ca
     asked: list[tuple[Url, bool]] = []
 
-    def measure(url: Url, _duration: float, context: object, _progress: object) -> NoAnswer:
+    def measure(url: Url, _duration: float, context: object, _progress: object) -> NoResponse:
         asked.append((url, context is not None))
-        return NoAnswer(url, "")
+        return NoResponse(url, "")
 
     monkeypatch.setattr("raftkv.tools.doctor.network.measure", measure)
     run(network("h:1", *(flag.format(ca=ca) for flag in flags)))

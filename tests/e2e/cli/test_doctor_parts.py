@@ -18,7 +18,7 @@ from raftkv.storage.backend.space.volume import Mount, Volume, find_mount, volum
 from raftkv.tools.doctor import disk, network
 from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
-from raftkv.tools.doctor.network import NoAnswer, RoundTrips
+from raftkv.tools.doctor.network import NoResponse, RoundTrips
 from tests.support.certificates import Authority
 
 FAST = Latencies(20_000, 0.000_15, 0.000_3, 0.002, 0.011)
@@ -180,11 +180,11 @@ def listener() -> Iterator[socket.socket]:
         yield listening
 
 
-def measured(port: int, host: str = "127.0.0.1") -> RoundTrips | NoAnswer:
+def measured(port: int, host: str = "127.0.0.1") -> RoundTrips | NoResponse:
     return network.measure(Url("http", host, port), 0.05, None)
 
 
-def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoAnswer:
+def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoResponse:
     """The port of a server that sends this answer to the first request, and closes."""
 
     def serve() -> None:
@@ -211,23 +211,23 @@ def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoAnswer:
 )
 def test_not_a_member(listener: socket.socket, reply: bytes, why: str) -> None:
     result = answering(listener, reply)
-    assert isinstance(result, NoAnswer)
+    assert isinstance(result, NoResponse)
     assert (result.url, result.why) == (Url("http", "127.0.0.1", listener.getsockname()[1]), why)
 
 
 def test_silence(listener: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(network, "TIMEOUT_S", 0.6)
     result = measured(listener.getsockname()[1])
-    assert isinstance(result, NoAnswer)
+    assert isinstance(result, NoResponse)
     assert result.why == "no answer within 1 s"
 
 
 def test_nobody_and_no_name() -> None:
     nobody = measured(1)
-    assert isinstance(nobody, NoAnswer)
+    assert isinstance(nobody, NoResponse)
     assert nobody.why == "Connection refused"
     no_name = measured(2380, "no-such-host.invalid")
-    assert isinstance(no_name, NoAnswer)
+    assert isinstance(no_name, NoResponse)
     assert no_name.why.startswith("the name does not resolve: ")
 
 
@@ -264,7 +264,7 @@ def tls_server(tmp_path: Path) -> Iterator[int]:
         thread.join()
 
 
-def over_tls(port: int, ca: Path) -> RoundTrips | NoAnswer:
+def over_tls(port: int, ca: Path) -> RoundTrips | NoResponse:
     context = client_tls(TlsSettings(ca_file=str(ca))).current().context
     return network.measure(Url("https", "127.0.0.1", port), 0.05, context)
 
@@ -277,5 +277,5 @@ def test_over_tls(tls_server: int, tmp_path: Path) -> None:
 
 def test_a_certificate_of_another_authority(tls_server: int, tmp_path: Path) -> None:
     result = over_tls(tls_server, Authority(tmp_path / "other").ca)
-    assert isinstance(result, NoAnswer)
+    assert isinstance(result, NoResponse)
     assert result.why.startswith("its certificate cannot be verified: ")

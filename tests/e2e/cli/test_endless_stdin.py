@@ -26,8 +26,8 @@ class Endless(io.RawIOBase):
 
 
 @pytest.mark.parametrize("read", [stdin.read_all, stdin.read_line])
-def test_endless_input_is_refused(monkeypatch: pytest.MonkeyPatch, read: Callable[[], bytes]) -> None:
-    monkeypatch.setattr(stdin, "MOST_BYTES", 2 << 20)
+def test_endless_input_is_rejected(monkeypatch: pytest.MonkeyPatch, read: Callable[[], bytes]) -> None:
+    monkeypatch.setattr(stdin, "MAX_BYTES", 2 << 20)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless())))
     with pytest.raises(VerbError, match="stdin has more than"):
         read()

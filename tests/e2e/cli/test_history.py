@@ -92,7 +92,7 @@ def test_what_has_changed(run: Run, member: Server) -> None:
         ("diff never-was", 1, "there is no such key, and no revision of it is left"),
     ],
 )
-def test_what_is_refused(run: Run, argv: str, code: int, message: str) -> None:
+def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")

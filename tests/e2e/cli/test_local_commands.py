@@ -207,7 +207,7 @@ def test_a_port_in_use(capsys: Capture) -> None:
 
 
 def test_a_directory_that_cannot_be_created(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.cli.commands.cluster.refuse_taken_ports", lambda _members, _instead: None)
+    monkeypatch.setattr("raftkv.cli.commands.cluster.reject_taken_ports", lambda _members, _instead: None)
     Path("here").symlink_to("nowhere/at/all")
     assert run(["cluster", "start", "--dir=here"]) == 1
     assert capsys.readouterr().err.splitlines() == [

@@ -45,15 +45,15 @@ def page(name: str, role: str = "follower", term: int = 4, commit: int = 120, **
     } | fields
 
 
-def view_of(cluster: LocalCluster, *answers: str | dict[str, Any]) -> View:
+def view_of(cluster: LocalCluster, *responses: str | dict[str, Any]) -> View:
     """A page, or the state of a member that has none."""
     made: list[Answer] = []
-    for member, answer in zip(cluster.members, answers, strict=True):
-        pid = None if answer == "dead" else 1000 + member.client_port
-        if isinstance(answer, str):
-            made.append((member, pid, answer, None))
+    for member, response in zip(cluster.members, responses, strict=True):
+        pid = None if response == "dead" else 1000 + member.client_port
+        if isinstance(response, str):
+            made.append((member, pid, response, None))
         else:
-            made.append((member, pid, "running", answer))
+            made.append((member, pid, "running", response))
     return make_view(made)
 
 

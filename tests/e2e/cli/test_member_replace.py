@@ -28,7 +28,7 @@ from tests.support.processes import RAFTKV, Server, clean_environment, free_port
         ("replace n9 http://127.0.0.1:1", 1, "there is no member 'n9'"),
     ],
 )
-def test_what_is_refused(cli: ForkedCli, member: Server, argv: str, code: int, message: str) -> None:
+def test_what_is_rejected(cli: ForkedCli, member: Server, argv: str, code: int, message: str) -> None:
     done = cli.run(("member", *argv.split()), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")

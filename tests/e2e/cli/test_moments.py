@@ -74,11 +74,11 @@ def test_a_day_is_that_of_this_machine_and_not_of_utc(text: str, expected: str) 
         ("2026-03-29T02:30", "clocks were changed"),
     ],
 )
-def test_what_is_not_clear_is_refused(text: str, why: str) -> None:
+def test_what_is_not_clear_is_rejected(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         moment(text, NOW)
 
 
-def test_a_revision_with_thousands_of_digits_is_refused() -> None:
+def test_a_revision_with_thousands_of_digits_is_rejected() -> None:
     with pytest.raises(UsageError, match=r"^--to: .*\(4300 digits\)"):
         _moment(5000 * "1")

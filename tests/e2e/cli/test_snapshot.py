@@ -488,8 +488,8 @@ def test_save_status_restore_serve(raftkv_server: Server, tmp_path: Path) -> Non
     assert restored.returncode == 0, restored.stderr
     raftkv_server.start()
     with connect(raftkv_server.endpoint) as channel:
-        answer = Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"), wait_for_ready=True)
-        assert (answer.header.revision, [kv.mod_revision for kv in answer.kvs]) == (6, [2, 3, 4, 5, 6])
+        response = Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"), wait_for_ready=True)
+        assert (response.header.revision, [kv.mod_revision for kv in response.kvs]) == (6, [2, 3, 4, 5, 6])
     again = snapshot_command("restore", backup, f"--data-dir={raftkv_server.data_dir}")
     assert again.returncode == 1
     assert "a restore never overwrites data" in again.stderr

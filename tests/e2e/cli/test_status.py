@@ -18,7 +18,7 @@ from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import EARLIER, Alarm, NoAnswer, Pages, Seen, view_of
+from raftkv.observability.health.view import EARLIER, Alarm, NoResponse, Pages, Seen, view_of
 from raftkv.pb import rpc_pb2
 from tests.support.cluster import Cluster
 from tests.support.first_release import SECOND_COMMIT, HistoryMissingError, first_release
@@ -128,8 +128,8 @@ def test_a_leader_that_has_just_died_leads_no_more(active_peers: int, leader: in
     """The others name it until they elect a new one."""
     metrics = f'etcd_network_active_peers{{Local="1",Remote="3"}} {active_peers}\n'
     members = [seen(each, metrics=metrics, leader=3) for each in (1, 2)]
-    answers = {each.member.ID: each.answer for each in members if each.answer is not None}
-    found = view_of(0xC, [each.member for each in (*members, silent(3))], answers, {3: "connection refused"})
+    responses = {each.member.ID: each.answer for each in members if each.answer is not None}
+    found = view_of(0xC, [each.member for each in (*members, silent(3))], responses, {3: "connection refused"})
     assert found.leader_id == leader
 
 
@@ -226,7 +226,7 @@ def test_an_endpoint_of_another_cluster() -> None:
 
 
 def test_an_endpoint_that_is_of_no_use() -> None:
-    found = only(findings(view(seen(1), silent=(NoAnswer("10.0.0.7:2379", "timed out"),)), NOW_S, Caller()))
+    found = only(findings(view(seen(1), silent=(NoResponse("10.0.0.7:2379", "timed out"),)), NOW_S, Caller()))
     assert found.remedy == "Correct --endpoints."
 
 

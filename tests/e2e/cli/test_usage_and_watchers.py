@@ -205,7 +205,7 @@ def test_they_are_for_root(run: Run, member: Server) -> None:
         ("watchers --limit=-1", 4, "--limit=-1 is less than 0"),
     ],
 )
-def test_what_is_refused(run: Run, argv: str, code: int, message: str) -> None:
+def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")

@@ -118,7 +118,7 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to ask for
         ("import --from=127.0.0.1:1 --from-user=ann", 1, f"{_NO_PASSWORD} write --from-user NAME:PASSWORD"),
     ],
 )
-def test_what_is_refused(run: Run, argv: str, code: int, message: str) -> None:
+def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")

@@ -150,7 +150,7 @@ def test_a_log_goes_on_with_the_next_member(endpoint: str) -> None:
 
 
 @pytest.mark.parametrize(("require_leader", "metadata"), [(True, (("hasleader", "true"),)), (False, ())])
-def test_a_member_without_a_leader_refuses_calls_or_keeps_them(
+def test_a_member_without_a_leader_rejects_calls_or_keeps_them(
     monkeypatch: pytest.MonkeyPatch, require_leader: bool, metadata: Any
 ) -> None:
     """It does so by this metadata."""

@@ -63,7 +63,7 @@ def test_a_compacted_revision_is_named(client: Client) -> None:
         client.get("a", revision=old)
 
 
-def test_a_refusal_has_the_text_and_code_of_the_server(client: Client) -> None:
+def test_a_rejection_has_the_text_and_code_of_the_server(client: Client) -> None:
     with pytest.raises(Refused) as refused:
         client.put("", "value")
     assert (refused.value.text, refused.value.code.name) == ("etcdserver: key is not provided", "INVALID_ARGUMENT")

@@ -42,7 +42,7 @@ def test_a_user_may_do_what_the_roles_allow(guarded: Server) -> None:
 
 
 @pytest.mark.parametrize("who", [{}, {"user": "ann:wrong"}, {"user": "bob", "password": "secret"}])
-def test_others_are_refused(guarded: Server, who: dict[str, str]) -> None:
+def test_others_are_rejected(guarded: Server, who: dict[str, str]) -> None:
     with Client(guarded.endpoint, timeout=60, **who) as client, pytest.raises(PermissionDenied):
         client.get("ann/a")
 

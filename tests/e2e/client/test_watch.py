@@ -45,8 +45,8 @@ def test_a_program_may_look_for_changes_without_waiting(client: Client) -> None:
 def test_a_look_without_waiting_goes_past_other_messages() -> None:
     """The first message of each stream has no change."""
     change = kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"a", mod_revision=5))
-    answers = [rpc_pb2.WatchResponse(created=True), rpc_pb2.WatchResponse(events=[change])]
-    messages = [each.SerializeToString() for each in answers]
+    responses = [rpc_pb2.WatchResponse(created=True), rpc_pb2.WatchResponse(events=[change])]
+    messages = [each.SerializeToString() for each in responses]
     calls: Any = None
 
     def receive(timeout_s: float) -> bytes | None:
@@ -65,18 +65,18 @@ def test_a_look_without_waiting_goes_past_other_messages() -> None:
 def test_progress_says_up_to_which_revision_all_changes_are_known(client: Client) -> None:
     with client.watch("a") as changes:
         changes.request_progress()
-        answer = changes.next_answer()
-        assert answer is not None
-        assert (answer.events, answer.revision) == ((), changes.revision - 1)
+        response = changes.next_answer()
+        assert response is not None
+        assert (response.events, response.revision) == ((), changes.revision - 1)
         put = client.put("a", "1").revision
-        answer = changes.next_answer()
-        assert answer is not None
-        assert ([event.text for event in answer.events], answer.revision) == (["1"], put)
+        response = changes.next_answer()
+        assert response is not None
+        assert ([event.text for event in response.events], response.revision) == (["1"], put)
         other = client.put("b", "1").revision
         changes.request_progress()
-        answer = changes.next_answer()
-        assert answer is not None
-        assert (answer.events, answer.revision) == ((), other)
+        response = changes.next_answer()
+        assert response is not None
+        assert (response.events, response.revision) == ((), other)
 
 
 def test_an_idle_watch_goes_on_where_history_is_kept(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,9 +104,9 @@ def test_an_event_that_comes_after_its_progress_is_not_lost() -> None:
     header = rpc_pb2.ResponseHeader(revision=7)
     reader.read(rpc_pb2.WatchResponse(header=header, watch_id=-1).SerializeToString())
     event = kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"a", mod_revision=7))
-    answer = reader.read(rpc_pb2.WatchResponse(header=header, events=[event]).SerializeToString())
-    assert answer is not None
-    assert [each.revision for each in answer.events] == [7]
+    response = reader.read(rpc_pb2.WatchResponse(header=header, events=[event]).SerializeToString())
+    assert response is not None
+    assert [each.revision for each in response.events] == [7]
     assert reader.next_revision == 8
 
 
@@ -128,7 +128,7 @@ def test_compacted_history_is_an_error_that_names_the_oldest_revision(client: Cl
     assert error.value.revision == compacted
 
 
-def test_an_empty_interval_is_refused(client: Client) -> None:
+def test_an_empty_interval_is_rejected(client: Client) -> None:
     with client.watch(start="b", end="a") as events, pytest.raises(Refused, match="watcher range is empty"):
         next(events)
 

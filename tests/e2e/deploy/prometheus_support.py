@@ -154,10 +154,10 @@ class Prometheus:
     def get(self, path: str, **parameters: str) -> Any:
         url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
         try:
-            with urllib.request.urlopen(url, timeout=20) as answer:
-                return json.load(answer)["data"]
-        except urllib.error.HTTPError as refusal:
-            raise AssertionError(f"{parameters}: {refusal.read().decode()}") from None
+            with urllib.request.urlopen(url, timeout=20) as response:
+                return json.load(response)["data"]
+        except urllib.error.HTTPError as rejection:
+            raise AssertionError(f"{parameters}: {rejection.read().decode()}") from None
 
     def values(self, query: str) -> list[tuple[dict[str, str], float]]:
         """What a query answers now: labels and value of each series. What is not a number is left out."""

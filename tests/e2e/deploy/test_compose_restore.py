@@ -88,7 +88,7 @@ def test_every_member_gets_the_backup_and_keeps_what_it_had(backup: Path, projec
         assert list((volume / "member" / "wal").iterdir())
 
 
-def test_a_backup_that_is_damaged_changes_nothing(backup: Path, project: Path) -> None:
+def test_a_backup_that_is_corrupt_changes_nothing(backup: Path, project: Path) -> None:
     cut = project / "cut.db"
     cut.write_bytes(backup.read_bytes()[:-600])
     done = restore(project, cut)

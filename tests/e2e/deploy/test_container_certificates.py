@@ -60,8 +60,8 @@ def test_a_member_serves_with_them_and_asks_clients_for_theirs(tmp_path: Path) -
             urllib.request.ProxyHandler({}),
             urllib.request.HTTPSHandler(context=context(tmp_path / "tls", with_pair=True)),
         )
-        with opener.open(f"{url}/version", timeout=20) as answer:
-            assert answer.status == 200
+        with opener.open(f"{url}/version", timeout=20) as response:
+            assert response.status == 200
         stranger = urllib.request.build_opener(
             urllib.request.ProxyHandler({}),
             urllib.request.HTTPSHandler(context=context(tmp_path / "tls", with_pair=False)),
@@ -158,7 +158,7 @@ def test_names_that_cannot_be(tmp_path: Path, word: str) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_half_an_authority_is_refused(tmp_path: Path) -> None:
+def test_half_an_authority_is_rejected(tmp_path: Path) -> None:
     make(tmp_path, MEMBER)
     (tmp_path / "ca" / "key.pem").unlink()
     done = subprocess.run((sys.executable, SCRIPT, tmp_path, MEMBER), capture_output=True, text=True, timeout=60)

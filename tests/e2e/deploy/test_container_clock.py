@@ -39,9 +39,9 @@ def test_rf_74_no_election_and_no_lost_lease_for_a_clock_that_jumps(cluster: Clu
     leader.client.put(b"under-a-lease", b"kept", lease=lease)
 
     def undisturbed() -> bool:
-        answers = [member.client.status() for member in cluster.members]
-        assert {answer.leader for answer in answers} == {leader.id}
-        assert {answer.raftTerm for answer in answers} == {term}
+        responses = [member.client.status() for member in cluster.members]
+        assert {response.leader for response in responses} == {leader.id}
+        assert {response.raftTerm for response in responses} == {term}
         for member in cluster.members:
             member.client.put(b"from-" + member.name.encode(), b"on")
         return leader.client.value(b"under-a-lease") == b"kept"

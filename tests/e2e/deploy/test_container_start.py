@@ -48,7 +48,7 @@ class Container:
     def log(self) -> str:
         return self.log_path.read_text()
 
-    def refusal(self, **settings: str) -> str:
+    def rejection(self, **settings: str) -> str:
         """The line that says why it does not start. The exit code is 1; nothing is shown that is for programmers."""
         code = self.spawn(**settings).wait(60)
         (line,) = (line for line in self.log().splitlines() if line.startswith("raftkv: "))
@@ -74,14 +74,14 @@ def container(tmp_path: Path) -> Container:
     ],
 )
 def test_a_wrong_value(container: Container, variable: str, value: str, says: str) -> None:
-    line = container.refusal(**{variable: value})
+    line = container.rejection(**{variable: value})
     assert line.startswith(f"environment variable {variable}: ")
     assert says in line
     assert container.is_empty()
 
 
 def test_settings_that_contradict_each_other(container: Container) -> None:
-    line = container.refusal(ETCD_NAME="node9")
+    line = container.rejection(ETCD_NAME="node9")
     assert line == "--initial-cluster names default, but not this member, 'node9'"
     assert container.is_empty()
 
@@ -102,7 +102,7 @@ def test_a_variable_that_does_not_exist_is_named_and_no_reason_to_stop(container
 @pytest.mark.parametrize("which", ["CLIENT", "PEER", "METRICS"])
 def test_a_port_in_use(container: Container, which: str) -> None:
     with socket.create_server(("127.0.0.1", container.ports[which])):
-        line = container.refusal()
+        line = container.rejection()
     assert line == f"cannot listen on http://127.0.0.1:{container.ports[which]}: Address already in use"
     assert f"--listen-{which.lower()}-urls" in container.log()
     assert container.is_empty()
@@ -110,7 +110,7 @@ def test_a_port_in_use(container: Container, which: str) -> None:
 
 def test_a_volume_that_is_not_writable(container: Container) -> None:
     container.volume.chmod(0o500)
-    line = container.refusal()
+    line = container.rejection()
     assert line == f"the data directory {container.volume} cannot be used: Permission denied"
     assert container.is_empty()
 
@@ -123,7 +123,7 @@ def test_a_volume_with_data_that_is_another_users(container: Container, part: st
     (wal / "0000000000000000-0000000000000000.wal").touch()
     (container.volume / part).chmod(0o000)
     try:
-        line = container.refusal()
+        line = container.rejection()
     finally:
         (container.volume / part).chmod(0o700)
     assert line == f"the log directory {wal} cannot be read: Permission denied"
@@ -132,7 +132,7 @@ def test_a_volume_with_data_that_is_another_users(container: Container, part: st
 def test_a_volume_that_is_a_file(container: Container) -> None:
     container.volume.rmdir()
     container.volume.touch()
-    assert container.refusal() == f"the data directory {container.volume} cannot be used: Not a directory"
+    assert container.rejection() == f"the data directory {container.volume} cannot be used: Not a directory"
 
 
 def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Container) -> None:
@@ -155,7 +155,7 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
 
 def test_a_member_that_joins_and_finds_no_other_ends(container: Container) -> None:
     own = container.environment["ETCD_INITIAL_CLUSTER"]
-    line = container.refusal(
+    line = container.rejection(
         ETCD_INITIAL_CLUSTER=f"{own},b=http://b.raftkv.invalid:2380", ETCD_INITIAL_CLUSTER_STATE="existing"
     )
     assert line == "none of the members b answers, so the cluster cannot be joined"

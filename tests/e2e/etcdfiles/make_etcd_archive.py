@@ -25,7 +25,7 @@ HERE = Path(__file__).parent
 def make(program: Program, archive: Path, directory: Path) -> None:
     with _etcd(program, directory) as (server, client):
         first_part(client)
-        answers = {"snapshot": ask(client)}
+        responses = {"snapshot": ask(client)}
         _save_snapshot(server, directory / "snapshot.db")
     database = directory / "data" / "member" / "snap" / "db"
     shutil.copy(database, directory / "before")
@@ -38,10 +38,10 @@ def make(program: Program, archive: Path, directory: Path) -> None:
     _pack(directory / "killed.tar", directory, "data")
     with _etcd(program, directory) as (server, client):
         turn_authentication_off(client)
-        answers["directory"] = ask(client)
+        responses["directory"] = ask(client)
     shutil.rmtree(directory / "data")
     subprocess.run(["tar", "-C", directory, "-xf", directory / "killed.tar"], check=True)
-    (directory / "answers.json").write_text(json.dumps(answers, indent=0))
+    (directory / "answers.json").write_text(json.dumps(responses, indent=0))
     _pack(archive, directory, "data", "snapshot.db", "answers.json")
 
 

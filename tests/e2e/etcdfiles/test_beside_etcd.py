@@ -15,7 +15,7 @@ import pytest
 
 from bench.etcd import VERSION
 from raftkv.pb import rpc_pb2
-from raftkv.storage.backend import DamagedError
+from raftkv.storage.backend import CorruptionError
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import changes, settings
@@ -110,7 +110,7 @@ def test_an_etcd_that_was_used_through_the_v2_api(tmp_path: Path) -> None:
         request = urllib.request.Request(url, urllib.parse.urlencode({"value": "v"}).encode(), method="PUT")
         urllib.request.urlopen(request, timeout=20).close()
         server.kill9()
-        with pytest.raises(DamagedError, match="has keys of the v2 API only"):
+        with pytest.raises(CorruptionError, match="has keys of the v2 API only"):
             restore(settings(tmp_path / "new"), server.data_dir)
         assert not (tmp_path / "new").exists()
     finally:

@@ -13,7 +13,7 @@ from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.directory import EtcdDirectory
-from raftkv.storage.backend import BackendError, DamagedError
+from raftkv.storage.backend import BackendError, CorruptionError
 from tests.e2e.etcdfiles.support import EtcdFiles, copied
 
 SEEDS = 120
@@ -30,7 +30,7 @@ def damaged(raw: bytes, random: Random) -> bytes:
     return bytes(changed)
 
 
-def test_a_damaged_database(files: EtcdFiles, tmp_path: Path) -> None:
+def test_a_corrupt_database(files: EtcdFiles, tmp_path: Path) -> None:
     sound, path, target = files.snapshot.read_bytes()[:-32], tmp_path / "db", tmp_path / "new"
     refused = 0
     for seed in range(SEEDS):
@@ -48,7 +48,7 @@ def test_a_damaged_database(files: EtcdFiles, tmp_path: Path) -> None:
     assert refused
 
 
-def test_a_damaged_log(files: EtcdFiles, tmp_path: Path) -> None:
+def test_a_corrupt_log(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     segment = next((data_dir / "member" / "wal").iterdir())
     sound = segment.read_bytes().rstrip(b"\0") + bytes(4096)
@@ -63,14 +63,14 @@ def test_a_damaged_log(files: EtcdFiles, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("state", [b"[" * 100_000, b'{"voters": [1e999]}', b'{"voters": null}', b"7", b"\xff"])
-def test_a_damaged_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Path) -> None:
+def test_a_corrupt_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Path) -> None:
     with BboltReader(files.snapshot) as file:
         content = {name: dict(bucket.items()) for name, bucket in file.buckets()}
     content[b"meta"][b"confState"] = state
     writer = FileWriter([SmallBucket(name, items.items()) for name, items in content.items()])
     writer.plan()
     (tmp_path / "db").write_bytes(b"".join(writer.pages()))
-    with EtcdDatabase(tmp_path / "db") as database, pytest.raises(DamagedError, match="the list of its members"):
+    with EtcdDatabase(tmp_path / "db") as database, pytest.raises(CorruptionError, match="the list of its members"):
         database.voters()
 
 
@@ -90,5 +90,5 @@ def test_buckets_that_share_their_pages(files: EtcdFiles, tmp_path: Path) -> Non
         name = b"x%02d" % number
         raw = raw.replace(name + bytes(8), name + PAGE_ID.pack(keys._root))
     path.write_bytes(raw)
-    with EtcdDatabase(path) as database, pytest.raises(DamagedError, match="several buckets have the same pages"):
+    with EtcdDatabase(path) as database, pytest.raises(CorruptionError, match="several buckets have the same pages"):
         database.summary()

@@ -29,7 +29,7 @@ from raftkv.pb.etcdfiles_pb2 import (
 from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.wal import EtcdLog
-from raftkv.storage.backend import DamagedError
+from raftkv.storage.backend import CorruptionError
 from raftkv.tools.snapshot.restore import restore
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
 from tests.support.stopped_member import booted
@@ -103,18 +103,18 @@ def test_a_record_that_was_being_written_is_left_out(tmp_path: Path) -> None:
         assert EtcdLog(tmp_path / "wal", 1).last == 3
 
 
-def test_damage_before_the_end_is_refused(tmp_path: Path) -> None:
+def test_corruption_before_the_end_is_rejected(tmp_path: Path) -> None:
     crc = segment(tmp_path / "wal", [NODE, *entries(1, 5)])
     segment(tmp_path / "wal", [NODE, *entries(6, 7)], 1, 6, crc)
     first, second = sorted((tmp_path / "wal").iterdir())
     sound = first.read_bytes()
     for at in (20, 60, 100, 150):
         first.write_bytes(sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :])
-        with pytest.raises(DamagedError, match=r"is damaged|cannot be read"):
+        with pytest.raises(CorruptionError, match=r"is damaged|cannot be read"):
             EtcdLog(tmp_path / "wal", 1)
     first.write_bytes(sound)
     second.rename(second.with_name(second.name.replace("1-", "2-", 1)))
-    with pytest.raises(DamagedError, match="the file of the log before this one is missing"):
+    with pytest.raises(CorruptionError, match="the file of the log before this one is missing"):
         EtcdLog(tmp_path / "wal", 1)
 
 
@@ -178,7 +178,7 @@ def test_a_database_and_a_log_that_do_not_fit(files: EtcdFiles, tmp_path: Path) 
     for number, log in enumerate((entries(1, 5), entries(1000, 1001))):
         (tmp_path / str(number)).mkdir()
         data_dir = with_log(files, tmp_path / str(number), [NODE, *log])
-        with pytest.raises(DamagedError, match=r"they do not belong together|entries are missing"):
+        with pytest.raises(CorruptionError, match=r"they do not belong together|entries are missing"):
             EtcdDirectory(data_dir)
 
 
@@ -203,7 +203,7 @@ def test_a_database_that_came_from_another_member_is_used(files: EtcdFiles, tmp_
     snap = data_dir / "member" / "snap"
     raw = (snap / "db").read_bytes()
     (snap / "db").write_bytes(raw.replace(pack(">Q", applied), pack(">Q", applied - 5)))
-    with pytest.raises(DamagedError, match=rf"{applied:016x}.snap.db, which should continue it, is missing"):
+    with pytest.raises(CorruptionError, match=rf"{applied:016x}.snap.db, which should continue it, is missing"):
         EtcdDirectory(data_dir)
     (snap / f"{applied:016x}.snap.db").write_bytes(raw)
     with EtcdDirectory(data_dir) as directory:
@@ -282,6 +282,6 @@ def test_requests_that_no_etcd_has_written(
         member_id, applied = directory.log.member_id, directory.applied
     log = [*since_the_beginning(member_id, applied), request_entry(applied + 1, forged)]
     data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *log])
-    with pytest.raises(DamagedError, match=text):
+    with pytest.raises(CorruptionError, match=text):
         restore(settings(tmp_path / "new"), data_dir)
     assert not (tmp_path / "new").exists()

@@ -127,6 +127,6 @@ def test_users_roles_and_alarms_have_whole_names(tmp_path: Path) -> None:
     assert found[b"auth"] == {b"authEnabled": b"\x01", b"authRevision": pack_u64(9)}
 
 
-def test_a_damaged_event_is_refused(tmp_path: Path) -> None:
+def test_a_corrupt_event_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(SchemaError, match="an event begins with 0x77"):
         export(tmp_path, {"events": {pack_revision(2, 0): b"\x77 no event"}})

@@ -20,7 +20,7 @@ from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.etcdfiles.bbolt.layout import PAGE_BYTES
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
-from raftkv.storage.backend import BackendError, DamagedError, LockedError
+from raftkv.storage.backend import BackendError, CorruptionError, LockedError
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
@@ -92,7 +92,7 @@ def test_a_database_that_was_copied_while_etcd_wrote(files: EtcdFiles, tmp_path:
     path.write_bytes(_torn(files.snapshot))
     refused(path, tmp_path, "copied while etcd was writing.*take a new snapshot", skip_hash_check=True)
     for read in (snapshot_status, snapshot_hash):
-        with pytest.raises(DamagedError, match="copied while etcd was writing"):
+        with pytest.raises(CorruptionError, match="copied while etcd was writing"):
             read(path)
 
 

@@ -164,7 +164,7 @@ def _containers(cluster):
     }
 
 
-def _most_pods_down(events):
+def _max_pods_down(events):
     """The largest number of pods that were unready or terminating at the same time."""
     down, most = set(), 0
     for event in events.splitlines():
@@ -190,7 +190,7 @@ def _while_writing(cluster, what, members, untouched):
     times = [float(time) for outcome, time, _ in writes[start:] if outcome == "acknowledged"]
     stall = max(later - earlier for earlier, later in itertools.pairwise(times))
     assert stall < MAX_STALL_S, f"no write was acknowledged for {stall:.0f} s"
-    down = _most_pods_down((first.logs / f"{watch}.log").read_text())
+    down = _max_pods_down((first.logs / f"{watch}.log").read_text())
     assert down == 1, f"{down} pods were down at once"
     now = _containers(cluster)
     assert [name for name in untouched if now[name] != containers[name]] == [], "healthy members were restarted"

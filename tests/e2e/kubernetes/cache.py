@@ -17,7 +17,7 @@ import grpc
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, UNKNOWN_OUTCOME, KubeStore, prefix_end
-from tests.support.member_client import HAS_LEADER, Code, refusal_of
+from tests.support.member_client import HAS_LEADER, Code, rejection_of
 from tests.support.waiting import PATIENCE_S, WaitTimeoutError
 
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
@@ -157,7 +157,7 @@ class WatchCache:
             try:
                 page = self._store.page(self.prefix, _PAGE, revision, continue_key)
             except grpc.RpcError as error:
-                why = refusal_of(error)
+                why = rejection_of(error)
                 assert why == COMPACTED or why[0] in UNKNOWN_OUTCOME, why
                 time.sleep(_RETRY_S)
                 return False
@@ -201,7 +201,7 @@ class WatchCache:
         try:
             return self._follow(self._call)
         except grpc.RpcError as error:
-            why = refusal_of(error)
+            why = rejection_of(error)
             assert why[0] in {Code.UNAVAILABLE, Code.CANCELLED}, why
             return False
         finally:

@@ -14,7 +14,7 @@ import grpc
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import CHANNEL_OPTIONS, Calls
-from tests.support.member_client import Code, refusal_of
+from tests.support.member_client import Code, rejection_of
 
 COMPACT_KEY: Final = b"compact_rev_key"
 HEALTH_KEY: Final = b"/registry/health"
@@ -232,4 +232,4 @@ def _lost(answer: rpc_pb2.TxnResponse, key: bytes, expected: int) -> Answer:
 
 def is_unknown(error: grpc.RpcError) -> bool:
     """Whether a write that ended so may have been done all the same: the member died, or lost its leader."""
-    return refusal_of(error)[0] in UNKNOWN_OUTCOME
+    return rejection_of(error)[0] in UNKNOWN_OUTCOME

@@ -12,10 +12,10 @@ import pytest
 from raftkv.pb import rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, FUTURE, Answer, KubeStore, Page, prefix_end
 from tests.e2e.kubernetes.support import Subject
-from tests.support.member_client import Code, refusal_of, refused
+from tests.support.member_client import Code, refused, rejection_of
 
 _TOO_LARGE = (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
-_MOST_BYTES = 1_572_864
+_MAX_BYTES = 1_572_864
 """The default limit of a request (LIM-01)."""
 _LARGE_BYTES = 1_400_000
 _LARGE_OBJECTS = 150
@@ -147,11 +147,11 @@ def test_health_and_status(shared_subject: Subject, store: KubeStore) -> None:
 def test_an_object_of_the_greatest_size(store: KubeStore, resource: bytes) -> None:
     """K8-21, LIM-01: the transaction around the object counts."""
     key = resource + b"configmap"
-    revision = store.create(key, b"x" * (_MOST_BYTES - 200)).revision
+    revision = store.create(key, b"x" * (_MAX_BYTES - 200)).revision
     with refused(_TOO_LARGE):
-        store.put(key, b"y" * _MOST_BYTES, revision)
+        store.put(key, b"y" * _MAX_BYTES, revision)
     (kv,) = store.get(key).kvs
-    assert kv.value == b"x" * (_MOST_BYTES - 200)
+    assert kv.value == b"x" * (_MAX_BYTES - 200)
     assert store.delete(key, revision).succeeded
 
 
@@ -197,7 +197,7 @@ def test_range_stream_or_its_fall_back(store: KubeStore, resource: bytes) -> Non
         for chunk in store.calls.KV.RangeStream(request, timeout=10):
             merged.MergeFrom(chunk.range_response)
     except grpc.RpcError as error:
-        why = refusal_of(error)
+        why = rejection_of(error)
         assert why[0] is Code.UNIMPLEMENTED, why
         merged = store.calls.KV.Range(request, timeout=10)
     assert [kv.key for kv in merged.kvs] == [resource + b"%03d" % number for number in range(3)]

@@ -28,7 +28,7 @@ from tests.e2e.kubernetes.store import (
     is_unknown,
     prefix_end,
 )
-from tests.support.member_client import refusal_of
+from tests.support.member_client import rejection_of
 
 REGISTRY: Final = b"/registry/"
 PODS: Final = b"/registry/pods/"
@@ -61,13 +61,13 @@ class SharedLeases:
         self._record = record
         self._ttl_s = ttl_s
         self._window_s = min(60.0, ttl_s * 0.05)
-        self._most_keys = keys
+        self._max_keys = keys
         self._lease, self._keys, self._until = 0, 0, 0.0
 
     def take(self) -> int:
         """A lease for one more key."""
         now = time.monotonic()
-        if self._keys >= self._most_keys or now > self._until:
+        if self._keys >= self._max_keys or now > self._until:
             self._lease = self._store.grant(self._ttl_s + int(self._window_s))
             self._record.leases.add(self._lease)
             self._keys, self._until = 0, now + self._window_s
@@ -176,7 +176,7 @@ class Trace:
         try:
             turn()
         except grpc.RpcError as error:
-            if not (self._may_fail and (is_unknown(error) or refusal_of(error) == DROPPED)):
+            if not (self._may_fail and (is_unknown(error) or rejection_of(error) == DROPPED)):
                 raise
             self.outages += 1
 
@@ -186,19 +186,19 @@ class Trace:
         """One optimistic transaction. What is known of the key then: (mod_revision, value), or None if it is gone."""
         try:
             if write.value is None:
-                answer = store.delete(write.key, write.expected)
+                response = store.delete(write.key, write.expected)
             else:
-                answer = store.put(write.key, write.value, write.expected, write.lease)
+                response = store.put(write.key, write.value, write.expected, write.lease)
         except grpc.RpcError as error:
             if self._may_fail and is_unknown(error):
                 self.record.unknown.append(write)
             raise
-        if answer.succeeded:
-            self.record.acknowledge(answer.revision, write)
-            return None if write.value is None else (answer.revision, write.value)
+        if response.succeeded:
+            self.record.acknowledge(response.revision, write)
+            return None if write.value is None else (response.revision, write.value)
         self.conflicts += 1
-        self._saw("the Else branch", answer.revision, write.key, b"", [answer.kv] if answer.kv else [])
-        return (answer.kv.mod_revision, answer.kv.value) if answer.kv else None
+        self._saw("the Else branch", response.revision, write.key, b"", [response.kv] if response.kv else [])
+        return (response.kv.mod_revision, response.kv.value) if response.kv else None
 
     def _pods(self, store: KubeStore, number: int) -> Callable[[], None]:
         """Create, update and delete what the other one creates, updates and deletes too: half of it conflicts."""
@@ -251,7 +251,7 @@ class Trace:
                 self._write(store, Write(key, kube_object("Event", "event", number), leases.take(), 0))
             except grpc.RpcError as error:
                 leases.forget()
-                if refusal_of(error) != LEASE_NOT_FOUND:
+                if rejection_of(error) != LEASE_NOT_FOUND:
                     raise
 
         return turn
@@ -278,7 +278,7 @@ class Trace:
                 try:
                     page = store.page(PODS, _PAGE, revision, continue_key)
                 except grpc.RpcError as error:
-                    if refusal_of(error) != COMPACTED:
+                    if rejection_of(error) != COMPACTED:
                         raise
                     assert self.record.is_gone(revision), f"{revision} was not compacted"
                     self.lists_cut_short += 1
@@ -350,7 +350,7 @@ class Trace:
                 store.compact(target)
                 self.compactions.append(target)
             except grpc.RpcError as error:
-                if refusal_of(error) != COMPACTED:
+                if rejection_of(error) != COMPACTED:
                     raise
 
         return turn

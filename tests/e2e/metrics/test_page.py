@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from raftkv.api.http import metrics_page as module
-from raftkv.api.http.metrics_page import SLICE_S, _scrape
+from raftkv.api.http.metrics_page import STEP_S, _scrape
 from raftkv.observability.metrics import Descriptors, process_text
 from raftkv.steps import Steps
 
@@ -49,14 +49,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 def test_a_long_page_is_written_in_slices(clock: Clock) -> None:
     """Other work can run after each slice."""
-    scrape, request, took = make(clock.pieces(5, SLICE_S * 1.2))
+    scrape, request, took = make(clock.pieces(5, STEP_S * 1.2))
     steps = 1
     for _ in scrape:
         assert not request.answers
         steps += 1
     assert steps == 6, "one piece in each, and one to see that there are no more"
     assert request.answers == [(200, "text/plain; version=0.0.4; charset=utf-8", b"0\n1\n2\n3\n4\n")]
-    assert took == [pytest.approx(5 * SLICE_S * 1.2)]
+    assert took == [pytest.approx(5 * STEP_S * 1.2)]
 
 
 def test_a_short_page_needs_one() -> None:

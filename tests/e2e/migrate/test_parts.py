@@ -134,7 +134,7 @@ def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monk
 
     after_pages(monkeypatch, meanwhile)
     monkeypatch.setattr(conductor_module, "SETTLE_S", 0.1)
-    monkeypatch.setattr(conductor_module, "MOST_DIFFERENCES", 3)
+    monkeypatch.setattr(conductor_module, "MAX_DIFFERENCES", 3)
     run(source, target, Options(ends_when_synced=True, replaces=True))
     assert content(target) == content(source) == {b"a": (b"1", 0)}
 

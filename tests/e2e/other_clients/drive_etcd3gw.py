@@ -148,7 +148,7 @@ def status_and_members(_etcd3gw: ModuleType, client: Any) -> None:
     assert member["clientURLs"] == [f"http://127.0.0.1:{client.port}"]
 
 
-def refusals(etcd3gw: ModuleType, client: Any) -> None:
+def rejections(etcd3gw: ModuleType, client: Any) -> None:
     with pytest.raises(etcd3gw.exceptions.Etcd3Exception) as raised:
         client.put("", "x")
     assert "etcdserver: key is not provided" in raised.value.detail_text
@@ -166,7 +166,7 @@ _CASES: Final[dict[str, Callable[[ModuleType, Any], None]]] = {
     "lock": lock,
     "locks_of_many": locks_of_many,
     "status_and_members": status_and_members,
-    "refusals": refusals,
+    "refusals": rejections,
 }
 
 

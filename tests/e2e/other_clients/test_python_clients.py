@@ -90,9 +90,9 @@ def _has_gateway(server: Server) -> bool:
     try:
         with urlopen(request, timeout=10):
             return True
-    except HTTPError as refusal:
-        refusal.close()
-        if refusal.code == 404:
+    except HTTPError as rejection:
+        rejection.close()
+        if rejection.code == 404:
             return False
         raise
 

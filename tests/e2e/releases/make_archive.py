@@ -29,8 +29,8 @@ def make(directory: Path) -> Path:
     subprocess.run(["tar", "-C", asked, "-xf", directory / "killed.tar"], check=True)
     _check_compaction_is_under_way(asked / "data" / "member" / "snap")
     with member_on(asked) as member:
-        answers = ask(member.client)
-    (directory / "answers.json").write_text(json.dumps(answers, indent=0))
+        responses = ask(member.client)
+    (directory / "answers.json").write_text(json.dumps(responses, indent=0))
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=HERE, text=True).strip()
     archive = HERE / f"full-{SCHEMA_VERSION}-{commit}.tar.xz"
     _pack(archive, directory, "data", "answers.json")

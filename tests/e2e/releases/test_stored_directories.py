@@ -74,8 +74,8 @@ def _kill_and_start(member: Member) -> None:
     member.start()
 
 
-def _without_ids(answers: dict[str, object]) -> dict[str, object]:
-    return {question: answer for question, answer in answers.items() if question != "members"}
+def _without_ids(responses: dict[str, object]) -> dict[str, object]:
+    return {question: response for question, response in responses.items() if question != "members"}
 
 
 def _check_old_passwords(client: MemberClient) -> None:

@@ -107,7 +107,7 @@ def test_reset_brings_a_removed_member_back(cluster):
         assert len(client.members.list()) == len(cluster)
 
 
-def test_wrong_names_are_refused(cluster):
+def test_wrong_names_are_rejected(cluster):
     with pytest.raises(KeyError, match="there are m1, m2, m3"):
         cluster.kill("m4")
     with pytest.raises(ValueError, match="two sides"):

@@ -162,7 +162,7 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
         raft.tracker.switch(snapshot.conf_state, raft.log.last_index + 1)
 
     def on_offer(inbox: Inbox, message: Message) -> None:
-        link = inbox._peering.links.get(message.sender)
+        link = inbox._peer_manager.links.get(message.sender)
         if message.term >= inbox._raft.core.term and link is not None:
             inbox._installer.on_offer(message, link.url)
 
@@ -173,7 +173,7 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
 @bug("a member that has lost its disk takes part again under its old id", upkeep="lose_disk", faults="kill partition")
 def forgetful_member_admitted() -> Iterator[Replacement]:
     yield data_dir, "secrets", SimpleNamespace(randbits=lambda _bits: 1)  # all data directories have the same id
-    yield initial_cluster, "_refuse_known", lambda *_: None
+    yield initial_cluster, "_reject_known", lambda *_: None
 
 
 @bug(

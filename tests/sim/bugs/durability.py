@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.server.consensus.apply_queue import ApplyQueue
-from raftkv.server.consensus.wal_syncer import Flusher
+from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.state.apply import applier
 from raftkv.state.apply.applier import Applier
 from raftkv.state.mvcc.codec import event_key
@@ -27,7 +27,7 @@ def log_not_synced() -> Iterator[Replacement]:
     def sync(log: Any) -> None:
         log._unsynced, log._synced = False, log._offset
 
-    yield Flusher, "_sync", lambda flusher, _descriptor: flusher._loop.call_soon(flusher._end, None)
+    yield WalSyncer, "_sync", lambda syncer, _descriptor: syncer._loop.call_soon(syncer._end, None)
     yield Wal, "_sync", sync
 
 
@@ -37,8 +37,8 @@ def log_not_synced() -> Iterator[Replacement]:
     faults="fail_sync cut_power cut_all_power",
 )
 def failed_sync_ignored() -> Iterator[Replacement]:
-    end = Flusher._end
-    yield Flusher, "_end", lambda flusher, _error: end(flusher, None)
+    end = WalSyncer._end
+    yield WalSyncer, "_end", lambda syncer, _error: end(syncer, None)
 
 
 @bug("the consistent index is ahead of the data", faults="kill cut_power")

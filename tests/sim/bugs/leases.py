@@ -40,7 +40,7 @@ def expiry_of_old_leader() -> Iterator[Replacement]:
 
 @bug("a leader renews leases without making sure that it still leads", work="short-lease", faults="suspend_leader")
 def renewal_by_old_leader() -> Iterator[Replacement]:
-    def renew(calls: LeaderCalls, body: bytes, answer: Any, context: Any, _until_s: float) -> None:
-        calls._keep_alive_confirmed((body, answer, context), None)
+    def renew(calls: LeaderCalls, body: bytes, response: Any, context: Any, _until_s: float) -> None:
+        calls._keep_alive_confirmed((body, response, context), None)
 
     yield LeaderCalls, "_keep_alive", renew

@@ -86,7 +86,7 @@ def test_tools_come_from_beside_the_server(tmp_path: Path) -> None:
     assert etcd.etcd_tool(etcd.etcd_program(server), "etcdutl") == tool
 
 
-def test_what_is_no_program_is_refused(tmp_path: Path) -> None:
+def test_what_is_no_program_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ServerError, match="cannot run"):
         etcd.etcd_program(tmp_path / "nothing")
 

@@ -31,10 +31,10 @@ def test_all_parts_have_the_version_of_the_whole() -> None:
 class _Api:
     """An API server with these pods, and no changes after that."""
 
-    def __init__(self, pods: list[Json], refusals: int = 0) -> None:
+    def __init__(self, pods: list[Json], rejections: int = 0) -> None:
         self.calls: list[tuple[str, str, Any]] = []
         self._pods = pods
-        self._refusals = refusals
+        self._rejections = rejections
         self._ended = threading.Event()
 
     def get(self, _path: str) -> Json:
@@ -61,8 +61,8 @@ class _Api:
         return [(call, body) for call, path, body in self.calls if f"/pods/{pod}" in path]
 
     def _note(self, call: str, path: str, body: Json) -> Json:
-        if "/pods/" in path and self._refusals:
-            self._refusals -= 1
+        if "/pods/" in path and self._rejections:
+            self._rejections -= 1
             raise ApiError(500, "etcdserver: leader changed")
         self.calls.append((call, path, body))
         return {}
@@ -77,11 +77,11 @@ def _pod(name: str, **metadata: str) -> Json:
     }
 
 
-@pytest.mark.parametrize("refusals", [0, 2])
-def test_pods_of_a_node_run_and_end(refusals: int) -> None:
+@pytest.mark.parametrize("rejections", [0, 2])
+def test_pods_of_a_node_run_and_end(rejections: int) -> None:
     unbound = _pod("unbound")
     del unbound["spec"]["nodeName"]
-    api = _Api([_pod("new"), _pod("old", deletionTimestamp="2026-01-01T00:00:00Z"), unbound], refusals)
+    api = _Api([_pod("new"), _pod("old", deletionTimestamp="2026-01-01T00:00:00Z"), unbound], rejections)
     client: Any = api
     with Kubelets(client, nodes=2, pods_per_node=10):
         wait_until("both pods have changed", lambda: api.changes("new") and api.changes("old"))

@@ -96,11 +96,11 @@ class MemoryStore:
         if self.fails_now("lossy"):
             return rpc_pb2.PutResponse(header=rpc_pb2.ResponseHeader(revision=self.revision + 1))
         await self.change({request.key: request.value}, request.lease)
-        answer = rpc_pb2.PutResponse(header=self.header())
+        response = rpc_pb2.PutResponse(header=self.header())
         await self.moment()
         if self.calls % 13 == 0:
             raise RpcError(Code.UNAVAILABLE, "the answer was lost")
-        return answer
+        return response
 
     async def DeleteRange(self, request: rpc_pb2.DeleteRangeRequest) -> rpc_pb2.DeleteRangeResponse:  # noqa: N802
         before = self.at(request.key)
@@ -120,14 +120,14 @@ class MemoryStore:
             revision = self.revision + 1
         if puts and not self.fails_now("forgetful"):
             await self.change(puts)
-        answer = rpc_pb2.TxnResponse(header=rpc_pb2.ResponseHeader(revision=revision), succeeded=fits)
+        response = rpc_pb2.TxnResponse(header=rpc_pb2.ResponseHeader(revision=revision), succeeded=fits)
         for each in operations:
-            one = answer.responses.add()
+            one = response.responses.add()
             if each.HasField("request_range"):
                 one.response_range.CopyFrom(self.found(each.request_range))
             else:
                 one.response_put.SetInParent()
-        return answer
+        return response
 
     def _fits(self, compare: rpc_pb2.Compare) -> bool:
         kv = self.at(compare.key) or kv_pb2.KeyValue()
@@ -213,11 +213,11 @@ class MemoryChannel:
         name = path.decode().rpartition("/")[2]
         await self.store.moment()
         try:
-            answer = await getattr(self.store, name)(REQUESTS[name].FromString(message))
+            response = await getattr(self.store, name)(REQUESTS[name].FromString(message))
         except RpcError as error:
             on_done(ctx, error.code, error.text, b"")
         else:
-            on_done(ctx, Code.OK, "", answer.SerializeToString())
+            on_done(ctx, Code.OK, "", response.SerializeToString())
 
     def stream(self, _path: bytes, client: Any, _metadata: object) -> MemoryWatch:
         return MemoryWatch(self.store, client, self._start)

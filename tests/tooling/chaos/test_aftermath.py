@@ -22,7 +22,7 @@ def hash_of(number: int) -> HashKV:
 class FakeClient:
     """Answers from tables by member."""
 
-    refusals: ClassVar[dict[str, int]] = {}
+    rejections: ClassVar[dict[str, int]] = {}
     """Puts that fail before one works."""
     hashes: ClassVar[dict[str, HashKV]] = {}
     revisions: ClassVar[dict[str, int]] = {}
@@ -38,9 +38,9 @@ class FakeClient:
     async def __aexit__(self, *_exception: object) -> None: ...
 
     async def put(self, _key: str, _value: str) -> None:
-        left = self.refusals.get(self.member, 0)
+        left = self.rejections.get(self.member, 0)
         if left:
-            self.refusals[self.member] = left - 1
+            self.rejections[self.member] = left - 1
             raise Unavailable("no leader yet")
 
     async def range(self, _key: str) -> SimpleNamespace:
@@ -59,20 +59,20 @@ class FakeClient:
 @pytest.fixture(autouse=True)
 def _fake_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(aftermath, "_AGAIN_S", 0.01)
-    for table in (FakeClient.refusals, FakeClient.hashes, FakeClient.revisions, FakeClient.asked):
+    for table in (FakeClient.rejections, FakeClient.hashes, FakeClient.revisions, FakeClient.asked):
         table.clear()
 
 
 def test_every_member_takes_a_write_in_the_end() -> None:
-    FakeClient.refusals["m2"] = 3
+    FakeClient.rejections["m2"] = 3
     after = asyncio.run(aftermath.writes_again(MEMBERS, FakeClient, within_s=5))
     assert after.alive == ("m1", "m2", "m3")
     assert after.verdict.result is Result.PASSED
-    assert FakeClient.refusals["m2"] == 0
+    assert FakeClient.rejections["m2"] == 0
 
 
 def test_a_member_that_takes_none_fails_the_run_and_is_named() -> None:
-    FakeClient.refusals["m3"] = 1_000_000
+    FakeClient.rejections["m3"] = 1_000_000
     after = asyncio.run(aftermath.writes_again(MEMBERS, FakeClient, within_s=0.1))
     assert after.alive == ("m1", "m2")
     assert after.verdict.result is Result.FAILED

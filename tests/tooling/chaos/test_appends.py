@@ -33,7 +33,7 @@ def test_an_append_that_is_there_twice() -> None:
     assert "a is there 2 times" in evidence
 
 
-def test_a_refused_append_may_not_be_there() -> None:
+def test_a_rejected_append_may_not_be_there() -> None:
     refused = failed(SECOND)
     assert check(FIRST, refused, read(4, 5, "a", 2, 2))[0] is Result.PASSED
     assert check(FIRST, refused, read(4, 5, "a,b", 3, 3))[0] is Result.FAILED

@@ -184,7 +184,7 @@ def test_a_broken_node_is_started_by_its_module() -> None:
     assert program.command[1:] == ("-m", "chaos.broken.stale_reads", "serve")
 
 
-def test_a_program_that_does_not_start_is_refused(tmp_path: Path) -> None:
+def test_a_program_that_does_not_start_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(CannotRunError, match="cannot run"):
         programs.program_of("etcd", tmp_path / "nothing")
 

@@ -131,8 +131,8 @@ def test_the_first_failure_is_the_first(history: list[Interval[Action]]) -> None
 
 def test_a_beginning_holds_what_was_called_by_then_as_it_was_then() -> None:
     """What has not returned yet is in it, and may come to pass or not."""
-    over, under_way, later = call(0, 1, "write", 1), call(1, 5, "write", 2), call(4, 5, "read", 2)
-    assert until([over, under_way, later], 3) == [(0, over), (1, under_way._replace(returned=NEVER))]
+    over, in_flight, later = call(0, 1, "write", 1), call(1, 5, "write", 2), call(4, 5, "read", 2)
+    assert until([over, in_flight, later], 3) == [(0, over), (1, in_flight._replace(returned=NEVER))]
 
 
 def test_without_time_the_search_does_not_guess() -> None:

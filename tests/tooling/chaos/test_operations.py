@@ -30,7 +30,7 @@ class Memory:
     def __init__(self, members: list[Member]) -> None:
         self.ids = count(1)
         self.parts = {url_of(each): Part(next(self.ids), each.name, (url_of(each),), (), False) for each in members}
-        self.refuses = False
+        self.rejects = False
         self.client: Any = SimpleNamespace(
             members=SimpleNamespace(add=self.add, remove=self.remove, promote=self.promote)
         )
@@ -53,7 +53,7 @@ class Memory:
     async def change_members(
         self, change: Callable[[], Awaitable[object]], is_done: Callable[[tuple[Part, ...]], bool], _within_s: float
     ) -> None:
-        if self.refuses:
+        if self.rejects:
             raise GaveUpError("etcdserver: no leader")
         if not is_done(tuple(self.parts.values())):
             await change()
@@ -84,10 +84,10 @@ def test_a_member_without_a_disk_is_removed_before_another_one_is_replaced(site:
     lost = site.admin.parts[url_of(first)].id
 
     async def operate() -> None:
-        site.admin.refuses = True
+        site.admin.rejects = True
         with pytest.raises(GaveUpError):
             await operations.lose(site, None, first)  # type: ignore[arg-type]
-        site.admin.refuses = False
+        site.admin.rejects = False
         await operations.replace(site, None, third)  # type: ignore[arg-type]
 
     asyncio.run(operate())

@@ -74,17 +74,17 @@ def made_up(rng: random.Random) -> list[Op]:
 
 def _told(ops: Sequence[Op]) -> set[int]:
     """Revisions that some answer has shown. Real clients expect no others."""
-    answers = [op for op in ops if op.outcome is Outcome.OK]
-    return {0, *(op.seen_revision for op in answers), *(op.revision for op in answers if op.took)}
+    responses = [op for op in ops if op.outcome is Outcome.OK]
+    return {0, *(op.seen_revision for op in responses), *(op.revision for op in responses if op.took)}
 
 
 def _spoil(rng: random.Random, ops: list[Op]) -> None:
     """One answer becomes that of another call, or one call is moved in time. That may still be right."""
-    answers = [place for place, op in enumerate(ops) if op.outcome is Outcome.OK and not op.took]
+    responses = [place for place, op in enumerate(ops) if op.outcome is Outcome.OK and not op.took]
     others = [op for op in ops if op.outcome is Outcome.OK and op.seen is not None]
     place = rng.randrange(len(ops))
-    if answers and others and rng.random() < 0.7:
-        place, other = rng.choice(answers), rng.choice(others)
+    if responses and others and rng.random() < 0.7:
+        place, other = rng.choice(responses), rng.choice(others)
         ops[place] = replace(ops[place], seen=other.seen, seen_revision=other.seen_revision)
     else:
         later_s = 4 * rng.random()

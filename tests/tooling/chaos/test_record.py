@@ -28,7 +28,7 @@ def test_it_replaces_what_is_between_the_marks(tmp_path: Path) -> None:
     assert text.count("| watch: no gap | 3 watchers | passed |") == 1
 
 
-def test_a_page_without_marks_is_refused_before_the_run(tmp_path: Path) -> None:
+def test_a_page_without_marks_is_rejected_before_the_run(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("nothing\n")
     for path in (page, tmp_path / "missing.md"):

@@ -95,7 +95,7 @@ def test_exceptions_reach_every_rule_of_a_range(tmp_path: Path) -> None:
         ('[[exception]]\nstatus = "later"\nreason = "so"\nrules = ["G-01"]\n' * 2, "G-01 has two"),
     ],
 )
-def test_a_list_that_contradicts_itself_is_refused(tmp_path: Path, more: str, words: str | None) -> None:
+def test_a_list_that_contradicts_itself_is_rejected(tmp_path: Path, more: str, words: str | None) -> None:
     path = tmp_path / "rules.toml"
     path.write_text(_SECTION + more)
     if words is None:

@@ -19,7 +19,7 @@ from raftkv.state.apply import Kind, encode_batch
 from raftkv.state.mvcc import RangeQuery
 from tests.unit.api.support import MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
 
-Refusal = tuple[Code, str]
+Rejection = tuple[Code, str]
 
 
 class WaitingCall(FakeCall):
@@ -87,7 +87,7 @@ class ClaimNode(FakeNode):
         self.watchers_awake = False
         """Somebody said that there is history to serve."""
         self.next_lease_id = 0x1000
-        self.refusals: list[Exception] = []
+        self.rejections: list[Exception] = []
         """What the next proposals end with, unapplied."""
 
     def wake_watchers(self) -> None:
@@ -98,8 +98,8 @@ class ClaimNode(FakeNode):
         return self.next_lease_id
 
     def propose(self, kind: int, message: bytes, finish: Callable[[Any, Any], None], context: Any) -> None:
-        if self.refusals:
-            finish(context, self.refusals.pop(0))
+        if self.rejections:
+            finish(context, self.rejections.pop(0))
             return
         self.proposed.append((kind, message))
         self.waiting.append((kind, message, finish, context))

@@ -159,7 +159,7 @@ class FakeNode:
         self.config = SimpleNamespace(max_request_bytes=1000, max_txn_ops=4)
         self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0)
         self.has_room_to_delete = True
-        self.space = SimpleNamespace(has_room_for=self._has_room_for, raise_alarm=self._raise_alarm)
+        self.space = SimpleNamespace(has_space_for=self._has_space_for, raise_alarm=self._raise_alarm)
         self.no_space_alarms = 0
         self.proposed: list[tuple[int, bytes]] = []
         self.scheduler = ManualScheduler()
@@ -190,7 +190,7 @@ class FakeNode:
     def linearizable(self, read: Callable[[Any, Any], None], context: Any) -> None:
         read(context, self.read_error)
 
-    def _has_room_for(self, _kind: int, _message: bytes) -> bool:
+    def _has_space_for(self, _kind: int, _message: bytes) -> bool:
         return self.has_room_to_delete
 
     def _raise_alarm(self) -> None:

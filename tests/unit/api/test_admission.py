@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.admission import Admission, RefusedStream, check_client_version
+from raftkv.api.admission import Admission, RejectedStream, check_client_version
 from raftkv.api.methods import method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.pb.pool import POOL
@@ -132,20 +132,20 @@ def test_a_learner_serves_what_asks_nobody_else(learner: Scene) -> None:
     ],
     ids=["linearizable range", "put", "malformed put", "health"],
 )
-def test_everything_else_is_refused_before_it_is_looked_at(learner: Scene, path: bytes, message: bytes) -> None:
+def test_everything_else_is_rejected_before_it_is_looked_at(learner: Scene, path: bytes, message: bytes) -> None:
     """G-30, G-32: also before a missing leader is."""
     learner.node.leader_id = 0
     assert learner.call(path, message, hasleader="true").failure == REFUSED
     assert learner.reached == []
 
 
-def test_a_range_that_is_none_is_refused_for_what_it_is(learner: Scene) -> None:
+def test_a_range_that_is_none_is_rejected_for_what_it_is(learner: Scene) -> None:
     failure = learner.call(RANGE, b"\xff\xff").failure
     assert failure is not None
     assert failure[1].startswith("grpc: error unmarshalling request")
 
 
-def test_streams_are_refused(learner: Scene) -> None:
+def test_streams_are_rejected(learner: Scene) -> None:
     """G-31: and what comes on them all the same is dropped."""
     call, receiver = learner.open(WATCH)
     assert call.failure == REFUSED
@@ -193,7 +193,7 @@ def test_a_learner_has_the_paths_and_kinds_of_a_voter(learner: Scene) -> None:
     ],
     ids=["none known", "another spelling", "not asked for", "one known"],
 )
-def test_a_call_that_wants_a_leader_is_refused_without_one(
+def test_a_call_that_wants_a_leader_is_rejected_without_one(
     scene: Scene, leader_id: int, metadata: dict[str, str], refused: bool
 ) -> None:
     """G-20: also if its method needs no leader; a call that does not say so waits (G-51)."""
@@ -202,7 +202,7 @@ def test_a_call_that_wants_a_leader_is_refused_without_one(
     assert scene.reached == ([] if refused else ["Range"])
     for path in (SNAPSHOT, WATCH):
         stream, receiver = scene.open(path, **metadata)
-        assert isinstance(receiver, RefusedStream) is refused
+        assert isinstance(receiver, RejectedStream) is refused
         assert stream.failure == (NO_LEADER if refused else None)
     assert scene.open(REFLECTION, **metadata)[0].failure is None
 

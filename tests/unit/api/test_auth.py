@@ -172,7 +172,7 @@ def test_what_goes_on_the_log_says_whose_it_is(guarded: Guarded, kind: Kind) -> 
     """AU-49: the user, and the authRevision at which that was established. Nothing else of the request changes."""
     path, request = ON_THE_LOG[kind]
     revision = guarded.node.auth.revision
-    guarded.node.space.has_room_for = lambda *_: True
+    guarded.node.space.has_space_for = lambda *_: True
     guarded.call(path, request, "root")
     (proposed,) = guarded.node.proposed
     assert proposed[0] == Kind.AS_USER
@@ -376,7 +376,7 @@ def test_auth_that_was_turned_on_meanwhile_counts(guarded: Guarded) -> None:
     assert unknown.failure == EMPTY
 
 
-def test_a_long_range_is_refused_when_rights_change_while_it_is_read(guarded: Guarded) -> None:
+def test_a_long_range_is_rejected_when_rights_change_while_it_is_read(guarded: Guarded) -> None:
     """AU-49."""
     guarded.turn_off()
     guarded.node.put(*(b"b/%05d" % number for number in range(20_000)))
@@ -735,7 +735,7 @@ def test_a_stream_is_judged_when_its_request_comes(guarded: Guarded, monkeypatch
     assert copied == [1, 1, 1]
 
 
-def test_every_method_that_is_not_open_to_all_refuses_a_token_of_nobody(guarded: Guarded) -> None:
+def test_every_method_that_is_not_open_to_all_rejects_a_token_of_nobody(guarded: Guarded) -> None:
     """AU-47: a method that is added is behind the gate without being named there."""
     unary = {path: method for path, method in guarded.routes.items() if method.kind is MethodKind.UNARY}
     for path, method in unary.items():
@@ -856,7 +856,7 @@ def test_no_password_goes_on_the_log(
     assert guarded.node.auth.user(request_.name).password == kept
 
 
-def test_a_password_that_cannot_be_hashed_is_refused(guarded: Guarded, hashes: Hashes) -> None:
+def test_a_password_that_cannot_be_hashed_is_rejected(guarded: Guarded, hashes: Hashes) -> None:
     """AU-20."""
     hashes.failure = PasswordTooLong()
     call = guarded.call("Auth/UserAdd", UserAdd(name="n", password="x" * 73))

@@ -175,7 +175,7 @@ def test_a_promotion_is_asked_of_the_leader(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "request_", "refusal", "status"),
+    ("method", "request_", "rejection", "status"),
     [
         ("member_add", rpc_pb2.MemberAddRequest(peerURLs=["http://n:1"]), PeerURLExists(),
          (9, "etcdserver: Peer URLs already exists")),
@@ -189,11 +189,11 @@ def test_a_promotion_is_asked_of_the_leader(scene: Scene) -> None:
         ("member_promote", rpc_pb2.MemberPromoteRequest(ID=1), NoLeader(), (14, "etcdserver: no leader")),
     ],
 )  # fmt: skip
-def test_a_refusal_goes_out_as_its_row(
-    scene: Scene, method: str, request_: Any, refusal: Exception, status: tuple[int, str]
+def test_a_rejection_goes_out_as_its_row(
+    scene: Scene, method: str, request_: Any, rejection: Exception, status: tuple[int, str]
 ) -> None:
     call = scene.call(method, request_)
-    scene.answer(refusal)
+    scene.answer(rejection)
     assert call.failure == status
 
 
@@ -213,7 +213,7 @@ CHANGES = ("member_add", "member_remove", "member_update", "member_promote")
 
 
 @pytest.mark.parametrize("method", ["member_list", *CHANGES])
-def test_what_is_no_request_is_refused(scene: Scene, method: str) -> None:
+def test_what_is_no_request_is_rejected(scene: Scene, method: str) -> None:
     call = scene.call(method, b"\xff\xff\xff")
     assert call.failure is not None
     assert call.failure[0] is Code.INTERNAL

@@ -63,9 +63,9 @@ def test_a_question_that_waits_for_its_index_ends_with_its_client(scene: Scene) 
 
 def test_winning_at_once(scene: Scene) -> None:
     """EL-01, EL-02."""
-    answer = elected(scene.campaign(b"me", scene.lease()))
-    assert answer.leader == Leader(name=b"n", key=b"n/1", rev=2, lease=1)
-    assert answer.header.revision == 2
+    response = elected(scene.campaign(b"me", scene.lease()))
+    assert response.leader == Leader(name=b"n", key=b"n/1", rev=2, lease=1)
+    assert response.header.revision == 2
     assert value_of(scene, b"n/1") == (b"me", 1)
     granted = elected(scene.campaign(b"me", name=b"other")).leader
     assert granted.key == b"other/%x" % granted.lease
@@ -78,9 +78,9 @@ def test_winning_after_others(scene: Scene) -> None:
     waiter = scene.campaign(b"two", scene.lease())
     assert not waiter.ended
     scene.unlock(b"n/1")
-    answer = elected(waiter)
-    assert answer.leader == Leader(name=b"n", key=b"n/2", rev=3, lease=2)
-    assert answer.header.revision == 3
+    response = elected(waiter)
+    assert response.leader == Leader(name=b"n", key=b"n/2", rev=3, lease=2)
+    assert response.header.revision == 3
 
 
 @pytest.mark.parametrize("leads", [True, False])
@@ -100,8 +100,8 @@ def test_campaigning_again(scene: Scene, leads: bool) -> None:
         assert not any(call.ended for call in (first, same, other))
         scene.unlock(b"n/1")
     for call in (first, same, other):
-        answer = elected(call)
-        assert (answer.leader.key, answer.leader.rev) == (key, revision)
+        response = elected(call)
+        assert (response.leader.key, response.leader.rev) == (key, revision)
 
 
 def test_a_lock_with_the_same_lease_leaves_the_value(scene: Scene) -> None:
@@ -139,7 +139,7 @@ def test_a_value_that_cannot_be_replaced(scene: Scene) -> None:
     lease = scene.lease()
     scene.campaign(b"me", lease)
     call = ask_campaign(scene, b"other", lease)
-    scene.node.refusals = [RequestTimedOut()]
+    scene.node.rejections = [RequestTimedOut()]
     scene.settle()
     assert call.failure == (Code.UNAVAILABLE, "etcdserver: request timed out")
     assert value_of(scene, b"n/1") == (b"me", 1)
@@ -177,7 +177,7 @@ def test_proclaiming(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("leader", "refusal"),
+    ("leader", "rejection"),
     [
         (None, NO_KEY),
         (Leader(), (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")),
@@ -186,11 +186,11 @@ def test_proclaiming(scene: Scene) -> None:
         (Leader(key=b"n/1", rev=2, lease=99), (Code.NOT_FOUND, "etcdserver: requested lease not found")),
     ],
 )
-def test_proclaiming_what_is_refused(scene: Scene, leader: election_pb2.LeaderKey | None, refusal: object) -> None:
+def test_proclaiming_what_is_rejected(scene: Scene, leader: election_pb2.LeaderKey | None, rejection: object) -> None:
     """EL-04."""
     scene.campaign(b"me", scene.lease())
     call = scene.ask(scene.election.proclaim, election_pb2.ProclaimRequest(leader=leader, value=b"new"))
-    assert call.failure == refusal
+    assert call.failure == rejection
     assert value_of(scene, b"n/1") == (b"me", 1)
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.api import errors
-from raftkv.api.errors import Status, refuse, status_of
+from raftkv.api.errors import Status, reject, status_of
 from raftkv.api.grpc.downgrade import Downgrade
 from raftkv.pb import rpc_pb2
 from raftkv.server import errors as node_errors
@@ -36,7 +36,7 @@ def _proposal(error: Exception) -> Callable[[FakeNode], Any]:
 def _table(error: Exception) -> Callable[[FakeNode], Any]:
     def look_up(_node: FakeNode) -> Any:
         call: Any = FakeCall()
-        refuse(call, status_of(error))
+        reject(call, status_of(error))
         return call.failure
 
     return look_up

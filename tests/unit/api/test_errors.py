@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.api import errors
-from raftkv.api.errors import Status, refuse, status_of
+from raftkv.api.errors import Status, reject, status_of
 from raftkv.rpc.codes import Code
 from raftkv.server import errors as node
 from raftkv.state import apply, auth, lease, membership, mvcc
@@ -175,7 +175,7 @@ def test_an_error_without_a_row_shows_its_own_text() -> None:
     assert status_of(RuntimeError()) == (Code.UNKNOWN, "RuntimeError")
 
 
-def test_refusing_ends_the_call_with_the_row() -> None:
+def test_rejecting_ends_the_call_with_the_row() -> None:
     call: Any = FakeCall()
-    refuse(call, errors.EMPTY_KEY)
+    reject(call, errors.EMPTY_KEY)
     assert call.failure == (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")

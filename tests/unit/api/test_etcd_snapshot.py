@@ -42,7 +42,7 @@ class Caller(FakeCall):
 
     @property
     def data(self) -> bytes:
-        return b"".join(answer.blob for answer in self.answers)
+        return b"".join(response.blob for response in self.answers)
 
 
 class Child:
@@ -104,9 +104,9 @@ def test_the_client_gets_the_file_and_its_hash(fake_node: FakeNode) -> None:
         assert file.startswith(file_start())
         assert hashlib.sha256(file).digest() == digest
         left = len(file)
-        for answer in call.answers[:-1]:
-            left -= len(answer.blob)
-            assert answer.remaining_bytes == left
+        for response in call.answers[:-1]:
+            left -= len(response.blob)
+            assert response.remaining_bytes == left
         assert fake_node.counters.backups == 1
 
     run(fake_node, story)
@@ -221,7 +221,7 @@ def test_a_process_that_fails_fails_the_call(failure: Exception | None, text: st
 
 
 @pytest.mark.usefixtures("child")
-def test_a_snapshot_with_a_part_of_a_large_change_is_refused(fake_node: FakeNode) -> None:
+def test_a_snapshot_with_a_part_of_a_large_change_is_rejected(fake_node: FakeNode) -> None:
     """The change began after the call, before the process opened the store."""
 
     async def story(service: Snapshots) -> None:
@@ -243,9 +243,9 @@ def test_a_snapshot_with_a_part_of_a_large_change_is_refused(fake_node: FakeNode
 
 
 @pytest.mark.usefixtures("child")
-def test_more_snapshots_than_processes_are_refused(fake_node: FakeNode) -> None:
+def test_more_snapshots_than_processes_are_rejected(fake_node: FakeNode) -> None:
     async def story(service: Snapshots) -> None:
-        calls = [Caller(service) for _ in range(etcd_snapshot.MOST_AT_ONCE + 1)]
+        calls = [Caller(service) for _ in range(etcd_snapshot.MAX_AT_ONCE + 1)]
         assert calls[-1].failure is not None
         assert calls[-1].failure[0] is Code.RESOURCE_EXHAUSTED
         for call in calls[:-1]:

@@ -64,7 +64,7 @@ def test_a_path_that_nobody_serves(bench: Bench, path: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "HEAD"])
-def test_other_methods_are_refused(bench: Bench, method: str) -> None:
+def test_other_methods_are_rejected(bench: Bench, method: str) -> None:
     """H-21."""
     assert bench.ask("/v3/kv/put", method=method).answer() == (501, {"code": 12, "message": "Method Not Allowed"})
 
@@ -174,7 +174,7 @@ def test_a_deadline_that_is_none(bench: Bench) -> None:
 
 def test_a_long_reply_is_written_in_slices(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Other work goes on meanwhile."""
-    monkeypatch.setattr(gateway_call, "SLICE_S", 0.0)
+    monkeypatch.setattr(gateway_call, "STEP_S", 0.0)
     monkeypatch.setitem(BINDINGS, "/v3/kv/put", BINDINGS["/v3/kv/put"]._replace(response=rpc_pb2.RangeResponse))  # type: ignore[arg-type]  # a dict
     asked, call = bench.put()
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(100)) for number in range(2000)]
@@ -182,7 +182,7 @@ def test_a_long_reply_is_written_in_slices(bench: Bench, monkeypatch: pytest.Mon
     [task] = bench.scheduler.tasks
     assert bench.scheduler.step(task)
     assert asked.answers == []
-    monkeypatch.setattr(gateway_call, "SLICE_S", 10.0)
+    monkeypatch.setattr(gateway_call, "STEP_S", 10.0)
     assert not bench.scheduler.step(task)
     status, body = asked.answer()
     assert (status, body["count"], len(body["kvs"])) == (200, "2000", 2000)
@@ -230,7 +230,7 @@ def test_who_would_be_known_by_a_certificate_over_grpc_is_told(bench: Bench, ver
     assert bool(bench.calls) == (not (verified and auth))
 
 
-def test_metadata_that_is_no_text_is_refused(bench: Bench) -> None:
+def test_metadata_that_is_no_text_is_rejected(bench: Bench) -> None:
     """G-24."""
     status, error = bench.ask("/v3/kv/put", grpc_metadata_client_api_version="\xff").answer()
     assert (status, error["message"]) == (400, "etcdserver: invalid client api version")

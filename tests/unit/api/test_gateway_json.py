@@ -199,7 +199,7 @@ def test_values_that_are_taken(text: str, expected: dict[str, Any]) -> None:
         '{"other":' + '{"a":' * 100_000,
     ],
 )
-def test_values_that_are_refused(text: str) -> None:
+def test_values_that_are_rejected(text: str) -> None:
     """H-31."""
     with pytest.raises(MalformedJSON) as raised:
         BASE64.fill(rpc_pb2.RangeRequest(), (next_value(text, 0) or (None,))[0])
@@ -217,7 +217,7 @@ def test_half_a_character_is_no_text(name: str) -> None:
         read(f'{{"name":"{name}"}}', rpc_pb2.AuthUserAddRequest())
 
 
-def test_what_is_not_utf8_is_refused() -> None:
+def test_what_is_not_utf8_is_rejected() -> None:
     with pytest.raises(MalformedJSON):
         decode_text(b'{"key":"\xff"}')
 
@@ -251,7 +251,7 @@ def test_null_is_no_member_of_a_oneof() -> None:
         '{"success":[{"request_put":[]}]}',
     ],
 )
-def test_lists_that_are_refused(text: str) -> None:
+def test_lists_that_are_rejected(text: str) -> None:
     with pytest.raises(MalformedJSON):
         read(text, rpc_pb2.TxnRequest())
 
@@ -300,7 +300,7 @@ _ANY_JSON = st.recursive(
 
 
 @given(_ANY_JSON, st.sampled_from(REQUESTS))
-def test_any_json_is_taken_or_refused(value: Any, kind: type[Message]) -> None:
+def test_any_json_is_taken_or_rejected(value: Any, kind: type[Message]) -> None:
     try:
         message = read(json.dumps(value), kind())
     except MalformedJSON:
@@ -309,7 +309,7 @@ def test_any_json_is_taken_or_refused(value: Any, kind: type[Message]) -> None:
 
 
 @given(st.binary(max_size=200) | st.text(alphabet='{}[]",:0123456789.eE+-ntf \\u', max_size=60).map(str.encode))
-def test_any_bytes_are_taken_or_refused(body: bytes) -> None:
+def test_any_bytes_are_taken_or_rejected(body: bytes) -> None:
     try:
         found = next_value(decode_text(body), 0)
         if found is not None:

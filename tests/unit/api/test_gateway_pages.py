@@ -32,7 +32,7 @@ def request(
 ) -> list[Any]:
     answers: list[Any] = []
     exchange = HttpExchange(
-        method, target, list(headers.items()), b"", "", None, lambda *answer: answers.append(answer)
+        method, target, list(headers.items()), b"", "", None, lambda *response: answers.append(response)
     )
     if probe:
         pages.handle_probe(exchange)
@@ -85,10 +85,12 @@ def test_which_pages_may_open_a_websocket(origin: str | None, status: int) -> No
     headers = [("host", "127.0.0.1:2379")] + ([("origin", origin)] if origin is not None else [])
     answers: list[Any] = []
     pages.handle(
-        HttpExchange("GET", "/v3/watch", headers, b"", "", None, lambda *answer: answers.append(answer), None, True),
+        HttpExchange(
+            "GET", "/v3/watch", headers, b"", "", None, lambda *response: answers.append(response), None, True
+        ),
         gateway,
     )
-    assert [answer[0] for answer in answers] == ([status] if status else [])
+    assert [response[0] for response in answers] == ([status] if status else [])
     assert len(gateway.asked) == (not status)
 
 
@@ -103,9 +105,9 @@ def test_raft_as_it_sees_itself() -> None:
         id=0xAB, term=3, vote=0xAB, committed=7, lead=0xAB, role=Role.LEADER, applied=6, progress={0xCD: progress},
         lead_transferee=0,
     )  # fmt: skip
-    [answer] = ask(node, "/debug/vars")
-    page = json.loads(answer.body)
-    assert answer.headers["content-type"] == "application/json; charset=utf-8"
+    [response] = ask(node, "/debug/vars")
+    page = json.loads(response.body)
+    assert response.headers["content-type"] == "application/json; charset=utf-8"
     assert page.pop("file_descriptor_limit") > 0
     assert page == {
         "raft.status": {
@@ -125,8 +127,8 @@ def test_raft_as_it_sees_itself() -> None:
 @pytest.mark.parametrize("target", ["/debug/vars", "/health", "/version", "/livez", "/readyz/non_learner"])
 def test_pages_are_read(target: str) -> None:
     """H-44, H-56, H-60."""
-    [answer] = ask(FakeNode(), target, "POST")
-    assert (answer.status, answer.headers["allow"]) == (405, "GET")
+    [response] = ask(FakeNode(), target, "POST")
+    assert (response.status, response.headers["allow"]) == (405, "GET")
 
 
 @pytest.mark.parametrize("target", ["/debug/pprof/", "/debug/pprof/heap", "/debug/requests", "/debug/events"])

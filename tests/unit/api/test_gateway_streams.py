@@ -189,7 +189,7 @@ def test_a_token_as_a_subprotocol(bench: Bench) -> None:
     assert asked.outlet.protocol == "bearer"
 
 
-def test_a_socket_that_is_refused(bench: Bench) -> None:
+def test_a_socket_that_is_rejected(bench: Bench) -> None:
     asked = bench.ask("/v3/watch", method="GET", socket=True, grpc_metadata_client_api_version="\xff")
     assert messages(asked) == [{"error": {"code": 3, "message": "etcdserver: invalid client api version"}}]
     assert asked.outlet.ended

@@ -61,7 +61,7 @@ def test_the_same_history_gives_the_same_number(
     twin.put(b"more")
     expected = hash_of(twin)
     assert hash_of(fake_node) == expected
-    for name, size in (("SLICE_RECORDS", 1), ("SLICE_RECORDS", 3), ("SLICE_BYTES", 1)):
+    for name, size in (("RECORDS_PER_STEP", 1), ("RECORDS_PER_STEP", 3), ("BYTES_PER_STEP", 1)):
         with monkeypatch.context() as patched:
             patched.setattr(store_hash, name, size)
             assert hash_of(fake_node) == expected
@@ -118,7 +118,7 @@ def test_what_is_a_members_own_does_not(fake_node: FakeNode, key: bytes) -> None
 
 
 def test_nobody_waits_for_it_any_more(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_hash, "SLICE_RECORDS", 2)
+    monkeypatch.setattr(store_hash, "RECORDS_PER_STEP", 2)
     history(fake_node)
     call = ask(fake_node)
     assert fake_node.backend.pin_count == 1

@@ -27,7 +27,7 @@ def ask(node: FakeNode, revision: int = 0) -> Any:
 
 @pytest.fixture(autouse=True)
 def small_slices(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hashkv, "SLICE_EVENTS", 2)
+    monkeypatch.setattr(hashkv, "EVENTS_PER_STEP", 2)
     fake_node.put(*(b"%d" % digit for digit in range(9)))
 
 
@@ -52,7 +52,7 @@ def test_nobody_waits_for_it_any_more(fake_node: FakeNode) -> None:
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)
 
 
-def test_a_revision_to_come_is_refused(fake_node: FakeNode) -> None:
+def test_a_revision_to_come_is_rejected(fake_node: FakeNode) -> None:
     assert ask(fake_node, revision=99).failure[0] is Code.OUT_OF_RANGE
     assert (fake_node.backend.pin_count, fake_node.tasks) == (0, [])
 

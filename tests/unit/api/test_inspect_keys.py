@@ -53,8 +53,8 @@ def compact(node: FakeNode, revision: int) -> None:
 
 @pytest.mark.parametrize("slice_keys", [1, 2000])
 def test_children(fake_node: FakeNode, slice_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(children, "SLICE_KEYS", slice_keys)
-    monkeypatch.setattr(children, "SLICE_CHILDREN", slice_keys)
+    monkeypatch.setattr(children, "KEYS_PER_STEP", slice_keys)
+    monkeypatch.setattr(children, "CHILDREN_PER_STEP", slice_keys)
     fake_node.put(b"/r/p/1", b"/r/p/2", b"/r/q", b"gone/1", b"gone/2", b"k", b"k/", b"k/x", b"\xff\xff/1")
     delete(fake_node, b"gone/", b"gone0")
     found = children_of(fake_node).children
@@ -198,7 +198,7 @@ def test_a_mistake_here_does_not_end_the_member(fake_node: FakeNode, monkeypatch
     assert "division by zero" in call.failure[1]
 
 
-def test_a_value_that_cannot_be_decoded_is_refused(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_value_that_cannot_be_decoded_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is decoded in a thread. The client must not wait for ever."""
     fake_node.put(b"k")
     monkeypatch.setattr(module, "readable", lambda *_: 1 / 0)
@@ -217,5 +217,5 @@ def test_a_value_that_is_too_long_for_an_object_is_not_parsed(fake_node: FakeNod
     """The member does nothing else meanwhile."""
     managed = b'{"metadata": {"managedFields": [{"manager": "m"}]}, "a": "%s"}'
     fake_node.put(b"k", value=managed % b"")
-    fake_node.put(b"k", value=managed % (b"x" * module.MOST_DECODED_BYTES))
+    fake_node.put(b"k", value=managed % (b"x" * module.MAX_DECODED_BYTES))
     assert [each.manager for each in changes_of(fake_node, b"k").changes] == ["", "m"]

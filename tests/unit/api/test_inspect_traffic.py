@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.api import traffic as module
-from raftkv.api.admission import RefusedStream
+from raftkv.api.admission import RejectedStream
 from raftkv.api.inspect.requests import Requests
 from raftkv.api.traffic import Tally, Traffic
 from raftkv.pb import inspect_pb2
@@ -27,13 +27,13 @@ def get(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_range=pb.RangeRequest(key=key))
 
 
-def counted(request: Any, answer: Any = None, *, peer: str = "10.0.0.1:99", tally: Tally | None = None) -> Tally:
+def counted(request: Any, response: Any = None, *, peer: str = "10.0.0.1:99", tally: Tally | None = None) -> Tally:
     traffic = Traffic()
     tally = tally or Tally(1)
     traffic.tallies.append(tally)
     call: Any = FakeCall()
     call.peer = peer
-    traffic.counted(call, request).reply(raw(answer or pb.PutResponse(header=HEADER)))
+    traffic.counted(call, request).reply(raw(response or pb.PutResponse(header=HEADER)))
     assert call.replies, "the client still gets its answer"
     return tally
 
@@ -81,7 +81,7 @@ def test_the_caller_of_a_counted_stream_is_known_outside() -> None:
 
     def identify(stream: Any) -> Any:
         stream.identity = Identity("ann", 1)
-        return RefusedStream()
+        return RejectedStream()
 
     Traffic().counted_stream(call, identify, pb.SnapshotRequest.FromString)
     assert call.identity == Identity("ann", 1)
@@ -89,7 +89,7 @@ def test_the_caller_of_a_counted_stream_is_known_outside() -> None:
 
 def test_names_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client could make up as many prefixes as it likes."""
-    monkeypatch.setattr(module, "MOST_NAMES", 3)
+    monkeypatch.setattr(module, "MAX_NAMES", 3)
     tally = Tally(1)
     for number in range(9):
         counted(pb.PutRequest(key=b"%d/x" % number), tally=tally, peer=f"10.0.0.{number}:1")

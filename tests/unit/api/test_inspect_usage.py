@@ -29,13 +29,13 @@ def ask(node: FakeNode, prefix: bytes = b"", depth: int = 1) -> Any:
 
 def found(call: Any) -> dict[bytes, tuple[int, int]]:
     """Prefix -> keys and revisions."""
-    answer = inspect_pb2.UsageResponse.FromString(call.replies[0])
-    return {each.prefix: (each.keys, each.revisions) for each in answer.prefixes}
+    response = inspect_pb2.UsageResponse.FromString(call.replies[0])
+    return {each.prefix: (each.keys, each.revisions) for each in response.prefixes}
 
 
 @pytest.mark.parametrize("slice_keys", [1, 2, 2000])
 def test_usage_by_prefix(fake_node: FakeNode, slice_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage, "SLICE_KEYS", slice_keys)
+    monkeypatch.setattr(usage, "KEYS_PER_STEP", slice_keys)
     fake_node.put(b"/a/x/1", b"/a/x/1", b"/a/2", b"b", b"c/1", b"/a/" + LONG)
     fake_node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=b"c/1"))))
     assert found(ask(fake_node)) == {b"/a/": (3, 4), b"": (1, 1), b"c/": (0, 2)}
@@ -66,9 +66,9 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     assert found(call) == {b"": (1, 4)}
 
 
-def test_what_is_refused(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ask(fake_node, depth=0).failure[1] == "the depth must be at least 1"
-    monkeypatch.setattr(usage, "MOST_PREFIXES", 2)
+    monkeypatch.setattr(usage, "MAX_PREFIXES", 2)
     fake_node.put(b"a/1", b"b/1", b"c/1")
     assert "ask for less depth" in ask(fake_node).failure[1]
 

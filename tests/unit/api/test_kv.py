@@ -46,7 +46,7 @@ def test_a_put_is_proposed_as_the_bytes_that_came(fake_node: FakeNode, kv: Any) 
 
 
 @pytest.mark.parametrize("method", ["put", "delete_range", "txn", "compact", "range"])
-def test_what_is_no_request_is_refused(fake_node: FakeNode, kv: Any, method: str) -> None:
+def test_what_is_no_request_is_rejected(fake_node: FakeNode, kv: Any, method: str) -> None:
     call = ask(getattr(kv, method), b"\xff")
     assert call.failure[0] is Code.INTERNAL
     assert call.failure[1].startswith("grpc: error unmarshalling request")
@@ -67,11 +67,11 @@ def test_the_quota_is_asked_before_anything_else_and_raises_the_alarm(fake_node:
     """AL-21, AL-23: even before the missing key is seen."""
     costs: list[int] = []
 
-    def refuse_any_cost(cost: int) -> bool:
+    def reject_any_cost(cost: int) -> bool:
         costs.append(cost)
         return not cost
 
-    fake_node.quota.allows = refuse_any_cost
+    fake_node.quota.allows = reject_any_cost
     put = rpc_pb2.PutRequest(value=b"12345")
     txn = rpc_pb2.TxnRequest(failure=[rpc_pb2.RequestOp(request_put=put)] * 2)
     assert ask(kv.put, put).failure == NO_SPACE
@@ -80,7 +80,7 @@ def test_the_quota_is_asked_before_anything_else_and_raises_the_alarm(fake_node:
     assert ask(kv.delete_range, rpc_pb2.DeleteRangeRequest(key=b"k")).failure is None
 
 
-def test_a_delete_that_the_disk_has_no_room_for_is_refused_before_it_is_logged(fake_node: FakeNode, kv: Any) -> None:
+def test_a_delete_that_the_disk_has_no_room_for_is_rejected_before_it_is_logged(fake_node: FakeNode, kv: Any) -> None:
     fake_node.has_room_to_delete = False
     many, one = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"z"), rpc_pb2.DeleteRangeRequest(key=b"k")
     assert ask(kv.delete_range, many).failure == NO_SPACE
@@ -102,7 +102,7 @@ def test_a_request_may_be_as_large_as_the_limit(fake_node: FakeNode, kv: Any) ->
     assert ask(kv.put, fitting).failure == (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-def test_a_refusal_of_applying_is_the_answer(kv: Any) -> None:
+def test_a_rejection_of_applying_is_the_answer(kv: Any) -> None:
     call = ask(kv.put, rpc_pb2.PutRequest(key=b"k", lease=9))
     assert (call.replies, call.failure) == ([], (Code.NOT_FOUND, "etcdserver: requested lease not found"))
 
@@ -144,12 +144,12 @@ def test_a_transaction_that_only_reads_is_not_proposed(fake_node: FakeNode, kv: 
 @pytest.fixture
 def small_slices(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> int:
     """Ten keys, and a range that takes several slices; the number of keys."""
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 2)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 2)
     fake_node.put(*(b"%d" % digit for digit in range(10)))
     return 10
 
 
-def test_a_range_without_leader_or_quorum_is_refused(fake_node: FakeNode, kv: Any) -> None:
+def test_a_range_without_leader_or_quorum_is_rejected(fake_node: FakeNode, kv: Any) -> None:
     fake_node.read_error = RequestTimedOut()
     assert ask(kv.range, ALL).failure == (Code.UNAVAILABLE, "etcdserver: request timed out")
     serializable = rpc_pb2.RangeRequest(key=b"k", serializable=True)
@@ -190,7 +190,7 @@ def test_a_long_range_that_nobody_waits_for_lets_its_snapshot_go(
 
 
 @pytest.mark.parametrize("revision", [1, 99])
-def test_a_refused_range_holds_no_snapshot(fake_node: FakeNode, kv: Any, small_slices: int, revision: int) -> None:
+def test_a_rejected_range_holds_no_snapshot(fake_node: FakeNode, kv: Any, small_slices: int, revision: int) -> None:
     """RNG-04."""
     fake_node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=5))))
     past = rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00", revision=revision)
@@ -198,7 +198,7 @@ def test_a_refused_range_holds_no_snapshot(fake_node: FakeNode, kv: Any, small_s
     assert (fake_node.backend.pin_count, fake_node.tasks) == (0, [])
 
 
-def test_more_long_ranges_than_snapshots_are_refused_and_harm_nobody(
+def test_more_long_ranges_than_snapshots_are_rejected_and_harm_nobody(
     fake_node: FakeNode, kv: Any, small_slices: int
 ) -> None:
     """The rest is served once snapshots are free."""
@@ -217,7 +217,7 @@ def test_a_transaction_that_compares_many_keys_reads_them_in_slices(
     fake_node: FakeNode, kv: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it only reads. Other clients are served in between, and it sees none of their writes."""
-    monkeypatch.setattr(transactions, "SLICE_KEYS", 2)
+    monkeypatch.setattr(transactions, "KEYS_PER_STEP", 2)
     fake_node.put(b"a", b"b", b"c", b"d", b"e")
     every_key_is_new = rpc_pb2.Compare(key=b"a", range_end=b"z", target=rpc_pb2.Compare.VERSION, version=1)
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a", range_end=b"z", count_only=True))

@@ -65,13 +65,13 @@ def scene(fake_node: FakeNode) -> Scene:
 @pytest.fixture(autouse=True)
 def _one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """So that the others wait, unless a test says how many may be on their way."""
-    monkeypatch.setattr(module, "MAX_UNDER_WAY", 1)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 1)
 
 
 def test_several_are_on_their_way_and_are_answered_in_order(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """L-20: each takes a round trip to a majority. One after the other, a client with hundreds of leases and distant
     members would come too late."""
-    monkeypatch.setattr(module, "MAX_UNDER_WAY", 3)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 3)
     scene.ask(1, 2, 3, 4, 5)
     scene.stream.on_half_close()
     assert len(scene.leader.asked) == 3
@@ -90,7 +90,7 @@ def test_several_are_on_their_way_and_are_answered_in_order(scene: Scene, monkey
 
 def test_what_is_on_its_way_behind_a_failure_is_not_answered(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """L-23."""
-    monkeypatch.setattr(module, "MAX_UNDER_WAY", 3)
+    monkeypatch.setattr(module, "MAX_IN_FLIGHT", 3)
     scene.ask(1, 2, 3, 4)
     scene.leader.answer()
     scene.leader.answer(NoLeader())
@@ -241,7 +241,7 @@ def test_what_is_no_request_ends_the_stream(scene: Scene) -> None:
     assert scene.leader.asked == []
 
 
-def test_a_stream_that_wants_a_leader_is_refused_without_one(fake_node: FakeNode) -> None:
+def test_a_stream_that_wants_a_leader_is_rejected_without_one(fake_node: FakeNode) -> None:
     """G-20."""
     fake_node.leader_id = 0
     assert Scene(fake_node, hasleader="true").call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")

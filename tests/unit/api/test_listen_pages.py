@@ -89,8 +89,8 @@ def ask(
 
 
 def reply(node: FakeNode, target: str) -> tuple[int, bytes]:
-    [answer] = ask(node, target)
-    return answer.status, answer.body
+    [response] = ask(node, target)
+    return response.status, response.body
 
 
 READY = b"[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
@@ -121,8 +121,8 @@ def test_probe_of_a_healthy_member(target: str, body: bytes) -> None:
 
 def test_probe_headers() -> None:
     """H-56."""
-    [answer] = ask(FakeNode(), "/readyz", probe=True)
-    assert answer.headers == {
+    [response] = ask(FakeNode(), "/readyz", probe=True)
+    assert response.headers == {
         "content-type": "text/plain; charset=utf-8",
         "x-content-type-options": "nosniff",
     }
@@ -202,7 +202,7 @@ def test_probe_waits_for_the_read() -> None:
     assert not answers
     read, context = node.waiting.pop()
     read(context, None)
-    assert [(answer.status, answer.body) for answer in answers] == [(200, b"ok\n")]
+    assert [(response.status, response.body) for response in answers] == [(200, b"ok\n")]
 
 
 def test_health() -> None:
@@ -223,8 +223,8 @@ def test_health() -> None:
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
 def test_pages_are_read_only(target: str, method: str) -> None:
     """H-44, H-56, H-60."""
-    [answer] = ask(FakeNode(), target, method)
-    assert (answer.status, answer.headers["allow"]) == (405, "GET")
+    [response] = ask(FakeNode(), target, method)
+    assert (response.status, response.headers["allow"]) == (405, "GET")
 
 
 @pytest.mark.parametrize("target", ["/health", "/livez", "/readyz", "/readyz/non_learner", "/version"])
@@ -263,12 +263,12 @@ def test_probes_have_no_version() -> None:
 def test_host_check(host: str, status: int) -> None:
     """H-09."""
     guard = Guard(("kv.example", "::1"), ("*",))
-    [answer] = ask(FakeNode(), "/version", guard=guard, host=host)
-    assert answer.status == status
+    [response] = ask(FakeNode(), "/version", guard=guard, host=host)
+    assert response.status == status
     if status == 421:
-        assert answer.headers["content-type"].startswith("text/plain")
-        assert b"--host-whitelist" in answer.body
-        assert "access-control-allow-origin" not in answer.headers
+        assert response.headers["content-type"].startswith("text/plain")
+        assert b"--host-whitelist" in response.body
+        assert "access-control-allow-origin" not in response.headers
 
 
 def test_host_check_comes_before_options() -> None:
@@ -287,15 +287,15 @@ CORS = {
 }
 
 
-def cors_headers(answer: Answer) -> dict[str, str]:
-    return {name: value for name, value in answer.headers.items() if name.startswith("access-control-")}
+def cors_headers(response: Answer) -> dict[str, str]:
+    return {name: value for name, value in response.headers.items() if name.startswith("access-control-")}
 
 
 def test_every_origin() -> None:
     """H-10: also without an Origin header, and on errors."""
     for target in ("/version", "/livez", "/nothing"):
-        [answer] = ask(FakeNode(), target)
-        assert cors_headers(answer) == CORS | {"access-control-allow-origin": "*"}
+        [response] = ask(FakeNode(), target)
+        assert cors_headers(response) == CORS | {"access-control-allow-origin": "*"}
 
 
 def test_named_origins() -> None:
@@ -304,15 +304,15 @@ def test_named_origins() -> None:
     assert cors_headers(allowed) == CORS | {"access-control-allow-origin": "https://ui.example"}
     [other] = ask(FakeNode(), "/version", guard=guard, origin="https://evil.example")
     [none] = ask(FakeNode(), "/version", guard=guard)
-    for answer in (other, none):
-        assert (answer.status, cors_headers(answer)) == (200, {})
+    for response in (other, none):
+        assert (response.status, cors_headers(response)) == (200, {})
 
 
 def test_options() -> None:
     """H-10."""
-    [answer] = ask(FakeNode(), "/anything", "OPTIONS")
-    assert (answer.status, answer.body) == (200, b"")
-    assert cors_headers(answer)["access-control-allow-origin"] == "*"
+    [response] = ask(FakeNode(), "/anything", "OPTIONS")
+    assert (response.status, response.body) == (200, b"")
+    assert cors_headers(response)["access-control-allow-origin"] == "*"
 
 
 # --- the console ------------------------------------------------------------------------------------------------------

@@ -118,8 +118,8 @@ def test_history_is_compacted_automatically(tmp_path: Path) -> None:
 def readable(kv: Any, revision: int) -> bool:
     try:
         kv.Range(rpc_pb2.RangeRequest(key=b"k", revision=revision), timeout=20)
-    except grpc.RpcError as refusal:
-        if refusal.code() is not grpc.StatusCode.OUT_OF_RANGE:
+    except grpc.RpcError as rejection:
+        if rejection.code() is not grpc.StatusCode.OUT_OF_RANGE:
             raise
         return False
     return True

@@ -48,8 +48,8 @@ def test_the_key_of_a_claim(lease: int, key: bytes) -> None:
 def test_a_free_lock_takes_one_round(scene: Scene) -> None:
     """LK-01, LK-03, LK-08."""
     scene.node.read_error = RequestTimedOut()  # nothing is asked of the other members but to write
-    answer = locked(scene.lock(lease=scene.lease()))
-    assert (answer.key, answer.header.revision) == (b"n/1", 2)
+    response = locked(scene.lock(lease=scene.lease()))
+    assert (response.key, response.header.revision) == (b"n/1", 2)
     assert [kind for kind, _ in scene.node.proposed] == [Kind.TXN]
     assert scene.queue() == [(2, b"n/1")]
     assert not scene.watchers
@@ -79,11 +79,11 @@ def test_the_same_lease_again_has_the_lock(scene: Scene) -> None:
 
 def test_without_a_lease_one_of_a_minute_is_granted(scene: Scene) -> None:
     """LK-02."""
-    answer = locked(scene.lock())
+    response = locked(scene.lock())
     (kind, message), _ = scene.node.proposed
     granted = rpc_pb2.LeaseGrantRequest.FromString(message)
     assert (kind, granted.TTL) == (Kind.LEASE_GRANT, 60)
-    assert answer.key == b"n/%x" % granted.ID
+    assert response.key == b"n/%x" % granted.ID
 
 
 def test_an_unknown_lease(scene: Scene) -> None:
@@ -123,9 +123,9 @@ def test_each_waits_for_the_one_before_it(scene: Scene) -> None:
         scene.node.commit()
         assert len(scene.node.loop.soon) == 1, "the others sleep on"
         scene.settle()
-        answer = locked(waiter)
-        assert answer.key == b"n/%x" % (number + 2)
-        assert answer.header.revision == scene.node.store.current_revision, "of what confirmed it (LK-08)"
+        response = locked(waiter)
+        assert response.key == b"n/%x" % (number + 2)
+        assert response.header.revision == scene.node.store.current_revision, "of what confirmed it (LK-08)"
     assert not scene.watchers
 
 
@@ -196,7 +196,7 @@ def test_an_owner_that_goes_while_a_long_queue_is_read(scene: Scene, monkeypatch
     for call in calls[1:3]:
         call.cancel()
     scene.settle()
-    monkeypatch.setattr("raftkv.state.mvcc.scan.SLICE_KEYS", 1)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.KEYS_PER_STEP", 1)
     last = scene.ask_lock(lease=scene.lease())
     scene.node.commit()
     assert scene.node.tasks, "the queue is being read in slices"
@@ -349,7 +349,7 @@ def test_taking_back_is_tried_again(scene: Scene, failure: Exception) -> None:
     deletion is on its way."""
     scene.lock(lease=scene.lease())
     waiter = scene.lock(lease=scene.lease())
-    scene.node.refusals = [failure, failure]
+    scene.node.rejections = [failure, failure]
     waiter.cancel()
     for _ in range(2):
         scene.settle()
@@ -365,7 +365,7 @@ def test_taking_back_is_tried_again(scene: Scene, failure: Exception) -> None:
 def test_taking_back_is_given_up_in_the_end(scene: Scene) -> None:
     scene.lock(lease=scene.lease())
     waiter = scene.lock(lease=scene.lease())
-    scene.node.refusals = [RequestTimedOut()] * (RETRIES + 10)
+    scene.node.rejections = [RequestTimedOut()] * (RETRIES + 10)
     waiter.cancel()
     tries = 0
     while scene.node.loop.later:
@@ -380,7 +380,7 @@ def test_taking_back_stops_when_the_client_comes_again(scene: Scene) -> None:
     scene.lock(lease=scene.lease())
     lease = scene.lease()
     waiter = scene.lock(lease=lease)
-    scene.node.refusals = [RequestTimedOut()]
+    scene.node.rejections = [RequestTimedOut()]
     waiter.cancel()
     second = scene.lock(lease=lease)
     scene.unlock(b"n/1")
@@ -425,7 +425,7 @@ def test_a_member_that_stops_while_a_long_queue_is_read(scene: Scene, monkeypatc
     """ER-03."""
     for _ in range(2):
         scene.lock(lease=scene.lease())
-    monkeypatch.setattr("raftkv.state.mvcc.scan.SLICE_KEYS", 1)
+    monkeypatch.setattr("raftkv.state.mvcc.scan.KEYS_PER_STEP", 1)
     call = scene.ask_lock(lease=scene.lease())
     scene.node.commit()
     assert scene.node.tasks
@@ -437,7 +437,7 @@ def test_a_member_that_stops_while_a_long_queue_is_read(scene: Scene, monkeypatc
 def test_a_member_that_has_stopped(scene: Scene) -> None:
     scene.lock(lease=scene.lease())
     waiter = scene.lock(lease=scene.lease())
-    scene.node.refusals = [Stopped()]
+    scene.node.rejections = [Stopped()]
     scene.claims.end_streams()
     assert waiter.failure == STOPPED
     assert not scene.node.loop.later
@@ -542,8 +542,8 @@ def test_there_is_one_owner_at_a_time(steps: list[tuple[str, int]]) -> None:
         scene.settle()
         for number, call in calls:
             if call.replies:
-                answer = locked(call)
-                assert scene.owner_at(answer.header.revision) == answer.key == claim_key(b"n", leases[number])
+                response = locked(call)
+                assert scene.owner_at(response.header.revision) == response.key == claim_key(b"n", leases[number])
         waiting = {number for number, call in calls if not call.ended}
         assert scene.watchers == sum(not call.ended for _, call in calls)
         keys = [key for _, key in scene.queue()]

@@ -69,7 +69,7 @@ def node(**status: Any) -> Any:
         backend=SimpleNamespace(size_bytes=8192, in_use_bytes=4096),
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
-        peering=SimpleNamespace(links=links),
+        peer_manager=SimpleNamespace(links=links),
         now=lambda: 100.5,
         raft_status=lambda: Status(**plain | status),
     )
@@ -164,7 +164,7 @@ def test_a_follower_without_a_leader() -> None:
 
 def test_a_link_that_has_not_measured_yet() -> None:
     made = node()
-    made.peering.links = [link(OTHER, rtt_s=None, mean_rtt_s=0.0)]
+    made.peer_manager.links = [link(OTHER, rtt_s=None, mean_rtt_s=0.0)]
     [peer] = ask(made)[1]["peers"]
     assert (peer["rtt_s"], peer["mean_rtt_s"]) == (None, None)
 

@@ -56,14 +56,14 @@ class Scene:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, binding: Binding = BINDINGS["/v3/kv/range"]) -> None:
         monkeypatch.setattr(gateway_call, "_PIECES_PER_LOOK", 4)
         ticks = iter(range(1 << 30))  # so that every slice is one look
-        monkeypatch.setattr(gateway_call, "monotonic", lambda: next(ticks) * gateway_call.SLICE_S * 0.6)
+        monkeypatch.setattr(gateway_call, "monotonic", lambda: next(ticks) * gateway_call.STEP_S * 0.6)
         self.outlet: Any = Outlet()
         self.scheduler = ManualScheduler()
         self.exchange = HttpExchange("POST", "/v3/kv/range", [], b"", "peer", None, self.respond, self.outlet)
         method: Any = SimpleNamespace(path="/etcdserverpb.KV/Range")
-        answer = WholeAnswer(self.exchange, [])
+        response = WholeAnswer(self.exchange, [])
         stats = Stats().of_method(b"/etcdserverpb.KV/Range", None)
-        self.call = GatewayCall(self.exchange, method, {}, binding, answer, stats, self.scheduler)
+        self.call = GatewayCall(self.exchange, method, {}, binding, response, stats, self.scheduler)
         self.responded: list[int] = []
         self.gone = 0
 

@@ -36,7 +36,7 @@ class KeepingCall(FakeCall):
 @pytest.fixture
 def node(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     for module in (scan, pages):
-        monkeypatch.setattr(module, "SLICE_KEYS", 8)
+        monkeypatch.setattr(module, "KEYS_PER_STEP", 8)
     fake_node.put(*KEYS, value=VALUE)
     fake_node.put(b"small", value=b"v")
     return fake_node
@@ -144,7 +144,7 @@ def test_an_answer_that_must_be_sorted_first_is_put_together_in_slices(
     assert (answer(call).more, answer(call).count) == (True, 20)
 
 
-def test_a_full_line_is_refused(node: FakeNode, kv: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_line_is_rejected(node: FakeNode, kv: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """G-55's text and code: clients wait and try again."""
     monkeypatch.setattr(list_budget, "MAX_WAITING", 1)
     node.list_budget.limit_bytes = 250_000

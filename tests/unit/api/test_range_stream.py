@@ -42,8 +42,8 @@ class StreamCall(FakeCall):
 
 @pytest.fixture(autouse=True)
 def small_slices(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(pages, "SLICE_KEYS", 2)
-    monkeypatch.setattr(scan, "SLICE_KEYS", 2)
+    monkeypatch.setattr(pages, "KEYS_PER_STEP", 2)
+    monkeypatch.setattr(scan, "KEYS_PER_STEP", 2)
     fake_node.put(*KEYS)
     yield
     assert fake_node.backend.pin_count == 0
@@ -159,7 +159,7 @@ def test_nobody_waits_for_it_any_more(fake_node: FakeNode) -> None:
     ],
     ids=str,
 )
-def test_what_is_refused(fake_node: FakeNode, fields: dict[str, Any], code: Code, text: str) -> None:
+def test_what_is_rejected(fake_node: FakeNode, fields: dict[str, Any], code: Code, text: str) -> None:
     call = ask(fake_node, **fields)
     assert (call.failure, call.sent, fake_node.tasks) == ((code, text), [], [])
 
@@ -258,7 +258,7 @@ def test_a_target_without_an_order_is_that_order(
 ) -> None:
     """RNG-14: once each, as Range has it; header and count come last."""
     if not large:
-        monkeypatch.setattr(scan, "SLICE_KEYS", 1000)
+        monkeypatch.setattr(scan, "KEYS_PER_STEP", 1000)
     call = ask(fake_node, **BY_VERSION, serializable=serializable)
     fake_node.run_slices()
     assert call.keys() == by_version
@@ -277,6 +277,6 @@ def test_an_ordered_one_that_nobody_waits_for(fake_node: FakeNode) -> None:
     assert (call.sent, fake_node.list_budget.in_flight_bytes) == ([], 0)
 
 
-def test_an_ordered_one_that_is_refused(fake_node: FakeNode) -> None:
+def test_an_ordered_one_that_is_rejected(fake_node: FakeNode) -> None:
     call = ask(fake_node, **BY_VERSION, revision=99)
     assert call.failure == (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")

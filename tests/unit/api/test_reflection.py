@@ -21,7 +21,7 @@ def _opened(node: FakeNode, call: FakeCall) -> tuple[Reflection, Any]:
     return reflection, stream
 
 
-def test_who_asks_without_reading_is_refused(fake_node: FakeNode) -> None:
+def test_who_asks_without_reading_is_rejected(fake_node: FakeNode) -> None:
     call = FakeCall(room=3)
     _, stream = _opened(fake_node, call)
     for _ in range(3):

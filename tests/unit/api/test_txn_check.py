@@ -203,12 +203,12 @@ BAD_OPS = [
 ]
 
 
-@pytest.mark.parametrize(("op", "refusal"), BAD_OPS)
-def test_every_operation_of_both_branches_is_checked_however_deep(op: Op, refusal: Status) -> None:
+@pytest.mark.parametrize(("op", "rejection"), BAD_OPS)
+def test_every_operation_of_both_branches_is_checked_however_deep(op: Op, rejection: Status) -> None:
     """TXN-02, TXN-03; before overlaps (TXN-27)."""
     for branch in (Txn(success=[op]), Txn(failure=[op]), Txn(success=[nested([], [op])])):
-        assert check_txn(branch, 128) == refusal
-    assert check_txn(Txn(success=[put(b"a"), put(b"a")], failure=[op]), 128) == refusal
+        assert check_txn(branch, 128) == rejection
+    assert check_txn(Txn(success=[put(b"a"), put(b"a")], failure=[op]), 128) == rejection
 
 
 def test_a_compare_needs_a_key() -> None:

@@ -100,7 +100,7 @@ def test_ids_are_counted_around_those_in_use_and_never_given_twice(client: Clien
         ({"watch_id": -1}, DUPLICATE),
     ],
 )
-def test_a_refused_creation_leaves_the_stream_and_its_ids_alone(
+def test_a_rejected_creation_leaves_the_stream_and_its_ids_alone(
     fake_node: FakeNode, client: Client, fields: dict[str, Any], reason: str
 ) -> None:
     """W-20 to W-22; W-05: no number is lost."""
@@ -109,9 +109,9 @@ def test_a_refused_creation_leaves_the_stream_and_its_ids_alone(
 
     client.create(**{"key": b"k", **fields})
 
-    (refusal,) = client.received()
-    assert (refusal.watch_id, refusal.created, refusal.canceled) == (NO_WATCH_ID, True, True)
-    assert (refusal.cancel_reason, refusal.compact_revision, refusal.header.revision) == (reason, 0, 1)
+    (rejection,) = client.received()
+    assert (rejection.watch_id, rejection.created, rejection.canceled) == (NO_WATCH_ID, True, True)
+    assert (rejection.cancel_reason, rejection.compact_revision, rejection.header.revision) == (reason, 0, 1)
     client.create()
     assert client.created_ids() == [0]
     fake_node.put(b"k")
@@ -361,7 +361,7 @@ def test_automatic_progress_goes_to_quiet_watchers_that_asked(fake_node: FakeNod
 # --- leaders ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_stream_that_needs_a_leader_is_refused_without_one(fake_node: FakeNode) -> None:
+def test_a_stream_that_needs_a_leader_is_rejected_without_one(fake_node: FakeNode) -> None:
     """G-20."""
     fake_node.leader_id = 0
     assert Client(fake_node, hasleader="true").call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")

@@ -363,7 +363,7 @@ NEEDS_MORE = {
 
 
 @pytest.mark.parametrize(("flag", "capability"), NEEDS_MORE.items())
-def test_unsupported_is_refused_not_ignored(flag: str, capability: Capability) -> None:
+def test_unsupported_is_rejected_not_ignored(flag: str, capability: Capability) -> None:
     with pytest.raises(StartError) as caught:
         load([flag], {}, unsupported={capability: "Do this."})
     assert caught.value.text.endswith(f"needs {capability.value}, which this version of raftkv does not support")

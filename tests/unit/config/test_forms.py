@@ -88,7 +88,7 @@ def test_log_level(give: Any, text: str, level: str, tmp_path: Path) -> None:
         ("listen-peer-urls", "localhost:2380", "write http://localhost:2380, or https:// for TLS"),
     ],
 )
-def test_what_can_mean_two_things_is_refused_with_the_right_form(
+def test_what_can_mean_two_things_is_rejected_with_the_right_form(
     give: Any, name: str, text: str, message: str, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError) as caught:

@@ -111,7 +111,7 @@ def test_retired_variables_are_one_warning() -> None:
         ),
     ],
 )
-def test_retired_settings_that_would_be_missed_are_refused(tmp_path: Path, text: str, message: str) -> None:
+def test_retired_settings_that_would_be_missed_are_rejected(tmp_path: Path, text: str, message: str) -> None:
     assert problem(tmp_path, text).startswith(message)
 
 

@@ -23,7 +23,7 @@ from raftkv.system.remedies import remedy_for
         (errno.EIO, "dmesg"),
     ],
 )
-def test_each_refusal_has_its_remedy(code: int, word: str) -> None:
+def test_each_rejection_has_its_remedy(code: int, word: str) -> None:
     outer = RuntimeError("the store cannot be opened")
     outer.__cause__ = OSError(code, "no")
     assert word in remedy_for(outer)

@@ -128,14 +128,14 @@ def test_an_output_that_hangs_keeps_nobody_from_ending(output: FakeOutput, monke
     assert output.abandoned
 
 
-def test_a_file_that_cannot_be_opened_is_refused_and_one_that_hangs_is_not(
+def test_a_file_that_cannot_be_opened_is_rejected_and_one_that_hangs_is_not(
     output: FakeOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse() -> FakeOutput:
+    def reject() -> FakeOutput:
         raise PermissionError
 
     with pytest.raises(PermissionError):
-        BackgroundHandler(refuse, Form())
+        BackgroundHandler(reject, Form())
     monkeypatch.setattr(logoutput, "OPEN_WAIT_S", 0.01)
     mounted = threading.Event()
 

@@ -299,14 +299,14 @@ def test_backups_are_compressed(tmp_path: Path) -> None:
 def test_rename_that_fails_loses_no_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In a read-only directory, the old file stays in use."""
 
-    def refuse(source: object, target: object) -> None:
+    def reject(source: object, target: object) -> None:
         raise PermissionError
 
     file = tmp_path / "raftkv.log"
     handler = RotatingFile(str(file), rotation())
     handler.write(b"line %014d\n" % 0)
     with monkeypatch.context() as patch:
-        patch.setattr(os, "rename", refuse)
+        patch.setattr(os, "rename", reject)
         handler.write(b"line %014d\n" % 1)
     handler.write(b"line %014d\n" % 2)
     handler.close()

@@ -91,7 +91,7 @@ def test_round_trip(values: Any, encode: Any, decode: Any, data: st.DataObject) 
 
 @pytest.mark.parametrize(("values", "encode", "decode"), CODECS)
 @given(data=st.data())
-def test_damaged_data_is_refused_or_has_another_value(
+def test_corrupt_data_is_rejected_or_has_another_value(
     values: Any, encode: Any, decode: Any, data: st.DataObject
 ) -> None:
     """There is no other error, and each value has only one encoding: accepted bytes are encoded to the same bytes
@@ -134,13 +134,13 @@ def test_error_names_another_version(values: Any, encode: Any, decode: Any) -> N
         decode(b"\x02" + encode(value)[1:])
 
 
-def test_huge_count_is_refused_at_once() -> None:
+def test_huge_count_is_rejected_at_once() -> None:
     with pytest.raises(WireError):
         decode_entries(b"\x01\xff\xff\xff\xff" + bytes(100))
 
 
 @pytest.mark.parametrize("positions", [[(1, 5), (1, 7)], [(2, 5), (1, 6)], [(0, 1)]])
-def test_entries_with_gaps_or_decreasing_terms_are_refused(positions: list[tuple[int, int]]) -> None:
+def test_entries_with_gaps_or_decreasing_terms_are_rejected(positions: list[tuple[int, int]]) -> None:
     data = encode_entries([Entry(term, index) for term, index in positions])
     with pytest.raises(WireError):
         decode_entries(data)

@@ -68,7 +68,7 @@ def test_promotion_and_demotion_in_one_step() -> None:
         (ConfState(), ConfChange(tuple(changes((ADD, 3), (ADD, 4))))),
     ],
 )
-def test_impossible_changes_are_refused(conf: ConfState, change: ConfChange) -> None:
+def test_impossible_changes_are_rejected(conf: ConfState, change: ConfChange) -> None:
     with pytest.raises(BadConfChange):
         apply_change(conf, change)
 
@@ -107,7 +107,7 @@ def test_every_reachable_configuration_is_valid(sequence: list[ConfChange]) -> N
         ConfState(voters_outgoing=(1,)),
     ],
 )
-def test_impossible_configurations_are_refused(conf: ConfState) -> None:
+def test_impossible_configurations_are_rejected(conf: ConfState) -> None:
     with pytest.raises(BadConfChange):
         check(conf)
 
@@ -118,7 +118,7 @@ def test_round_trip_of_a_change(change: ConfChange) -> None:
 
 
 @given(st.binary(max_size=60))
-def test_random_bytes_are_a_change_or_refused(data: bytes) -> None:
+def test_random_bytes_are_a_change_or_rejected(data: bytes) -> None:
     try:
         change = decode_conf_change(data)
     except BadConfChange:

@@ -1,4 +1,4 @@
-"""A member may send anything. The node answers, ignores it, or raises BadMessage or LogDamaged.
+"""A member may send anything. The node answers, ignores it, or raises BadMessage or WalCorrupt.
 
 It never raises any other error. In particular, no message may cause an AssertionError, since those mean mistakes in our
 own code.
@@ -18,13 +18,13 @@ from raftkv.raft import (
     Entry,
     EntryType,
     HardState,
-    LogDamaged,
     MemoryStorage,
     Message,
     MessageType,
     ProposalDropped,
     RawNode,
     Snapshot,
+    WalCorrupt,
 )
 
 SMALL = st.integers(0, 6)
@@ -110,7 +110,7 @@ def test_follower_raises_only_documented_errors(events: list[Message | str]) -> 
             victim.play(event)
         except BadMessage:
             pass
-        except LogDamaged:
+        except WalCorrupt:
             return  # the member stops here
         assert victim.node.committed >= committed
         assert victim.node.term >= term
@@ -135,5 +135,5 @@ def test_leader_raises_only_documented_errors(events: list[Message | str]) -> No
             victim.drain()
         except BadMessage:
             pass
-        except LogDamaged:
+        except WalCorrupt:
             return

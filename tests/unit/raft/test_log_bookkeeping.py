@@ -11,11 +11,11 @@ from raftkv.raft import (
     ConfState,
     Entry,
     HardState,
-    LogDamaged,
     MemoryStorage,
     Snapshot,
     SnapshotUnavailable,
     Unavailable,
+    WalCorrupt,
 )
 from raftkv.raft.log import RaftLog, Unstable
 from raftkv.raft.progress import Inflights, Progress, ProgressState
@@ -65,7 +65,7 @@ class TestMemoryStorage:
         storage.append(entries((1, 1), (2, 1), (3, 1), (4, 1)))
         assert storage.entries(3, 5, 1 << 20) == entries((3, 1), (4, 1))
 
-    def test_snapshot_replaces_the_log_and_older_ones_are_refused(self) -> None:
+    def test_snapshot_replaces_the_log_and_older_ones_are_rejected(self) -> None:
         storage = stored((1, 1), (2, 1))
         storage.apply_snapshot(Snapshot(7, 3, ConfState((1, 2))))
         assert (storage.first_index(), storage.last_index(), storage.term(7)) == (8, 7, 3)
@@ -131,7 +131,7 @@ class TestUnstable:
         u = Unstable(1)
         log: list[Entry] = []
         disk: list[Entry] = []
-        under_way: list[list[Entry]] = []
+        in_flight: list[list[Entry]] = []
         term = 1
         for back, count, finished in steps:
             term += back > 0
@@ -139,16 +139,16 @@ class TestUnstable:
             fresh = entries(*((begin + 1 + k, term) for k in range(count)))
             log = log[:begin] + fresh
             u.append(fresh)
-            under_way.append(u.begin_save()[0])
-            for _ in range(min(finished, len(under_way))):
-                written = under_way.pop(0)
+            in_flight.append(u.begin_save()[0])
+            for _ in range(min(finished, len(in_flight))):
+                written = in_flight.pop(0)
                 if written:
                     disk = disk[: written[0].index - 1] + written
                 u.finish_save()
             durable = u.offset - 1
-            for crash_after in range(len(under_way) + 1):
+            for crash_after in range(len(in_flight) + 1):
                 later = disk
-                for written in under_way[:crash_after]:
+                for written in in_flight[:crash_after]:
                     if written:
                         later = later[: written[0].index - 1] + written
                 assert later[:durable] == log[:durable]
@@ -161,19 +161,19 @@ class TestRaftLog:
         assert (log.committed, log.applied) == (2, 2)
 
     @pytest.mark.parametrize(("committed", "applied"), [(4, 0), (0, 4)])
-    def test_log_that_ends_before_its_commit_is_damaged(self, committed: int, applied: int) -> None:
-        with pytest.raises(LogDamaged):
+    def test_log_that_ends_before_its_commit_is_corrupt(self, committed: int, applied: int) -> None:
+        with pytest.raises(WalCorrupt):
             RaftLog(stored((1, 1), (2, 1), (3, 1)), committed, applied, 100)
 
-    def test_log_that_begins_after_the_applied_index_is_damaged(self) -> None:
+    def test_log_that_begins_after_the_applied_index_is_corrupt(self) -> None:
         storage = stored((1, 1), (2, 1), (3, 1))
         storage.compact(2)
-        with pytest.raises(LogDamaged):
+        with pytest.raises(WalCorrupt):
             RaftLog(storage, 3, 1, 100)
 
-    def test_conflict_with_a_committed_entry_is_damage(self) -> None:
+    def test_conflict_with_a_committed_entry_is_corruption(self) -> None:
         log = RaftLog(stored((1, 1), (2, 1)), committed=2, applied=0, max_applying_bytes=100)
-        with pytest.raises(LogDamaged):
+        with pytest.raises(WalCorrupt):
             log.maybe_append(1, 1, entries((2, 2)))
 
     @pytest.mark.parametrize(
@@ -241,7 +241,7 @@ class TestProgress:
         progress.sent_entries(1, 10)
         assert (progress.next, progress.paused) == (6, True)
 
-    def test_old_refusals_are_ignored(self) -> None:
+    def test_old_rejections_are_ignored(self) -> None:
         progress = self.make(match=5, next_index=9)
         assert not progress.maybe_decrease(rejected=6, hint=5)  # probing: not the one that was sent
         assert progress.maybe_decrease(rejected=8, hint=2)

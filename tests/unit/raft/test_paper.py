@@ -19,7 +19,6 @@ from raftkv.raft import (
     ConfState,
     Entry,
     HardState,
-    LogDamaged,
     MemoryStorage,
     Message,
     MessageType,
@@ -28,6 +27,7 @@ from raftkv.raft import (
     Ready,
     Role,
     Snapshot,
+    WalCorrupt,
 )
 from raftkv.raft.raft import APPENDS_PER_ACK
 from tests.unit.raft.cluster import three
@@ -168,8 +168,8 @@ def test_vote_needs_a_log_that_is_at_least_as_up_to_date(
 ) -> None:
     """Paper §5.4.1: the log with the later last term is more up to date; with equal terms, the longer one."""
     solo = Solo(log=mine)
-    answer = solo.step(T.VOTE, term=3, index=index, log_term=term)
-    assert answer[0].reject is not granted
+    response = solo.step(T.VOTE, term=3, index=index, log_term=term)
+    assert response[0].reject is not granted
 
 
 def test_votes_and_vote_requests_are_sent_after_the_save() -> None:
@@ -235,8 +235,8 @@ def test_appends_to_a_slow_follower_increase_with_each_acknowledgement() -> None
     indexes = [entry.index for messages in sent for m in messages if m.to == 3 for entry in m.entries]
     assert indexes == list(range(1, 42)), "each once, in order, and all of them"
     sizes = [sum(len(m.entries) for m in messages if m.to == 3) for messages in sent]
-    under_way = [sum(sizes[: answers + 1]) - answers for answers in range(len(sizes))]
-    assert max(under_way) == 16, "it grows to what may be in flight"
+    in_flight = [sum(sizes[: answers + 1]) - answers for answers in range(len(sizes))]
+    assert max(in_flight) == 16, "it grows to what may be in flight"
 
 
 @pytest.mark.parametrize(
@@ -257,11 +257,11 @@ def test_follower_checks_the_previous_entry_and_removes_conflicts(
     it. A late, short append must not delete anything."""
     solo = Solo(log=(1, 1, 1))
     index, log_term, new = theirs
-    answer = solo.step(T.APP, term=2, index=index, log_term=log_term, entries=new)
+    response = solo.step(T.APP, term=2, index=index, log_term=log_term, entries=new)
     terms = [e.term for e in solo.storage.entries(1, solo.node.status().last_index + 1, 1 << 20)]
     keeps_tail = not reject and theirs == (1, 1, [Entry(1, 2)])
     assert terms == ([1, 1, 1] if keeps_tail else expected_log)
-    assert answer[-1].reject is reject
+    assert response[-1].reject is reject
 
 
 def test_only_entries_of_the_current_term_are_committed_by_counting() -> None:
@@ -398,8 +398,8 @@ def test_pre_vote_changes_neither_term_nor_vote() -> None:
     term."""
     solo = Solo(log=(1,))
     (grant,) = solo.step(T.PRE_VOTE, 2, term=7, index=1, log_term=1)
-    (refusal,) = solo.step(T.PRE_VOTE, 3, term=7)
-    assert (grant.reject, grant.term, refusal.reject, refusal.term) == (False, 7, True, 1)
+    (rejection,) = solo.step(T.PRE_VOTE, 3, term=7)
+    assert (grant.reject, grant.term, rejection.reject, rejection.term) == (False, 7, True, 1)
     assert (solo.node.term, solo.node.status().vote) == (1, 0)
 
 
@@ -466,40 +466,40 @@ def test_follower_does_not_forward_reads_of_other_members() -> None:
         Message(T.SNAP, 1, 2, term=1, snapshot=Snapshot(3, 1, ConfState((1, 1)))),
     ],
 )
-def test_invalid_messages_are_refused(message: Message) -> None:
+def test_invalid_messages_are_rejected(message: Message) -> None:
     solo = Solo()
     with pytest.raises(BadMessage):
         solo.node.step(message)
     assert solo.node.status().last_index == 0
 
 
-def test_acknowledgement_of_a_missing_entry_is_refused() -> None:
+def test_acknowledgement_of_a_missing_entry_is_rejected() -> None:
     solo = Solo()
     solo.lead()
     with pytest.raises(BadMessage):
         solo.step(T.APP_RESP, 2, term=1, index=99)
 
 
-def test_commit_index_after_the_end_of_the_log_is_damage() -> None:
+def test_commit_index_after_the_end_of_the_log_is_corruption() -> None:
     """RF-72."""
-    with pytest.raises(LogDamaged):
+    with pytest.raises(WalCorrupt):
         Solo().step(T.HEARTBEAT, 2, term=1, commit=5)
 
 
 def test_snapshot_of_known_entries_only_commits_them() -> None:
     solo = Solo(log=(1, 1, 1))
     snapshot = Snapshot(2, 1, ConfState((1, 2, 3)))
-    (answer,) = solo.step(T.SNAP, 2, term=1, snapshot=snapshot)
-    assert (answer.index, solo.node.committed, solo.node.status().last_index) == (2, 2, 3)
+    (response,) = solo.step(T.SNAP, 2, term=1, snapshot=snapshot)
+    assert (response.index, solo.node.committed, solo.node.status().last_index) == (2, 2, 3)
 
 
 def test_snapshot_without_this_member_is_ignored() -> None:
     solo = Solo()
-    (answer,) = solo.step(T.SNAP, 2, term=1, snapshot=Snapshot(5, 1, ConfState((2, 3))))
-    assert answer.index == 0
+    (response,) = solo.step(T.SNAP, 2, term=1, snapshot=Snapshot(5, 1, ConfState((2, 3))))
+    assert response.index == 0
 
 
-def test_refused_proposal_of_another_member_raises_nothing() -> None:
+def test_rejected_proposal_of_another_member_raises_nothing() -> None:
     assert Solo().step(T.PROP, 2, entries=[Entry(0, 0, data=b"x")]) == []
 
 
@@ -553,7 +553,7 @@ def test_a_new_leader_counts_what_earlier_ones_have_left_to_apply() -> None:
     solo.node.propose([b"e"])
 
 
-def test_refused_membership_change_does_not_count_as_uncommitted() -> None:
+def test_rejected_membership_change_does_not_count_as_uncommitted() -> None:
     """RF-60: it enters the log as an empty entry. If its data were counted, it would never be subtracted, and in the
     end every proposal would be refused (simulator, seed 651)."""
     solo = Solo(voters=1)

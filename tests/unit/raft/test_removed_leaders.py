@@ -99,8 +99,8 @@ def test_vote_responses_tell_that_the_removal_is_committed(voters: int) -> None:
     others = [each for each in room.running if each is not leaver]
     assert room.knows(leaver, leaver)
     assert not any(room.knows(each, leaver) for each in others)
-    answers = (MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
-    room.loses = lambda message: message.sender == leaver.id and message.type not in answers
+    responses = (MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
+    room.loses = lambda message: message.sender == leaver.id and message.type not in responses
     assert room.elect() is not leaver
     room.settle()
 

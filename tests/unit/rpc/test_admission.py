@@ -81,8 +81,8 @@ def test_only_admitted_calls_reach_a_handler(kind: str) -> None:
         enter, stay = channel.unary_unary("/test.Hall/Enter"), channel.unary_stream("/test.Hall/Stay")
         ticket = (("ticket", "yes"),)
 
-        async def stayed(answers: AsyncIterator[bytes]) -> list[bytes]:
-            return [each async for each in answers]
+        async def stayed(responses: AsyncIterator[bytes]) -> list[bytes]:
+            return [each async for each in responses]
 
         for _ in range(3):
             assert await enter(b"hello", metadata=ticket) == b"hello"

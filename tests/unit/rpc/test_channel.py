@@ -94,7 +94,9 @@ def test_a_single_call_is_written_at_once(serve: Callable[..., None]) -> None:
         def call(body: bytes) -> int:
             """How many bytes were written before the caller goes on."""
             before = channel.stats.bytes_sent
-            channel.unary_at_once(UNARY, body, lambda _ctx, _code, _text, answer: done.append(answer), None, 5.0, ())
+            channel.unary_at_once(
+                UNARY, body, lambda _ctx, _code, _text, response: done.append(response), None, 5.0, ()
+            )
             return channel.stats.bytes_sent - before
 
         assert call(b"not connected yet") == 0
@@ -326,8 +328,8 @@ def test_a_lookup_that_ends_between_two_attempts_serves_the_next_one(monkeypatch
         listener = Listener(loop, EchoService().routes)
         sock, port = bound_socket()
         await listener.start(sock)
-        answers = [loop.create_future() for _ in range(3)]
-        lookups = iter(answers)
+        responses = [loop.create_future() for _ in range(3)]
+        lookups = iter(responses)
 
         async def look_up(_host: str, _port: int, **_options: object) -> object:
             return await next(lookups)
@@ -337,7 +339,7 @@ def test_a_lookup_that_ends_between_two_attempts_serves_the_next_one(monkeypatch
         with pytest.raises(RpcError, match="timed out"):
             await channel.unary_future(UNARY, b"a", 10.0)
         assert channel.state is ChannelState.BACKING_OFF
-        answers[0].set_result([(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", ("127.0.0.1", port))])
+        responses[0].set_result([(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", ("127.0.0.1", port))])
         await until(lambda: channel.state is ChannelState.IDLE)
         assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
         channel.close()

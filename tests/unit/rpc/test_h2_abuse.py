@@ -107,7 +107,7 @@ def test_calls_that_time_out_while_the_server_is_slow_are_no_flood() -> None:
     assert peer.goaway_code() is None
 
 
-def test_requests_that_come_after_their_refusal_are_no_flood() -> None:
+def test_requests_that_come_after_their_rejection_are_no_flood() -> None:
     """A client may send the heads of many calls first. Its messages then cross our answers."""
     peer = Peer()
     streams = range(1, 10_000, 2)
@@ -178,7 +178,7 @@ def test_a_new_window_is_no_flood_even_with_many_streams() -> None:
     assert not peer.connection.closing
 
 
-def test_lim_03_a_message_over_the_limit_is_refused_by_its_prefix() -> None:
+def test_lim_03_a_message_over_the_limit_is_rejected_by_its_prefix() -> None:
     peer = Peer(Limits(max_message_bytes=1000))
     peer.headers(1, request())
     peer.data(1, message(bytes(1001))[:5])
@@ -189,7 +189,7 @@ def test_lim_03_a_message_over_the_limit_is_refused_by_its_prefix() -> None:
     assert peer.connection.partial_bytes == 0
 
 
-def test_streams_beyond_the_limit_are_refused_and_others_are_served() -> None:
+def test_streams_beyond_the_limit_are_rejected_and_others_are_served() -> None:
     """LIM-07."""
     peer = Peer(Limits(max_concurrent_streams=2))
     for stream_id in (1, 3, 5):
@@ -409,18 +409,18 @@ def test_g_40_strikes_are_forgotten_when_data_is_sent() -> None:
 
 def test_g_41_keepalive() -> None:
     peer = Peer()
-    for answer in (True, False):
+    for response in (True, False):
         peer.now += 7200
         peer.connection.on_tick(peer.now)
         (sent,) = peer.frames()
         assert sent[0] == frames.PING
-        if answer:
+        if response:
             peer.send(frames.ping(sent[3], ack=True))
             peer.now += 1
         else:
             peer.now += 21
         peer.connection.on_tick(peer.now)
-        assert peer.connection.closing is not answer
+        assert peer.connection.closing is not response
     assert peer.stats.keepalive_timeouts == 1
 
 

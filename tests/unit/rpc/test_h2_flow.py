@@ -148,7 +148,7 @@ def test_a_paused_transport_holds_replies_back() -> None:
     assert peer.replies()[1][1] == message(b"x")
 
 
-def test_new_streams_are_refused_while_too_much_is_queued() -> None:
+def test_new_streams_are_rejected_while_too_much_is_queued() -> None:
     peer = Peer(Limits(max_queued_bytes=100_000))
     peer.call(1, b"1000000", "/test.Echo/Size")
     peer.frames()

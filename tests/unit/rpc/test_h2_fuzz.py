@@ -69,7 +69,7 @@ def test_chunking_changes_nothing(data: bytes, cuts: list[int]) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(sessions, st.lists(st.tuples(st.integers(0, 600), st.integers(0, 255)), max_size=6))
-def test_damaged_sessions(data: bytes, damage: list[tuple[int, int]]) -> None:
+def test_corrupt_sessions(data: bytes, damage: list[tuple[int, int]]) -> None:
     damaged = bytearray(data)
     for at, octet in damage:
         if at < len(damaged):
@@ -114,7 +114,7 @@ def _mutated(chance: random.Random, seeds: list[bytes]) -> bytes:
     return bytes(data)
 
 
-def test_many_damaged_sessions() -> None:
+def test_many_corrupt_sessions() -> None:
     """As many as RAFTKV_FUZZ_INPUTS says, 2000 by default. A million take some five minutes.
 
     Whatever comes, the connection answers, holds nothing in the end, and has not worked for long.

@@ -226,7 +226,7 @@ def test_8_1_1_matching_content_length_is_served() -> None:
     assert peer.replies()[1][1] == message(b"x")
 
 
-def test_5_1_2_too_many_streams_are_refused() -> None:
+def test_5_1_2_too_many_streams_are_rejected() -> None:
     peer = Peer(Limits(max_concurrent_streams=2))
     for stream_id in (1, 3, 5):
         peer.call(stream_id, b"x", "/test.Echo/Hold")
@@ -367,8 +367,8 @@ def test_5_1_answers_that_cross_a_cancelled_call_are_ignored() -> None:
     for call in calls:
         call.cancel()
     for call in calls:
-        answer = frame(HEADERS, END_HEADERS, call.id, RESPONSE_BLOCK) + frame(DATA, 0, call.id, message(b""))
-        connection.receive_data(answer + frame(HEADERS, END_HEADERS | END_STREAM, call.id, OK_TRAILERS), 0.0)
+        response = frame(HEADERS, END_HEADERS, call.id, RESPONSE_BLOCK) + frame(DATA, 0, call.id, message(b""))
+        connection.receive_data(response + frame(HEADERS, END_HEADERS | END_STREAM, call.id, OK_TRAILERS), 0.0)
     assert connection.usable
     connection.receive_data(frame(HEADERS, END_HEADERS, 20_001, RESPONSE_BLOCK), 0.0)
     assert not connection.usable

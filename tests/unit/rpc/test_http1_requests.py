@@ -35,7 +35,7 @@ def read_all(*parts: bytes) -> list[Request]:
     return found
 
 
-def refusal_of(data: bytes) -> tuple[int, str]:
+def rejection_of(data: bytes) -> tuple[int, str]:
     with pytest.raises(RequestError) as caught:
         read_all(data)
     return caught.value.status, str(caught.value)
@@ -130,8 +130,8 @@ def test_which_connections_are_kept_alive(data: bytes, keeps_alive: bool) -> Non
         (chunked(trailers=b"X: y\r\n" * (MAX_HEAD_BYTES // 6 + PIECE_BYTES)), 431, "too large"),
     ],
 )
-def test_refused_requests(data: bytes, status: int, word: str) -> None:
-    refused, text = refusal_of(data)
+def test_rejected_requests(data: bytes, status: int, word: str) -> None:
+    refused, text = rejection_of(data)
     assert refused == status, text
     assert word.lower() in text.lower()
 
@@ -197,7 +197,7 @@ def test_a_websocket_request_and_the_frames_after_it() -> None:
     assert reader.take_rest() == b"frames"
 
 
-def test_a_refused_websocket_request() -> None:
+def test_a_rejected_websocket_request() -> None:
     assert [each.wants_socket for each in read_all(SOCKET + b"\r\n" + GET)] == [True, False]
 
 
@@ -234,12 +234,12 @@ def test_a_declined_upgrade_is_served_at_once() -> None:
 
 @given(st.lists(st.one_of(st.binary(max_size=50), st.sampled_from([GET, SOCKET, post(b"abc"), chunked(b"a")]))))
 def test_only_request_errors_are_raised(parts: list[bytes]) -> None:
-    refusal = None
+    rejection = None
     try:
         read_all(*parts)
     except RequestError as error:
-        refusal = error
-    assert refusal is None or refusal.status in (400, 413, 431, 501)
+        rejection = error
+    assert rejection is None or rejection.status in (400, 413, 431, 501)
 
 
 def test_a_closed_reader_is_freed_at_once() -> None:

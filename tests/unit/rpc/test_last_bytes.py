@@ -108,7 +108,7 @@ def test_a_client_that_was_busy_gets_an_answer_that_is_still_on_the_way() -> Non
 
 
 def test_a_websocket_may_end_while_the_client_sends() -> None:
-    def refuse(exchange: HttpExchange) -> None:
+    def reject(exchange: HttpExchange) -> None:
         def on_text(_text: str) -> None:
             exchange.send(b"not so fast")
             exchange.finish()
@@ -116,7 +116,7 @@ def test_a_websocket_may_end_while_the_client_sends() -> None:
         exchange.open_socket(None, on_text)
 
     async def main() -> None:
-        listener = Listener(asyncio.get_running_loop(), EchoService().routes, refuse)
+        listener = Listener(asyncio.get_running_loop(), EchoService().routes, reject)
         sock, port = bound_socket()
         await listener.start(sock)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -84,7 +84,7 @@ def test_big_messages_both_ways(serve: Callable[..., None]) -> None:
     serve(scenario)
 
 
-def test_lim_03_a_message_above_the_limit_is_refused(serve: Callable[..., None]) -> None:
+def test_lim_03_a_message_above_the_limit_is_rejected(serve: Callable[..., None]) -> None:
     async def scenario(channel: grpc.aio.Channel, service: EchoService, stats: Stats) -> None:
         code, text = await error_of(channel.unary_unary("/test.Echo/Unary")(bytes(LIMITS.max_message_bytes + 1)))
         assert code is grpc.StatusCode.RESOURCE_EXHAUSTED

@@ -50,7 +50,7 @@ VERSION_2, VERSION_3 = bytes.fromhex("a003020101"), bytes.fromhex("a003020102")
 ALL_SERVERS = pytest.mark.parametrize("kind", ["native", "grpcio"])
 
 
-async def refusal_of(server: Serving, *args: Any, **more: Any) -> str:
+async def rejection_of(server: Serving, *args: Any, **more: Any) -> str:
     """Why our channel cannot connect."""
     with pytest.raises(RpcError) as caught:
         await server.who(*args, **more)
@@ -73,7 +73,7 @@ def test_tls_03_a_client_certificate_is_required_and_verified(tmp_path: Path, ki
         async with serving(settings(authority, server_pair), kind) as server:
             assert await server.who(caller(authority, authority.client("alice"))) == "alice"
             for pair in (None, stranger, expired, for_servers):
-                assert "TLS: " in await refusal_of(server, caller(authority, pair)) or kind == "grpcio"
+                assert "TLS: " in await rejection_of(server, caller(authority, pair)) or kind == "grpcio"
             assert await server.who(caller(authority, authority.client("bob"))) == "bob"
 
     run(main)
@@ -144,7 +144,7 @@ def _make_old(authority: Authority, pair: Pair) -> None:
 
 @ALL_SERVERS
 @pytest.mark.parametrize("form", [Encoding.PEM, Encoding.DER])
-def test_tls_04_revoked_certificates_are_refused(tmp_path: Path, kind: str, form: Encoding) -> None:
+def test_tls_04_revoked_certificates_are_rejected(tmp_path: Path, kind: str, form: Encoding) -> None:
     """A changed revocation list is loaded, whether it revokes more certificates or fewer."""
     authority, server_pair = authority_in(tmp_path)
     alice, bob = authority.client("alice"), authority.client("bob")
@@ -153,9 +153,9 @@ def test_tls_04_revoked_certificates_are_refused(tmp_path: Path, kind: str, form
     async def main() -> None:
         async with serving(settings(authority, server_pair, crl_file=str(crl)), kind) as server:
             assert await server.who(caller(authority, bob)) == "bob"
-            await refusal_of(server, caller(authority, alice))
+            await rejection_of(server, caller(authority, alice))
             authority.revoke(bob.serial, form=form)
-            await refusal_of(server, caller(authority, bob))
+            await rejection_of(server, caller(authority, bob))
             assert await server.who(caller(authority, alice)) == "alice"
 
     run(main)
@@ -172,7 +172,7 @@ def test_tls_04_a_revoked_intermediate_ca_invalidates_its_certificates(tmp_path:
         async with serving(settings(authority, server_pair, crl_file=str(crl))) as server:
             assert await server.who(caller(authority, alice)) == "alice"
             authority.revoke(below.serial)
-            await refusal_of(server, caller(authority, alice))
+            await rejection_of(server, caller(authority, alice))
 
     run(main)
 
@@ -196,7 +196,7 @@ def test_tls_05_allowed_host_names(tmp_path: Path, kind: str) -> None:
             for pair in fits:
                 assert await server.who(caller(authority, pair)) == "x"
             for pair in misfits:
-                await refusal_of(server, caller(authority, pair))
+                await rejection_of(server, caller(authority, pair))
 
     run(main)
 
@@ -208,9 +208,9 @@ def test_tls_05_servers_and_clients_check_allowed_common_names(tmp_path: Path) -
     async def main() -> None:
         async with serving(settings(authority, server_pair, allowed_cns=("m1", "m2"))) as server:
             assert await server.who(caller(authority, m2)) == "m2"
-            await refusal_of(server, caller(authority, m3))
+            await rejection_of(server, caller(authority, m3))
             assert await server.who(caller(authority, m2, allowed_cns=("server",))) == "m2"
-            text = await refusal_of(server, caller(authority, m2, allowed_cns=("m1",)))
+            text = await rejection_of(server, caller(authority, m2, allowed_cns=("m1",)))
             assert text.endswith("TLS: the certificate's common name 'server' is not among those allowed")
 
     run(main)
@@ -240,7 +240,7 @@ def test_tls_06_a_member_must_connect_from_an_address_in_its_certificate(
             if let_in:
                 assert await server.who(caller(authority, pair)) == "m2"
             else:
-                await refusal_of(server, caller(authority, pair))
+                await rejection_of(server, caller(authority, pair))
             assert server.stats.tls_handshakes_failed == (not let_in)
 
     run(main)
@@ -253,9 +253,9 @@ def test_the_client_verifies_the_server(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
-            assert "unable to get local issuer" in await refusal_of(server, caller(other))
-            assert "Hostname mismatch" in await refusal_of(server, caller(authority), server_hostname="elsewhere")
-            assert "TLS: " in await refusal_of(server, caller(authority), server_hostname=".nowhere")
+            assert "unable to get local issuer" in await rejection_of(server, caller(other))
+            assert "Hostname mismatch" in await rejection_of(server, caller(authority), server_hostname="elsewhere")
+            assert "TLS: " in await rejection_of(server, caller(authority), server_hostname=".nowhere")
             assert await server.who(caller(authority), server_hostname="localhost") == "nobody"
             assert await server.who(client_tls(TlsSettings(skips_verification=True)), server_hostname="x") == "nobody"
 
@@ -269,10 +269,10 @@ async def ask_page(server: Serving, context: ssl.SSLContext) -> tuple[str | None
     """The protocol from ALPN, and the answer to an HTTP/1.1 request."""
     reader, writer = await server.open(context)
     writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-    answer = await reader.read()
+    response = await reader.read()
     chosen = writer.get_extra_info("ssl_object").selected_alpn_protocol()
     writer.close()
-    return chosen, answer
+    return chosen, response
 
 
 def test_h_03_alpn_chooses_the_protocol(tmp_path: Path) -> None:
@@ -282,10 +282,10 @@ def test_h_03_alpn_chooses_the_protocol(tmp_path: Path) -> None:
     async def main() -> None:
         async with serving(settings(authority, server_pair)) as server:
             for alpn, expected in (((), None), (("http/1.1",), "http/1.1"), (("spdy",), None)):
-                chosen, answer = await ask_page(server, context_of(authority, alice, alpn))
+                chosen, response = await ask_page(server, context_of(authority, alice, alpn))
                 assert chosen == expected
-                assert answer.startswith(b"HTTP/1.1 200")
-                assert answer.endswith(b"page for alice")
+                assert response.startswith(b"HTTP/1.1 200")
+                assert response.endswith(b"page for alice")
             for start in (PREFACE, PREFACE[:5]):
                 reader, writer = await server.open(context_of(authority, alice))
                 writer.write(start + b"\r\n\r\n")
@@ -365,8 +365,8 @@ def test_plain_text_gets_nothing_on_a_tls_port(tmp_path: Path) -> None:
                 reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
                 writer.write(start)
                 writer.write_eof()
-                answer = await reader.read()
-                assert not answer.startswith((b"HTTP/", b"\x00"))
+                response = await reader.read()
+                assert not response.startswith((b"HTTP/", b"\x00"))
                 writer.close()
             await until(lambda: server.stats.tls_handshakes_failed == 4)
             assert server.stats.connections_accepted == 0
@@ -463,12 +463,12 @@ def test_tls_02_a_new_ca_replaces_the_old_one(tmp_path: Path) -> None:
     async def main() -> None:
         async with serving(settings(authority, server_pair, ca_file=str(bundle))) as server:
             old, new = authority.client("old"), other.client("new")
-            await refusal_of(server, caller(authority, new))
+            await rejection_of(server, caller(authority, new))
             write(bundle, authority.ca.read_bytes() + other.ca.read_bytes())
             assert await server.who(caller(authority, new)) == "new"
             assert await server.who(caller(authority, old)) == "old"
             write(bundle, other.ca.read_bytes())
-            await refusal_of(server, caller(authority, old))
+            await rejection_of(server, caller(authority, old))
             assert await server.who(caller(authority, new)) == "new"
 
     run(main)
@@ -757,10 +757,10 @@ def test_large_messages_and_a_slow_reader(tmp_path: Path) -> None:
         tls = settings(authority, server_pair, wants_client_cert=False)
         async with serving(tls) as server, server.channel(caller(authority)) as channel:
             size = 20_000_000
-            answers = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, 20.0) for _ in range(2)]
+            responses = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, 20.0) for _ in range(2)]
             body = bytes(range(256)) * 6000
             assert await channel.unary_future(UNARY, body, 20.0) == body
-            assert [len(each) for each in await asyncio.gather(*answers)] == [size, size]
+            assert [len(each) for each in await asyncio.gather(*responses)] == [size, size]
 
     run(main)
 
@@ -809,10 +809,10 @@ def test_the_server_sends_close_notify(tmp_path: Path) -> None:
             session.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
             writer.write(outgoing.read())
             incoming.write(await reader.read())
-            answer = b""
+            response = b""
             while piece := session.read():  # empty at close_notify; without it this raises
-                answer += piece
-            assert answer.endswith(b"page for None")
+                response += piece
+            assert response.endswith(b"page for None")
             writer.close()
 
     run(main)

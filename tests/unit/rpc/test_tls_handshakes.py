@@ -79,7 +79,7 @@ def test_a_storm_of_handshakes_leaves_time_for_others() -> None:
             before = len(done)
             await asyncio.sleep(0)
             turns += 1
-            assert len(done) - before <= handshakes.SLICE_S / 0.003 + 1
+            assert len(done) - before <= handshakes.STEP_S / 0.003 + 1
         assert turns >= 20
 
     run(main)

@@ -30,7 +30,7 @@ from tests.unit.server.support import FakeLoop, new_core, raft_node
 ME = 1
 
 
-class Flusher:
+class WalSyncer:
     def __init__(self, _loop: object, _wal: object, on_flushed: Any, *_: object) -> None:
         self.on_flushed = on_flushed
         self.busy = False
@@ -84,7 +84,7 @@ class Scene:
         self.applies = ApplyQueue(raft, this, this, self.scheduler)
         self.batcher = Batcher(raft, self.log, self.applies, self, lambda: None)
         self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.applies, self.install)
-        self.flusher: Any = self.log._flusher
+        self.syncer: Any = self.log._syncer
 
     def _stop_writing(self) -> None:
         self.ready_loop.stop()
@@ -128,7 +128,7 @@ class Scene:
     def retry_preallocation(self) -> None:
         self.preallocate_failed = False
 
-    def disk_has_room(self) -> bool:
+    def disk_has_space(self) -> bool:
         return self.has_room
 
     # --- the owner
@@ -188,7 +188,7 @@ class Scene:
         self.core.campaign()
         self.raft.wake()
         self.loop.run()
-        while self.flusher.busy:
+        while self.syncer.busy:
             self.flushed()
 
     def hear(self, *messages: Message) -> None:
@@ -217,9 +217,9 @@ class Scene:
 
     def flushed(self) -> None:
         """The fsync in flight has ended."""
-        assert self.flusher.busy
-        self.flusher.busy = False
-        self.flusher.on_flushed(FlushResult(100, 0.0, 0.001))
+        assert self.syncer.busy
+        self.syncer.busy = False
+        self.syncer.on_flushed(FlushResult(100, 0.0, 0.001))
         self.loop.run()
 
 
@@ -229,5 +229,5 @@ def _requests(entry: Entry) -> list[bytes]:
 
 def take_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every log writer made from now on flushes when the test says so."""
-    monkeypatch.setattr(log_writer, "Flusher", Flusher)
+    monkeypatch.setattr(log_writer, "WalSyncer", WalSyncer)
     monkeypatch.setattr(log_writer, "KernelSync", SimpleNamespace(open=lambda: None))

@@ -128,7 +128,7 @@ def _found(served: Authenticator, token: str) -> list[Any]:
     return found
 
 
-async def _refusal(served: Authenticator, name: str, password: str) -> type[Exception]:
+async def _rejection(served: Authenticator, name: str, password: str) -> type[Exception]:
     with pytest.raises((AuthError, NodeError)) as caught:
         await served.authenticate(name, password)
     return caught.type
@@ -174,7 +174,7 @@ def test_a_login_that_waits_for_its_index_ends_with_its_client(monkeypatch: pyte
     asyncio.run(run())
 
 
-def test_logins_that_are_refused() -> None:
+def test_logins_that_are_rejected() -> None:
     """AU-40, AU-22; nothing of it reaches the log."""
 
     async def run() -> None:
@@ -182,14 +182,14 @@ def test_logins_that_are_refused() -> None:
             node.auth.add("passwordless", b"", no_password=True)
             node.auth.add("emptied", b"")
             node.auth.add("odd", b"not made by bcrypt")
-            assert await _refusal(served, "alice", "wrong") is AuthFailed
-            assert await _refusal(served, "alice", "") is AuthFailed
-            assert await _refusal(served, "nobody", "right") is AuthFailed
-            assert await _refusal(served, "emptied", "") is AuthFailed
-            assert await _refusal(served, "odd", "not made by bcrypt") is AuthFailed
-            assert await _refusal(served, "passwordless", "") is PasswordlessUser
+            assert await _rejection(served, "alice", "wrong") is AuthFailed
+            assert await _rejection(served, "alice", "") is AuthFailed
+            assert await _rejection(served, "nobody", "right") is AuthFailed
+            assert await _rejection(served, "emptied", "") is AuthFailed
+            assert await _rejection(served, "odd", "not made by bcrypt") is AuthFailed
+            assert await _rejection(served, "passwordless", "") is PasswordlessUser
             node.auth.enabled = False
-            assert await _refusal(served, "alice", "right") is AuthNotEnabled
+            assert await _rejection(served, "alice", "right") is AuthNotEnabled
             assert node.proposed == []
 
     asyncio.run(run())
@@ -214,7 +214,7 @@ def test_a_hash_that_takes_too_long_to_compare_fits_nothing(
             if compared:
                 await served.authenticate("patient", "right")
             else:
-                assert await _refusal(served, "patient", "right") is AuthFailed
+                assert await _rejection(served, "patient", "right") is AuthFailed
 
     asyncio.run(run())
     assert asked == ([kept] if compared else [])
@@ -236,7 +236,7 @@ def test_the_library_is_not_asked_about_what_no_bcrypt_made(monkeypatch: pytest.
     async def run() -> None:
         async with _serving() as (node, served):
             node.auth.add("odd", kept)
-            assert await _refusal(served, "odd", "") is AuthFailed
+            assert await _rejection(served, "odd", "") is AuthFailed
 
     asyncio.run(run())
 
@@ -247,10 +247,10 @@ def test_failures_of_the_node_reach_the_client() -> None:
     async def run() -> None:
         async with _serving() as (node, served):
             node.read_error = RequestTimedOut()
-            assert await _refusal(served, "alice", "wrong") is RequestTimedOut
+            assert await _rejection(served, "alice", "wrong") is RequestTimedOut
             node.read_error = None
             node.proposal_error = NoLeaderInTime()
-            assert await _refusal(served, "alice", "right") is NoLeaderInTime
+            assert await _rejection(served, "alice", "right") is NoLeaderInTime
 
     asyncio.run(run())
 
@@ -306,7 +306,7 @@ def test_bytes_that_bcrypt_never_looked_at_do_not_matter() -> None:
         async with _serving() as (node, served):
             node.auth.add("long", bcrypt.hashpw(b"x" * 72, bcrypt.gensalt(4)))
             await served.authenticate("long", "x" * 80)
-            assert await _refusal(served, "long", "x" * 71) is AuthFailed
+            assert await _rejection(served, "long", "x" * 71) is AuthFailed
 
     asyncio.run(run())
 
@@ -323,7 +323,7 @@ def test_a_password_that_changes_while_it_is_checked() -> None:
                 node.auth.revision += 1
 
             node.before_apply = change
-            assert await _refusal(served, "alice", "right") is AuthFailed
+            assert await _rejection(served, "alice", "right") is AuthFailed
             assert len(node.auth.tokens) == 0
             node.auth.add("alice", bcrypt.hashpw(b"right", bcrypt.gensalt(4)))
 
@@ -348,13 +348,13 @@ def test_checking_again_has_an_end() -> None:
                 node.clock += 1
 
             node.before_apply = change
-            assert await _refusal(served, "alice", "right") is RequestTimedOut
+            assert await _rejection(served, "alice", "right") is RequestTimedOut
             assert len(node.proposed) == TIMEOUT_S
 
     asyncio.run(run())
 
 
-def test_more_passwords_than_can_wait_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_passwords_than_can_wait_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """G-55: calls with a token are served meanwhile."""
     monkeypatch.setattr(module, "MAX_WAITING", 3)
     go_on = threading.Event()
@@ -382,7 +382,7 @@ def test_a_member_that_stops_begins_nothing() -> None:
     async def run() -> None:
         async with _serving() as (_, served):
             served.close()
-            assert await _refusal(served, "alice", "right") is Stopped
+            assert await _rejection(served, "alice", "right") is Stopped
             with pytest.raises(Stopped):
                 await served.hash("secret")
 
@@ -399,13 +399,13 @@ def test_a_member_that_stops_begins_nothing() -> None:
         *("x." + "9" * 20, "x." + "9" * 26, "x." + "9" * 10_000, "\udcff.\udcff"),
     ],
 )
-def test_what_is_no_token_is_refused_at_once(token: str) -> None:
+def test_what_is_no_token_is_rejected_at_once(token: str) -> None:
     """AU-47: only an index that may still come is worth waiting for."""
 
     async def run() -> None:
         async with _serving() as (_, served):
-            (refusal,) = _found(served, token)
-            assert isinstance(refusal, InvalidAuthToken)
+            (rejection,) = _found(served, token)
+            assert isinstance(rejection, InvalidAuthToken)
 
     asyncio.run(run())
 
@@ -441,15 +441,15 @@ def test_a_token_of_another_member_is_waited_for() -> None:
     asyncio.run(run())
 
 
-def test_more_tokens_than_can_wait_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_tokens_than_can_wait_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """G-55: a client can name entries that never come. A known token need not wait."""
     monkeypatch.setattr(module, "MAX_HELD_TOKENS", 3)
 
     async def run() -> None:
         async with _serving() as (node, served):
             waiting = [_found(served, f"made-up.{each}") for each in range(90, 93)]
-            (refusal,) = _found(served, "made-up.93")
-            assert isinstance(refusal, TooManyRequests)
+            (rejection,) = _found(served, "made-up.93")
+            assert isinstance(rejection, TooManyRequests)
             assert waiting == [[], [], []]
             node.auth.tokens.assign("known.1", "alice")
             assert _found(served, "known.1") == [Identity("alice", 5)]
@@ -546,8 +546,8 @@ def test_signed_tokens_are_made_and_read_here() -> None:
             node.auth.revision = 9
             assert _found(served, "alice as of 5") == [Identity("alice", 5)]
             for token in ("x", "x.99", ""):
-                (refusal,) = _found(served, token)
-                assert isinstance(refusal, InvalidAuthToken)
+                (rejection,) = _found(served, token)
+                assert isinstance(rejection, InvalidAuthToken)
 
     asyncio.run(run())
 

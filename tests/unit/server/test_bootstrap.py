@@ -183,7 +183,7 @@ def test_a_power_cut_does_not_take_the_directories_of_a_new_member(
 # --- refused ----------------------------------------------------------------------------------------------------------
 
 
-def refusal(settings: Config) -> str:
+def rejection(settings: Config) -> str:
     with pytest.raises(StartError) as refused:
         boot(settings)
     return str(refused.value)
@@ -196,7 +196,7 @@ def test_a_store_without_its_log_is_not_given_a_new_one(tmp_path: Path, entries:
     settings, store_dir = config(tmp_path), tmp_path / "member" / "snap"
     shutil.rmtree(settings.wal_dir)
 
-    text = refusal(settings)
+    text = rejection(settings)
 
     assert str(settings.wal_dir) in text
     assert str(store_dir) in text
@@ -206,7 +206,7 @@ def test_a_store_without_its_log_is_not_given_a_new_one(tmp_path: Path, entries:
     backend.close()
 
 
-def test_a_damaged_log_does_not_lead_to_an_old_copy_of_the_directory(tmp_path: Path) -> None:
+def test_a_corrupt_log_does_not_lead_to_an_old_copy_of_the_directory(tmp_path: Path) -> None:
     """That has the id of this directory, so the other members would count on promises that it has forgotten."""
     make(tmp_path, entries=3, applied=3)
     (segment,) = (tmp_path / "member" / "wal").glob("*.wal")
@@ -220,30 +220,30 @@ def test_a_damaged_log_does_not_lead_to_an_old_copy_of_the_directory(tmp_path: P
     assert "backup" not in refused.value.text
 
 
-def test_a_log_of_another_format_is_refused(tmp_path: Path) -> None:
+def test_a_log_of_another_format_is_rejected(tmp_path: Path) -> None:
     make(tmp_path)
     settings = config(tmp_path)
     shutil.rmtree(settings.wal_dir)
     Wal.create(settings.wal_dir, b"somebody else's", unsafe_no_fsync=True).close()
-    text = refusal(settings)
+    text = rejection(settings)
     assert str(settings.wal_dir) in text
     assert "not written by this raftkv" in text
 
 
-def test_a_log_of_another_member_is_refused(tmp_path: Path) -> None:
+def test_a_log_of_another_member_is_rejected(tmp_path: Path) -> None:
     """Its entries would be applied to a store that never saw their past."""
     mine, other = tmp_path / "mine", tmp_path / "other"
     make(mine, entries=1, applied=1)
     make(other, "--initial-cluster-token=other", entries=3, applied=3)
-    text = refusal(config(mine, f"--wal-dir={config(other).wal_dir}"))
+    text = rejection(config(mine, f"--wal-dir={config(other).wal_dir}"))
     assert str(config(other).wal_dir) in text
     assert str(mine / "member" / "snap") in text
 
 
-def test_a_log_that_ends_before_the_store_is_refused(tmp_path: Path) -> None:
+def test_a_log_that_ends_before_the_store_is_rejected(tmp_path: Path) -> None:
     make(tmp_path / "short", entries=1, applied=1)
     make(tmp_path / "long", entries=4, applied=4)
-    text = refusal(config(tmp_path / "long", f"--wal-dir={config(tmp_path / 'short').wal_dir}"))
+    text = rejection(config(tmp_path / "long", f"--wal-dir={config(tmp_path / 'short').wal_dir}"))
     assert "applied entry 4" in text
     assert "ends at entry 1" in text
 
@@ -253,16 +253,16 @@ def test_a_directory_in_use_names_the_process_that_uses_it(tmp_path: Path) -> No
     make(tmp_path)
     settings = config(tmp_path)
     lock = DirectoryLock(tmp_path / "member")
-    text = refusal(settings)
+    text = rejection(settings)
     assert str(tmp_path) in text
     assert f"process {os.getpid()}" in text
     lock.release()
     close(boot(settings))
 
 
-def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_that_is_a_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "data").touch()
-    assert "cannot be used" in refusal(config(tmp_path / "data"))
+    assert "cannot be used" in rejection(config(tmp_path / "data"))
 
 
 # --- defragmentation at start -----------------------------------------------------------------------------------------
@@ -330,7 +330,7 @@ def test_a_copy_that_fails_does_not_keep_a_member_from_starting(
 # --- what the system refuses ------------------------------------------------------------------------------------------
 
 
-def test_a_limit_is_named_as_one_and_not_as_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_limit_is_named_as_one_and_not_as_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the advice to restore a backup an operator would throw good data away."""
     make(tmp_path)
     real = os.open
@@ -346,7 +346,7 @@ def test_a_limit_is_named_as_one_and_not_as_damage(tmp_path: Path, monkeypatch: 
     assert refused.value.hint == "Raise `ulimit -n` for this process. The data is not damaged"
 
 
-def test_a_quota_that_the_system_has_no_room_for_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_quota_that_the_system_has_no_room_for_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     make(tmp_path)
     monkeypatch.setattr(map_size, "MAX_BYTES", 1 << 60)
     with pytest.raises(StartError, match="GiB of address space for the store") as refused:
@@ -358,14 +358,14 @@ def test_a_log_that_cannot_be_read_is_not_lost(tmp_path: Path, monkeypatch: pyte
     make(tmp_path)
     settings = config(tmp_path)
 
-    def refuse(_directory: object) -> list[str]:
+    def reject(_directory: object) -> list[str]:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
     def missing(*_arguments: object, **_options: object) -> None:
         raise WalMissingError("no log")  # what a search finds in a directory that it may not read
 
     monkeypatch.setattr(Wal, "open", missing)
-    monkeypatch.setattr(os, "listdir", refuse)
+    monkeypatch.setattr(os, "listdir", reject)
     with pytest.raises(StartError, match="cannot be read: Permission denied") as refused:
         boot(settings)
     assert "as the owner of the data" in refused.value.hint

@@ -11,7 +11,7 @@ from raftkv.server.scheduler import Scheduler
 from raftkv.storage.backend import NoSpaceError
 from tests.unit.server.support import FakeLoop
 
-SLICE_EVENTS = 5
+EVENTS_PER_STEP = 5
 PAUSE_S = 0.01
 
 
@@ -34,14 +34,14 @@ class Scene:
         self.commits = 0
         self.poisoned: list[Exception] = []
         this: Any = self
-        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, SLICE_EVENTS, PAUSE_S)
+        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, EVENTS_PER_STEP, PAUSE_S)
 
     @property
     def pending(self) -> bool:
         return self.slices > 0
 
     def remove_batch(self, _txn: object, max_events: int) -> None:
-        assert max_events == SLICE_EVENTS
+        assert max_events == EVENTS_PER_STEP
         if self.failure is not None:
             raise self.failure
         self.slices -= 1
@@ -77,7 +77,7 @@ def test_slices_leave_room_for_others(scene: Scene) -> None:
     assert scene.done == 2
     scene.loop.advance(PAUSE_S)
     assert (scene.done, scene.loop.idle) == (3, True)
-    assert scene.reserved == [(0, PAGES_PER_EVENT * SLICE_EVENTS)] * 3
+    assert scene.reserved == [(0, PAGES_PER_EVENT * EVENTS_PER_STEP)] * 3
 
 
 def test_each_compaction_is_logged(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:

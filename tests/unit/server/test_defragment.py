@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.server.maintenance import defragment as module
-from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRefused
+from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRejected
 from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
 
 
@@ -119,7 +119,7 @@ def test_readers_that_stay_are_not_cut_off(tmp_path: Path, monkeypatch: pytest.M
 
     async def story(scene: Scene) -> None:
         pin = scene.backend.pin()
-        with pytest.raises(DefragmentRefused, match="long reads"):
+        with pytest.raises(DefragmentRejected, match="long reads"):
             await scene.defragmenter.run()
         assert pin.txn.get(b"k", db=scene.tables.current) == b"small"
         assert scene.log == ["pause", "settled", "resume"]
@@ -155,7 +155,7 @@ def test_one_at_a_time(tmp_path: Path) -> None:
     async def story(scene: Scene) -> None:
         first = asyncio.ensure_future(scene.defragmenter.run())
         await asyncio.sleep(0)
-        with pytest.raises(DefragmentRefused, match="under way"):
+        with pytest.raises(DefragmentRejected, match="under way"):
             await scene.defragmenter.run()
         await first
         assert scene.log == ["pause", "settled", "rebind", "resume"]
@@ -164,12 +164,12 @@ def test_one_at_a_time(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_while_another_members_store_is_put_in_place_it_is_refused(tmp_path: Path) -> None:
+def test_while_another_members_store_is_put_in_place_it_is_rejected(tmp_path: Path) -> None:
     """MT-30, RF-45: two at once would end each other's pause. The other store has no free pages to speak of."""
 
     async def story(scene: Scene) -> None:
         async with scene.exchange:
-            with pytest.raises(DefragmentRefused, match="another member's"):
+            with pytest.raises(DefragmentRejected, match="another member's"):
                 await scene.defragmenter.run()
             assert (scene.log, scene.fatal, scene.exchange.locked()) == ([], [], True)
         await scene.defragmenter.run()
@@ -221,7 +221,7 @@ def test_a_member_that_stops_does_not_wait_for_it(
             await asyncio.sleep(0)
         scene.defragmenter.halt()
         await asyncio.wait_for(scene.defragmenter.settled(), 3)
-        with pytest.raises((DefragmentRefused, BackendError), match="this member stops" if copied else "given up"):
+        with pytest.raises((DefragmentRejected, BackendError), match="this member stops" if copied else "given up"):
             await running
         assert "resume" not in scene.log
         pin.close()

@@ -279,7 +279,7 @@ def test_a_new_member_has_nothing_to_force(tmp_path: Path) -> None:
     close(booted)
 
 
-def test_a_full_disk_refuses_it(tmp_path: Path) -> None:
+def test_a_full_disk_rejects_it(tmp_path: Path) -> None:
     """And nothing was changed: once there is room, it succeeds."""
     with small_file_system(tmp_path, 32) as disk:
         before = a_minority(disk / "data")
@@ -290,8 +290,8 @@ def test_a_full_disk_refuses_it(tmp_path: Path) -> None:
         if pid == 0:
             try:
                 forced(disk / "data")
-            except StartError as refusal:
-                os._exit(3 if "no room" in refusal.text else 4)
+            except StartError as rejection:
+                os._exit(3 if "no room" in rejection.text else 4)
             finally:
                 os._exit(5)
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3

@@ -11,7 +11,7 @@ from raftkv.server.maintenance import free_memory
 
 PROGRAM = """
 from pathlib import Path
-from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.server.maintenance.free_memory import INTERVAL_S, FreeMemory
 
 def own_mb():
@@ -23,7 +23,7 @@ for _ in range(100):
     pieces.append([bytes(30_000) for _ in range(33)])
     kept.append(bytes(30_000))
 pieces.clear()
-free = FreeMemory(5.0, FrameCache(0))
+free = FreeMemory(5.0, RangeCache(0))
 free.on_tick(5.0 + INTERVAL_S - 0.1)
 before = own_mb()
 free.on_tick(5.0 + INTERVAL_S)

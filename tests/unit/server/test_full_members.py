@@ -46,11 +46,11 @@ class Cluster:
 
     def looks(self, count: int, *, is_full: bool) -> list[bool]:
         """One each second, and some more, which must not count."""
-        answers = []
+        responses = []
         for _ in range(count):
-            answers += [self.full.has_majority_with_space(is_full=is_full) for _ in range(3)][2:]
+            responses += [self.full.has_majority_with_space(is_full=is_full) for _ in range(3)][2:]
             self.now_s += 1.0
-        return answers
+        return responses
 
 
 def test_a_minority_without_space_does_not_stop_the_others() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.raft import Entry, EntryType, Message, MessageType
 from raftkv.server.cluster import held_proposals as module
-from raftkv.server.cluster.held_proposals import KeptProposals
+from raftkv.server.cluster.held_proposals import HeldProposals
 from tests.unit.server.support import FakeLoop
 
 KEEP_S = 2.0
@@ -20,7 +20,7 @@ class Scene:
         self.tried: list[int] = []
         self.usable: set[int] = set()
         loop: Any = self.loop
-        self.kept = KeptProposals(loop, self._is_proposed, KEEP_S)
+        self.kept = HeldProposals(loop, self._is_proposed, KEEP_S)
 
     def _is_proposed(self, message: Message) -> bool:
         self.tried.append(message.sender)

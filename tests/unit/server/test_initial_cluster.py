@@ -21,7 +21,7 @@ from raftkv.server.bootstrap import initial_cluster as module
 from raftkv.server.bootstrap import peer_check
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import Founding, find_founding, found_cluster
-from raftkv.server.bootstrap.peer_check import refuse_unless_alone
+from raftkv.server.bootstrap.peer_check import reject_unless_alone
 from raftkv.state.membership import Member
 from raftkv.storage.wal import Wal, WalIoError
 from tests.support.stopped_member import close
@@ -96,7 +96,7 @@ def find(settings: Config, *places: Place) -> Founding:
     return asyncio.run(scenario())
 
 
-def refusal(settings: Config, *places: Place) -> StartError:
+def rejection(settings: Config, *places: Place) -> StartError:
     with pytest.raises(StartError) as refused:
         find(settings, *places)
     assert not settings.data_dir.exists(), "nothing is made before it is known that it may be"
@@ -185,7 +185,7 @@ def test_a_member_that_has_lost_its_data_does_not_begin_anew(tmp_path: Path, b: 
     """F-71, RF-72: one of the others knows it by its name, so it had begun. The hint says how it comes back."""
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
     b.answer, c.answer = known(settings), known(settings, name="a")
-    refused = refusal(settings, b, c)
+    refused = rejection(settings, b, c)
     own = found_cluster(settings).member_id
     assert refused.text == f"member {own:x} has already been bootstrapped, but {settings.data_dir} has no data of it"
     assert "correct --data-dir" in refused.hint
@@ -197,20 +197,20 @@ def test_a_member_that_was_removed_does_not_begin_anew(tmp_path: Path, b: Place)
     """CL-06."""
     settings = config(tmp_path, f"a={OWN},b={b.url}")
     b.answer = known(settings, removed=True)
-    refused = refusal(settings, b)
+    refused = rejection(settings, b)
     assert refused.text == (
         f"member {found_cluster(settings).member_id:x} has been permanently removed from the cluster"
     )
     assert "etcdctl member add" in refused.hint
     b.answer.members.append(member(7, OWN))
-    assert "A new member was added in its place" in refusal(settings, b).hint
+    assert "A new member was added in its place" in rejection(settings, b).hint
 
 
 def test_a_member_of_another_cluster_behind_that_url(tmp_path: Path, b: Place) -> None:
     """CL-05: their tokens differ, or their lists of members."""
     settings = config(tmp_path, f"a={OWN},b={b.url}")
     b.answer = known(settings, name="a", cluster_id=0xABC)
-    refused = refusal(settings, b)
+    refused = rejection(settings, b)
     assert refused.text == (
         f"the member at {b.url} belongs to cluster abc, but these settings make cluster "
         f"{found_cluster(settings).cluster_id:x}"
@@ -294,9 +294,9 @@ def test_members_that_do_not_know_the_new_one_yet_are_asked_again(tmp_path: Path
     assert asyncio.run(scenario()).member_id == 9
 
 
-def test_a_wrong_setting_is_refused_at_once_if_the_cluster_works(tmp_path: Path, b: Place) -> None:
+def test_a_wrong_setting_is_rejected_at_once_if_the_cluster_works(tmp_path: Path, b: Place) -> None:
     b.answer = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url)], committed=3, leader=5)
-    assert "not the same" in refusal(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b).text
+    assert "not the same" in rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b).text
     assert b.asked == 1
 
 
@@ -311,7 +311,7 @@ def test_the_second_url_of_a_member_is_asked_when_the_first_is_silent(tmp_path: 
 def test_no_member_to_join(tmp_path: Path, b: Place) -> None:
     """F-72: asked several times, then given up."""
     b.answer = Code.UNAVAILABLE
-    refused = refusal(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
+    refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert refused.text == "none of the members b answers, so the cluster cannot be joined"
     assert "peer URLs" in refused.hint
     assert refused.hint.endswith(f" {b.url}: not now"), "and why"
@@ -320,13 +320,13 @@ def test_no_member_to_join(tmp_path: Path, b: Place) -> None:
 
 def test_another_server_at_the_url_is_no_member_to_join(tmp_path: Path, b: Place) -> None:
     b.answer = b"\xff no protobuf"
-    refused = refusal(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
+    refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert refused.text == "none of the members b answers, so the cluster cannot be joined"
     assert refused.hint.endswith(f" {b.url}: the server there is no member of a raftkv cluster")
 
 
 def test_to_join_oneself_is_a_mistake(tmp_path: Path) -> None:
-    refused = refusal(config(tmp_path, f"a={OWN}", state="existing"))
+    refused = rejection(config(tmp_path, f"a={OWN}", state="existing"))
     assert "names no other member" in refused.text
     assert "etcdctl member add" in refused.hint
 
@@ -346,7 +346,7 @@ def test_the_settings_must_name_the_clusters_members(
 ) -> None:
     """F-72: as many, at the same URLs. The text shows the cluster's, the hint where to get the right line."""
     b.answer = peer_pb2.MembersResponse(cluster_id=1, members=members(b.url), committed=3)
-    refused = refusal(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
+    refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert refused.text.startswith("--initial-cluster names 2 members, and the cluster has ")
     assert f"their b={b.url}" in refused.text
     assert "etcdctl member add" in refused.hint
@@ -357,7 +357,7 @@ def test_a_member_that_has_joined_before_does_not_join_again(tmp_path: Path, b: 
     b.answer = peer_pb2.MembersResponse(
         cluster_id=1, members=[member(5, b.url, name="b", data_id=1), member(9, OWN, name="a", data_id=77)], committed=3
     )
-    refused = refusal(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
+    refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert refused.text == "member 9 has joined before, with another data directory"
     assert f"etcdctl member remove 9; etcdctl member add a --peer-urls={OWN}" in refused.hint
 
@@ -376,7 +376,7 @@ def force(settings: Config, *places: Place) -> None:
     async def scenario() -> None:
         for each in places:
             await each.open()
-        await asyncio.wait_for(refuse_unless_alone(settings, None), 20)
+        await asyncio.wait_for(reject_unless_alone(settings, None), 20)
 
     asyncio.run(scenario())
 
@@ -424,7 +424,7 @@ def test_members_that_run_are_not_given_up(tmp_path: Path, b: Place, c: Place) -
         "tlsv1 alert unknown ca",
     ],
 )
-def test_members_whose_certificates_are_refused_are_not_given_up(
+def test_members_whose_certificates_are_rejected_are_not_given_up(
     tmp_path: Path, b: Place, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     """After a power cut the clock of this machine may be wrong."""

@@ -59,7 +59,7 @@ def test_a_directory_from_before_there_were_ids_is_told_from_one_that_has_an_id(
     assert [known(tmp_path, old).recognises(PEER, data_id) for data_id in (0, 0x5)] == [True, False]
 
 
-def test_members_that_are_not_listed_are_neither_refused_nor_noted(tmp_path: Path) -> None:
+def test_members_that_are_not_listed_are_neither_rejected_nor_noted(tmp_path: Path) -> None:
     """They may be known elsewhere before they are known here (thesis §4.1)."""
     directories = known(tmp_path)
     assert directories.recognises(STRANGER, 0x5)

@@ -88,7 +88,7 @@ class FakeLessor:
     def keys(self, _txn: object, _lease_id: int) -> list[bytes]:
         return sorted(self.attached)
 
-    def keys_in_slices(self, txn: object, _lease_id: int) -> Iterator[list[bytes]]:
+    def keys_in_steps(self, txn: object, _lease_id: int) -> Iterator[list[bytes]]:
         assert txn == "pinned"
         for key in self.attached:
             yield [key]
@@ -376,7 +376,7 @@ def test_a_leader_that_is_deposed_while_it_resets_a_remaining_time_says_so() -> 
     play(story, leads=True)
 
 
-def test_a_method_of_a_newer_version_is_refused() -> None:
+def test_a_method_of_a_newer_version_is_rejected() -> None:
     async def story(scene: Scene) -> None:
         call = scene.forwarded(0, b"")
         assert call.ended is not None
@@ -441,7 +441,7 @@ def test_a_promotion_that_may_have_been_done_is_a_time_out(failure: PeerCallErro
     play(story)
 
 
-def test_the_leaders_refusal_is_passed_on() -> None:
+def test_the_leaders_rejection_is_passed_on() -> None:
     """CL-44: code and text as they are."""
 
     async def story(scene: Scene) -> None:

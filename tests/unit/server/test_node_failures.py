@@ -15,7 +15,7 @@ from raftkv.server import Node, boot
 from raftkv.server.consensus.apply_queue import MAX_WORK
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.compactor import Compactor
-from raftkv.server.maintenance.defragment import DefragmentRefused
+from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
@@ -108,12 +108,12 @@ def test_a_sync_that_fails_while_stopping_ends_the_member_with_that_failure(
 
     async def main() -> None:
         node = await _start(tmp_path, load([f"--data-dir={tmp_path}"], {}))
-        flusher, wal = node.log_writer._flusher, node._wal
-        while flusher.busy or flusher._thread_jobs:
+        syncer, wal = node.log_writer._syncer, node._wal
+        while syncer.busy or syncer._thread_jobs:
             await asyncio.sleep(0.001)
         monkeypatch.setattr(KernelSync, "finish", fail)
         wal.stage(None, [Entry(1, wal._staged_last.index + 1)])
-        flusher.kick()
+        syncer.kick()
         await node.stop()
         assert isinstance(node.stopped.result(), WalIoError)
 
@@ -146,7 +146,7 @@ def test_a_disk_that_fails_in_the_last_moment_ends_the_member_with_that_failure(
 
 async def _lose_next_segment(node: Node) -> None:
     """As if the disk had had no room for it."""
-    while node.log_writer._flusher._thread_jobs or node._wal.maintenance_due:
+    while node.log_writer._syncer._thread_jobs or node._wal.maintenance_due:
         await asyncio.sleep(0.001)
     pool = node._wal._pool
     pool.close()
@@ -154,7 +154,7 @@ async def _lose_next_segment(node: Node) -> None:
     pool.failed = pool._gave_up = True
 
 
-def test_a_log_without_room_for_its_next_segment_refuses_writes(tmp_path: Path) -> None:
+def test_a_log_without_room_for_its_next_segment_rejects_writes(tmp_path: Path) -> None:
     """And accepts them again once there is room, which is tried for without any write."""
 
     async def main() -> None:
@@ -184,7 +184,7 @@ def test_want_of_room_for_the_log_is_seen_with_the_next_flush(tmp_path: Path) ->
     asyncio.run(main())
 
 
-def test_deleting_what_the_disk_has_no_pages_for_is_refused_beforehand(
+def test_deleting_what_the_disk_has_no_pages_for_is_rejected_beforehand(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Once in the log it would have to be applied, and a full disk then kills the process, at every start."""
@@ -208,7 +208,7 @@ def test_deleting_what_the_disk_has_no_pages_for_is_refused_beforehand(
                 if not has_room:
                     patch.setattr(type(node.backend), "check_batch", full)
                 for kind, request in requests:
-                    assert node.space.has_room_for(kind, request.SerializeToString()) is has_room
+                    assert node.space.has_space_for(kind, request.SerializeToString()) is has_room
         await node.stop()
 
     asyncio.run(main())
@@ -260,7 +260,7 @@ def test_what_a_defragmentation_has_paused_does_not_go_on_in_a_member_that_ends(
             node.life.fail(RuntimeError("a mistake of ours"))
         asyncio.get_running_loop().call_later(0.01, ended.set)
         await node.stop()
-        with pytest.raises(DefragmentRefused, match="this member stops"):
+        with pytest.raises(DefragmentRejected, match="this member stops"):
             await defragmenting
         await asyncio.sleep(0.05)
         assert slices == []

@@ -113,7 +113,7 @@ def test_without_a_limit_no_reply_waits(told: Told) -> None:
     assert (budget.in_flight_bytes, budget.waiting) == (3 << 50, 0)
 
 
-def test_a_full_line_refuses() -> None:
+def test_a_full_line_rejects() -> None:
     budget = ListBudget(100)
     first = budget.ask(100)
     waiting = [budget.ask(100) for _ in range(MAX_WAITING)]

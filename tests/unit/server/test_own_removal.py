@@ -78,10 +78,10 @@ def test_it_leaves_once_when_a_quorum_knows_and_the_answer_had_time_to_go_out() 
     assert quick.left == 1
 
 
-def test_a_refusal_is_an_answer_too() -> None:
+def test_a_rejection_is_an_answer_too() -> None:
     room = Room(1)
     room.own_removal.begin(0.0)
-    room.own_removal.on_refused(1)
+    room.own_removal.on_rejected(1)
     room.own_removal.on_tick(REMOVED_LINGER_S)
     assert (room.left, room.links.asked) == (1, [])
 

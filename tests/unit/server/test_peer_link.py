@@ -9,7 +9,7 @@ import pytest
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import Link, Refused, RefusedAsRemoved
+from raftkv.server.transport import Link, Refused, RejectedAsRemoved
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
 from raftkv.version import FIRST_CLUSTER_VERSION
@@ -106,8 +106,8 @@ class Scene:
     def on_link_down(self, peer_id: int) -> None:
         self.story.append(("down", peer_id))
 
-    def on_refused(self, peer_id: int, refusal: Refused) -> None:
-        self.story.append(("refused", type(refusal)))
+    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
+        self.story.append(("refused", type(rejection)))
 
     # --- the test's hand
 
@@ -181,7 +181,7 @@ def test_a_welcome_that_is_none_is_not_taken_for_one(said: bytes) -> None:
     scene.tick()
     scene.stream.client.on_message(said)
     assert (scene.link.up, scene.channel.closed, scene.story) == (False, True, [])
-    assert_tries_again_after(scene, module.REFUSED_RETRY_S)
+    assert_tries_again_after(scene, module.REJECTED_RETRY_S)
 
 
 def test_a_member_with_another_data_directory_is_not_talked_to() -> None:
@@ -191,7 +191,7 @@ def test_a_member_with_another_data_directory_is_not_talked_to() -> None:
     scene.connect()
     assert (scene.link.up, scene.channel.closed) == (False, True)
     assert scene.story == [("data", PEER, PEER_DATA)]
-    assert_tries_again_after(scene, module.REFUSED_RETRY_S)
+    assert_tries_again_after(scene, module.REJECTED_RETRY_S)
     scene.accepted = True
     scene.stream.client.on_message(welcome())
     assert scene.link.up
@@ -209,7 +209,7 @@ def test_a_peer_that_turns_out_to_have_lost_its_data_is_disconnected() -> None:
     assert (scene.link.up, scene.channel.closed) == (False, True)
     data, up, down = ("data", PEER, PEER_DATA), ("up", PEER), ("down", PEER)
     assert scene.story == [data, up, data, data, down]
-    assert_tries_again_after(scene, module.REFUSED_RETRY_S)
+    assert_tries_again_after(scene, module.REJECTED_RETRY_S)
 
 
 def assert_tries_again_after(scene: Scene, seconds: float) -> None:
@@ -277,21 +277,21 @@ def test_a_member_that_is_heard_of_is_not_waited_for() -> None:
     assert len(FakeChannel.made) == 2
 
 
-def test_a_refusal_is_reported_and_tried_again_later() -> None:
+def test_a_rejection_is_reported_and_tried_again_later() -> None:
     """It may be that the other side does not know of us yet."""
     scene = Scene()
     scene.tick()
     scene.stream.end(Code.FAILED_PRECONDITION, p.TEXT_REMOVED)
-    assert scene.story == [("refused", RefusedAsRemoved)]
-    assert_tries_again_after(scene, module.REFUSED_RETRY_S)
+    assert scene.story == [("refused", RejectedAsRemoved)]
+    assert_tries_again_after(scene, module.REJECTED_RETRY_S)
 
 
-def test_a_link_that_was_up_is_refused_later() -> None:
+def test_a_link_that_was_up_is_rejected_later() -> None:
     """RF-64: removed while it was connected."""
     scene = Scene()
     scene.connect()
     scene.stream.end(Code.FAILED_PRECONDITION, p.TEXT_REMOVED)
-    assert scene.story[2:] == [("down", PEER), ("refused", RefusedAsRemoved)]
+    assert scene.story[2:] == [("down", PEER), ("refused", RejectedAsRemoved)]
 
 
 def test_of_several_urls_the_next_is_tried_when_one_does_not_answer() -> None:
@@ -434,7 +434,7 @@ def test_where_another_member_still_listens_the_next_url_is_tried() -> None:
     scene.link.set_urls(["http://c:2"])
     scene.tick()
     scene.stream.end(Code.FAILED_PRECONDITION, p.TEXT_WRONG_MEMBER)
-    scene.tick(2 * module.REFUSED_RETRY_S)
+    scene.tick(2 * module.REJECTED_RETRY_S)
     assert scene.channel.address == ("b", 1)
 
 
@@ -482,7 +482,7 @@ def test_round_trips_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     scene.tick(module.PROBE_INTERVAL_S)
     probed(scene, 0.024)
     assert (link.rtt_s, link.version) == (pytest.approx(0.024), "v")
-    assert link.least_rtt_s == pytest.approx(0.016), "how far, rather than how busy"
+    assert link.min_rtt_s == pytest.approx(0.016), "how far, rather than how busy"
     assert link.mean_rtt_s == pytest.approx(0.017), "an eighth of the way to the newest"
 
 

@@ -251,5 +251,5 @@ def test_how_far_the_nearest_quorum_is(
     scene.update(*trips)
     scene.tick(10.0)
     for peer, trip in trips.items():
-        scene.link(peer).least_rtt_s = trip
+        scene.link(peer).min_rtt_s = trip
     assert scene.links.quorum_rtt_s(voters) == expected

@@ -21,7 +21,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
 from raftkv.server.cluster import divergence
 from raftkv.server.errors import DataForgotten, Removed, TimedOutByLeaderFailure
-from raftkv.server.transport import Refused, RefusedAsRemoved, RefusedByCluster, RefusedWithOtherData
+from raftkv.server.transport import Refused, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.state.membership import Member
 
@@ -36,8 +36,8 @@ class Scene:
         flags = ("--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", f"--initial-cluster={members}")
         config = load([f"--data-dir={directory}", "--unsafe-no-fsync", *flags], {})
         self.node = Node(asyncio.get_running_loop(), config, boot(config), status_of)
-        self.peering, self.inbox = self.node.peering, self.node.inbox
-        self.peering.update_links()
+        self.peer_manager, self.inbox = self.node.peer_manager, self.node.inbox
+        self.peer_manager.update_links()
         self.peer, self.other = [each.id for each in self.node.members if each.id != self.node.member_id]
         self.offers: list[tuple[Message, str]] = []
         installer: Any = self.node.installer
@@ -103,8 +103,8 @@ def test_an_offer_of_what_is_committed_here_is_answered_and_not_fetched(play: Pl
     async def story(scene: Scene) -> None:
         scene.hear(scene.offer(index=1))
         assert scene.offers == []
-        answers = [each for each in scene.node.rawnode.ready().messages_after_sync if each.to == scene.peer]
-        assert [(each.type, each.index) for each in answers] == [(MessageType.APP_RESP, 1)]
+        responses = [each for each in scene.node.rawnode.ready().messages_after_sync if each.to == scene.peer]
+        assert [(each.type, each.index) for each in responses] == [(MessageType.APP_RESP, 1)]
 
     play(story)
 
@@ -119,7 +119,7 @@ def test_an_offer_of_a_leader_of_the_past_is_not_fetched(play: Play) -> None:
     play(story)
 
 
-def test_a_message_that_contradicts_itself_is_refused(play: Play) -> None:
+def test_a_message_that_contradicts_itself_is_rejected(play: Play) -> None:
     """The service ends the stream that it came on."""
 
     async def story(scene: Scene) -> None:
@@ -147,7 +147,7 @@ def test_a_copy_of_a_deposed_leader_is_used_under_the_next(play: Play) -> None:
         message = scene.offer()
         scene.hear(message)
         scene.hear(Message(MessageType.HEARTBEAT, scene.node.member_id, sender=scene.other, term=TERM + 1))
-        assert scene.peering.on_snapshot_ready(message)
+        assert scene.peer_manager.on_snapshot_ready(message)
         status = scene.node.raft_status()
         assert scene.node.rawnode.pending_snapshot is message.snapshot
         assert (status.term, status.lead) == (TERM + 1, scene.other)
@@ -168,7 +168,7 @@ def test_without_a_leader_the_copy_of_the_last_is_not_taken(play: Play) -> None:
         scene.node.rawnode._raft.lead = 0
         scene.hear(vote)
         assert (scene.node.raft_status().term, scene.node.raft_status().lead) == (TERM + 1, 0)
-        assert not scene.peering.on_snapshot_ready(message)
+        assert not scene.peer_manager.on_snapshot_ready(message)
         assert scene.node.rawnode.pending_snapshot is None
 
     play(story)
@@ -177,7 +177,7 @@ def test_without_a_leader_the_copy_of_the_last_is_not_taken(play: Play) -> None:
 def test_a_copy_that_the_log_has_overtaken_is_not_taken(play: Play) -> None:
     async def story(scene: Scene) -> None:
         message = scene.offer(index=1)
-        assert not scene.peering.on_snapshot_ready(message)
+        assert not scene.peer_manager.on_snapshot_ready(message)
 
     play(story)
 
@@ -193,7 +193,7 @@ def test_a_forwarded_proposal_waits_for_the_next_leader(play: Play, held: bool) 
         node: Any = scene.node
         node.reconfiguration.hold = lambda _message, _retry: held
         sent: list[Message] = []
-        node.peering.links.send = sent.extend
+        node.peer_manager.links.send = sent.extend
         own_id = scene.node.member_id
         scene.hear(Message(MessageType.PROP, own_id, sender=scene.peer, entries=[Entry(0, 0, data=b"write")]))
         scene.hear(Message(MessageType.HEARTBEAT, own_id, sender=scene.other, term=TERM))
@@ -232,22 +232,22 @@ def test_a_stranger_is_answered_while_it_speaks(play: Play) -> None:
     listens."""
 
     async def story(scene: Scene) -> None:
-        scene.peering.on_unknown_member(STRANGER, ["http://127.0.0.1:9"])
+        scene.peer_manager.on_unknown_member(STRANGER, ["http://127.0.0.1:9"])
         message = scene.offer(sender=STRANGER)
         scene.hear(message)
         assert scene.offers == [(message, "http://127.0.0.1:9")]
         assert scene.node.raft_status().lead == STRANGER
-        link = scene.peering.links.get(STRANGER)
+        link = scene.peer_manager.links.get(STRANGER)
         assert link is not None
         assert dict(link._metadata)["raftkv-urls"] == "http://127.0.0.1:1", "so that it can answer in its turn"
-        scene.peering.update_links()
-        scene.peering.on_unknown_member_gone(STRANGER)
-        assert scene.peering.links.get(STRANGER) is None
+        scene.peer_manager.update_links()
+        scene.peer_manager.on_unknown_member_gone(STRANGER)
+        assert scene.peer_manager.links.get(STRANGER) is None
 
     play(story)
 
 
-def test_an_offer_of_an_unknown_member_without_urls_is_refused(play: Play) -> None:
+def test_an_offer_of_an_unknown_member_without_urls_is_rejected(play: Play) -> None:
     """It has not said where it listens."""
 
     async def story(scene: Scene) -> None:
@@ -262,16 +262,19 @@ def test_an_offer_of_an_unknown_member_without_urls_is_refused(play: Play) -> No
 
 
 @pytest.mark.parametrize(
-    ("refusal", "reason", "text"),
-    [(RefusedAsRemoved, Removed, "etcdctl member add"), (RefusedWithOtherData, DataForgotten, "etcdctl member remove")],
+    ("rejection", "reason", "text"),
+    [
+        (RejectedAsRemoved, Removed, "etcdctl member add"),
+        (RejectedWithOtherData, DataForgotten, "etcdctl member remove"),
+    ],
 )
-def test_a_refusal_that_is_for_good_ends_the_member(
-    play: Play, refusal: type[Refused], reason: type[Exception], text: str
+def test_a_rejection_that_is_for_good_ends_the_member(
+    play: Play, rejection: type[Refused], reason: type[Exception], text: str
 ) -> None:
     """CL-34, RF-72: the text says how to come back."""
 
     async def story(scene: Scene) -> None:
-        scene.peering.on_refused(scene.peer, refusal(Code.FAILED_PRECONDITION, "no"))
+        scene.peer_manager.on_rejected(scene.peer, rejection(Code.FAILED_PRECONDITION, "no"))
         ended = scene.node.stopped.result()
         assert isinstance(ended, reason)
         assert f"{scene.node.member_id:x}" in str(ended)
@@ -280,18 +283,20 @@ def test_a_refusal_that_is_for_good_ends_the_member(
     play(story)
 
 
-def test_other_refusals_are_mentioned_now_and_then(play: Play, caplog: pytest.LogCaptureFixture) -> None:
+def test_other_rejections_are_mentioned_now_and_then(play: Play, caplog: pytest.LogCaptureFixture) -> None:
     """The other side may be wrong, and is asked again."""
 
     async def story(scene: Scene) -> None:
         now = 1000.0
         clock: Any = SimpleNamespace(time=lambda: now)
-        scene.peering._loop = clock
+        scene.peer_manager._loop = clock
         for _ in range(3):
-            scene.peering.on_refused(scene.peer, RefusedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
-        scene.peering.on_refused(scene.other, Refused(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
+            scene.peer_manager.on_rejected(
+                scene.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch")
+            )
+        scene.peer_manager.on_rejected(scene.other, Refused(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
         now += 31.0
-        scene.peering.on_refused(scene.peer, RefusedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
+        scene.peer_manager.on_rejected(scene.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
         told = [record.__dict__["kv"] for record in caplog.records if "refuses to talk" in record.getMessage()]
         assert [each["peer"] for each in told] == [f"{scene.peer:x}", f"{scene.other:x}", f"{scene.peer:x}"]
         assert "--initial-cluster" in told[0]["hint"]
@@ -304,7 +309,7 @@ def test_only_a_data_directory_that_is_known_to_be_another_is_not_talked_to(play
     """RF-72."""
 
     async def story(scene: Scene) -> None:
-        accepts = scene.peering.accepts
+        accepts = scene.peer_manager.accepts
         assert accepts(scene.peer, 4), "it has not said yet which it has"
         scene.know(scene.peer, 5)
         assert [accepts(scene.peer, data_id) for data_id in (5, 6, 0)] == [True, False, True]
@@ -321,16 +326,16 @@ def test_connected_members_are_checked_when_the_member_list_has_changed(play: Pl
         service = scene.node.peer_service
         stream = Mock(check=lambda: checked.append(service))
         service._streams[stream] = None
-        for link in scene.peering.links:
+        for link in scene.peer_manager.links:
             link.check = functools.partial(checked.append, link)  # type: ignore[method-assign]
         await asyncio.sleep(0)
-        everything = [service, *scene.peering.links]
+        everything = [service, *scene.peer_manager.links]
         assert checked == everything
-        scene.peering.update_links()
+        scene.peer_manager.update_links()
         await asyncio.sleep(0)
         assert checked == everything
         scene.know(scene.peer, 5)
-        scene.peering.update_links()
+        scene.peer_manager.update_links()
         await asyncio.sleep(0)
         assert checked == 2 * everything
 
@@ -406,7 +411,7 @@ def test_the_first_connection_shortens_the_wait_for_a_leader(play: Play) -> None
     async def story(scene: Scene) -> None:
         raft = scene.node.rawnode._raft
         for _ in range(3):
-            scene.peering.on_link_up(scene.peer)
+            scene.peer_manager.on_link_up(scene.peer)
         assert raft.election_elapsed == scene.node.config.election_ticks - 2
         assert raft.role.value == "follower"
 
@@ -416,7 +421,7 @@ def test_the_first_connection_shortens_the_wait_for_a_leader(play: Play) -> None
 def test_with_a_known_leader_the_election_timeout_is_not_shortened(play: Play) -> None:
     async def story(scene: Scene) -> None:
         scene.hear(Message(MessageType.HEARTBEAT, scene.node.member_id, sender=scene.other, term=TERM))
-        scene.peering.on_link_up(scene.peer)
+        scene.peer_manager.on_link_up(scene.peer)
         assert scene.node.rawnode._raft.election_elapsed == 0
 
     play(story)
@@ -430,7 +435,7 @@ def test_it_tells_the_members_as_it_knows_them(play: Play) -> None:
 
     async def story(scene: Scene) -> None:
         scene.know(scene.peer, 5)
-        known = scene.peering.known_members()
+        known = scene.peer_manager.known_members()
         assert known.cluster_id == scene.node.cluster_id
         assert [Member.from_record(each) for each in known.members] == list(scene.node.members)
         assert {each.ID: each.data_id for each in known.members}[scene.peer] == 5

@@ -112,7 +112,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("changes", "text"), REFUSED)
-def test_a_caller_with_a_wrong_identity_is_refused(scene: Scene, changes: dict[str, str | None], text: str) -> None:
+def test_a_caller_with_a_wrong_identity_is_rejected(scene: Scene, changes: dict[str, str | None], text: str) -> None:
     """H-71, H-72, CL-34, RF-72, RF-64: in every call that changes or tells anything, and without a trace."""
     metadata = changed(**changes)
     calls = [scene.call(path, b"", metadata) for path in scene.routes if path not in (p.MESSAGES, p.MEMBERS)]
@@ -150,7 +150,7 @@ def test_a_member_that_has_not_published_itself_may_have_any_data_directory(scen
     assert scene.call(p.PROBE, b"", changed(**{"raftkv-data": "999"})).ended == (Code.OK, "")
 
 
-def test_a_connected_member_is_refused_when_the_list_says_that_it_had_other_data(scene: Scene) -> None:
+def test_a_connected_member_is_rejected_when_the_list_says_that_it_had_other_data(scene: Scene) -> None:
     """RF-72: it connected before its first data directory was known here."""
     scene.host.members[PEER] = Member(PEER, ("http://b:1",))
     forgetful, _ = scene.stream(PEERS._replace(data_id=0x999))
@@ -164,8 +164,8 @@ def test_a_connected_member_is_refused_when_the_list_says_that_it_had_other_data
 
 def test_anybody_may_ask_for_the_members(scene: Scene) -> None:
     """F-72: a member that joins does not know the cluster's id yet."""
-    answer = scene.call(p.MEMBERS, b"", ())
-    known = peer_pb2.MembersResponse.FromString(answer.replies[0])
+    response = scene.call(p.MEMBERS, b"", ())
+    known = peer_pb2.MembersResponse.FromString(response.replies[0])
     assert (known.cluster_id, list(known.removed)) == (CLUSTER, [GONE])
 
 
@@ -188,7 +188,7 @@ def test_requests_reach_their_handlers(scene: Scene) -> None:
     assert list(peer_pb2.StateHashesResponse.FromString(calls[1].replies[0]).hashes) == [3, 4, 5]
 
 
-def test_a_request_that_is_none_is_refused(scene: Scene) -> None:
+def test_a_request_that_is_none_is_rejected(scene: Scene) -> None:
     for path in (p.FORWARD, p.OPEN_COPY, p.READ_COPY, p.CLOSE_COPY, p.STATE_HASHES, p.DIVERGED, p.PROBE):
         call = scene.call(path, b"\xff\xff\xff")
         assert call.ended is not None
@@ -274,10 +274,10 @@ def test_a_stranger_that_does_not_say_where_it_listens_is_heard_all_the_same(sce
     assert (call.ended, len(scene.host.messages), scene.host.strangers) == (None, 1, [(STRANGER, [])])
 
 
-def test_a_known_or_refused_member_is_no_unknown_member(scene: Scene) -> None:
+def test_a_known_or_rejected_member_is_no_unknown_member(scene: Scene) -> None:
     scene.stream(metadata=PEERS.metadata(ME, ("http://b:1",)))
-    refusals: list[dict[str, Any]] = [{"raftkv-cluster": "c2"}, {"raftkv-from": f"{GONE:x}"}]
-    for changes in refusals:
+    rejections: list[dict[str, Any]] = [{"raftkv-cluster": "c2"}, {"raftkv-from": f"{GONE:x}"}]
+    for changes in rejections:
         _, refused = scene.stream(metadata={**dict(MEET.metadata(ME, ("http://e:1",))), **changes})
         refused.on_closed()
     scene.call(p.PROBE, b"", MEET.metadata(ME, ("http://e:1",)))
@@ -379,15 +379,15 @@ def test_stopping_ends_the_open_streams_and_no_closed_one(scene: Scene) -> None:
 @pytest.mark.parametrize(
     ("text", "kind"),
     [
-        (p.TEXT_OTHER_CLUSTER, p.RefusedByCluster),
-        (p.TEXT_REMOVED, p.RefusedAsRemoved),
-        (p.TEXT_OTHER_DATA, p.RefusedWithOtherData),
+        (p.TEXT_OTHER_CLUSTER, p.RejectedByCluster),
+        (p.TEXT_REMOVED, p.RejectedAsRemoved),
+        (p.TEXT_OTHER_DATA, p.RejectedWithOtherData),
         (p.TEXT_WRONG_MEMBER, p.Refused),
         (p.TEXT_PROTOCOL, p.Refused),
         (p.TEXT_NOT_LEADER, p.PeerCallError),
     ],
 )
-def test_a_refusal_is_told_apart_by_its_text(text: str, kind: type[Exception]) -> None:
+def test_a_rejection_is_told_apart_by_its_text(text: str, kind: type[Exception]) -> None:
     error = p.error_of(Code.FAILED_PRECONDITION, text)
     assert (type(error), error.code, error.text) == (kind, Code.FAILED_PRECONDITION, text)
     assert type(p.error_of(Code.UNAVAILABLE, text)) is p.PeerCallError, "only with the code that goes with it"

@@ -64,7 +64,7 @@ def test_a_promotion_waits_until_the_learner_has_caught_up() -> None:
     assert (scene.promotions.promoted, scene.promotions.failed) == (1, {})
 
 
-def test_the_refusal_comes_before_the_time_is_up_and_counts_once() -> None:
+def test_the_rejection_comes_before_the_time_is_up_and_counts_once() -> None:
     scene = Scene()
     scene.ask()
     scene.tick(105.0 - ANSWER_S - 0.01)
@@ -125,7 +125,7 @@ def test_a_promotion_under_way_is_not_begun_again() -> None:
     assert scene.tried == [LEARNER] * 2
 
 
-def test_a_promotion_that_is_refused_is_tried_again_later(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_promotion_that_is_rejected_is_tried_again_later(caplog: pytest.LogCaptureFixture) -> None:
     scene = Scene(automatic=True)
     scene.verdict = MemberNotFound()
     scene.tick(101.0)

@@ -23,7 +23,7 @@ APPLIED = Response(0)
 class FakeNode:
     """What is proposed is answered from `answers`, in turn; the last one is given again and again."""
 
-    def __init__(self, *answers: Any) -> None:
+    def __init__(self, *responses: Any) -> None:
         self.core = self.life = self
         self.lead = ME
         self.applier = SimpleNamespace(cluster_version="")
@@ -33,21 +33,21 @@ class FakeNode:
         self.lags_without_space = False
         self.stopped: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         self.proposed: list[tuple[int, bytes]] = []
-        self._answers = list(answers) or [APPLIED]
+        self._answers = list(responses) or [APPLIED]
         self._waiting: list[tuple[Callable[[Any, Any], None], Any]] = []
 
     def propose(self, kind: int, message: bytes, finish: Callable[[Any, Any], None], context: Any) -> None:
         self.proposed.append((kind, message))
         self._waiting.append((finish, context))
-        answer = self._answers.pop(0) if len(self._answers) > 1 else self._answers[0]
-        if kind == Kind.CLUSTER_VERSION and answer is APPLIED:
+        response = self._answers.pop(0) if len(self._answers) > 1 else self._answers[0]
+        if kind == Kind.CLUSTER_VERSION and response is APPLIED:
             self.applier.cluster_version = message.decode()
-        if answer is not None:
-            finish(context, answer)
+        if response is not None:
+            finish(context, response)
 
-    def answer_first(self, answer: Any) -> None:
+    def answer_first(self, response: Any) -> None:
         finish, context = self._waiting[0]
-        finish(context, answer)
+        finish(context, response)
 
     def end(self, reason: Exception) -> None:
         if not self.stopped.done():

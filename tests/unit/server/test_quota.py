@@ -91,7 +91,7 @@ def test_what_a_compaction_frees_is_seen_when_it_is_asked_for(disk: Disk) -> Non
     assert made.allows(1000)
 
 
-def test_the_alarm_may_end_when_there_is_room_for_more_than_what_was_refused(disk: Disk) -> None:
+def test_the_alarm_may_end_when_there_is_room_for_more_than_what_was_rejected(disk: Disk) -> None:
     made = quota(disk, 10_000)
     disk.size_bytes = 9500
     made.update()
@@ -108,7 +108,7 @@ def test_the_alarm_may_end_when_there_is_room_for_more_than_what_was_refused(dis
     assert made.is_relieved, "what can never fit is no reason to refuse the rest"
 
 
-def test_a_refusal_is_measured_once_and_not_for_every_request(disk: Disk) -> None:
+def test_a_rejection_is_measured_once_and_not_for_every_request(disk: Disk) -> None:
     disk.open_bytes = disk.committed_as = 900
     measured = quota(disk)
     assert not measured.allows(500)
@@ -154,7 +154,7 @@ def test_a_little_room_is_none(disk: Disk) -> None:
     assert (made.has_full_disk, made.headroom_bytes) == (False, 1000)
 
 
-def test_a_log_without_room_refuses_as_well(disk: Disk) -> None:
+def test_a_log_without_room_rejects_as_well(disk: Disk) -> None:
     made = quota(disk)
     made.retry(wal_is_full=True)
     made.update()

@@ -42,7 +42,7 @@ def test_what_comes_during_a_flush_makes_one_entry_of_the_next(scene: Scene) -> 
     assert scene.story == [("stage", [[b"a"]])]
     scene.flushed()
     assert scene.story[1:] == [("apply", [[b"a"]]), ("stage", [[b"b", b"c"]])]
-    assert scene.flusher.busy
+    assert scene.syncer.busy
     scene.flushed()
     assert scene.story[-1] == ("apply", [[b"b", b"c"]])
 
@@ -132,7 +132,7 @@ def test_after_the_stop_nothing_is_done_any_more(scene: Scene) -> None:
     scene.stop()
     scene.flushed()
     scene.propose(b"b")
-    assert scene.flusher.stopped
+    assert scene.syncer.stopped
     assert scene.story == [("stage", [[b"a"]])]
     assert scene.flushes == 0, "nothing was staged behind the flush under way"
 
@@ -145,7 +145,7 @@ def test_a_log_without_room_is_tried_again(scene: Scene, room_was_made: bool, ha
     assert not scene.log.is_full(room_was_made=room_was_made)
     scene.preallocate_failed, scene.has_room = True, has_room
     assert scene.log.is_full(room_was_made=room_was_made) is full
-    assert (scene.preallocate_failed, scene.flusher.looks) == (False, 2)
+    assert (scene.preallocate_failed, scene.syncer.looks) == (False, 2)
 
 
 def test_what_the_store_has_no_room_for_waits(scene: Scene) -> None:
@@ -187,7 +187,7 @@ def test_a_short_log_has_room_again_when_entries_were_not_needed(monkeypatch: py
         append = Message(MessageType.APP, ME, sender=2, term=2, entries=[entry])
         assert scene.log.accepts(append.entries)
         scene.hear(append)
-        if scene.flusher.busy:
+        if scene.syncer.busy:
             scene.flushed()
     assert not scene.fatal
 

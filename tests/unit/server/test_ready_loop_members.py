@@ -80,7 +80,7 @@ def test_a_leader_sends_while_its_own_disk_works(leader: Scene) -> None:
     leader.propose(b"a")
     assert ("stage", [[b"a"]]) in leader.story
     assert ("send", "APP", OTHER) in leader.story
-    assert leader.flusher.busy
+    assert leader.syncer.busy
 
 
 def test_a_leader_counts_itself_when_its_disk_has_it(leader: Scene) -> None:
@@ -100,7 +100,7 @@ def test_a_quorum_of_others_commits_before_the_own_disk_has_it(leader: Scene) ->
     both.sender = LEADER
     leader.hear(both)
     assert leader.core.committed == 2
-    assert leader.flusher.busy
+    assert leader.syncer.busy
 
 
 def test_acknowledgements_wait_for_the_disk(follower: Scene) -> None:
@@ -124,10 +124,10 @@ def test_votes_wait_for_the_disk(follower: Scene) -> None:
     follower.loop.run()
     asked = follower.said(MessageType.PRE_VOTE)
     assert asked, "it asks the others itself, without waiting for anything"
-    assert not follower.flusher.busy
+    assert not follower.syncer.busy
     follower.hear(Message(MessageType.VOTE, ME, sender=OTHER, term=TERM + 2, index=9, log_term=TERM))
     assert follower.said(MessageType.VOTE_RESP) == []
-    assert follower.flusher.busy
+    assert follower.syncer.busy
     follower.flushed()
     assert [message.reject for message in follower.said(MessageType.VOTE_RESP)] == [False]
 
@@ -136,7 +136,7 @@ def test_a_candidate_asks_for_votes_when_its_own_is_on_disk(fresh_of_three: Scen
     scene = fresh_of_three
     scene.core.campaign()
     scene.hear(Message(MessageType.PRE_VOTE_RESP, ME, sender=OTHER, term=1))
-    assert scene.flusher.busy
+    assert scene.syncer.busy
     assert scene.said(MessageType.VOTE) == []
     scene.flushed()
     assert [message.to for message in scene.said(MessageType.VOTE)] == [LEADER, OTHER]
@@ -151,7 +151,7 @@ def fresh_of_three(monkeypatch: pytest.MonkeyPatch) -> Scene:
 def test_a_followers_requests_leave_though_its_disk_is_busy(follower: Scene) -> None:
     """Its own flush is none of theirs: they go into the leader's log."""
     follower.hear(append(1, b"a"))
-    assert follower.flusher.busy
+    assert follower.syncer.busy
     follower.propose(b"mine")
     [proposal] = follower.said(MessageType.PROP)
     assert (proposal.to, proposal.sender) == (LEADER, ME)
@@ -180,7 +180,7 @@ def test_near_a_quorum_batches_gather_while_one_is_on_its_way(leader: Scene) -> 
     leader.propose(b"c")
     assert leader.proposals.queued == 2
     leader.hear(acknowledgement(2))
-    assert leader.flusher.busy
+    assert leader.syncer.busy
     assert [each for what, *each in leader.story if what == "stage"] == [[[[b"a"]]], [[[b"b", b"c"]]]]
 
 
@@ -189,7 +189,7 @@ def test_far_from_a_quorum_the_way_is_kept_filled(leader: Scene) -> None:
     leader.batcher.on_tick(leader.loop.time())
     for text in (b"a", b"b", b"c", b"d"):
         leader.propose(text)
-        if leader.flusher.busy:
+        if leader.syncer.busy:
             leader.flushed()
     staged = [each for what, *each in leader.story if what == "stage"]
     assert staged == [[[[b"a"]]], [[[b"b"]]], [[[b"c"]]]]
@@ -234,7 +234,7 @@ def test_what_comes_behind_a_snapshot_waits_until_it_is_in_place(follower: Scene
     follower.flushed()
     follower.hear(append(42, b"b", commit=42))
     follower.flushed()
-    assert not follower.flusher.busy
+    assert not follower.syncer.busy
     assert follower.said(MessageType.APP_RESP) == []
     assert [what for what, *_ in follower.story] == ["restart the log", "stage", "install", "stage"]
     assert follower.installed is not None
@@ -395,7 +395,7 @@ def test_a_follower_whose_disk_hangs_applies_all_the_same(follower: Scene) -> No
     follower.hear(append(1, b"a"))
     follower.flushed()
     follower.hear(append(2, b"b", commit=1))
-    assert follower.flusher.busy
+    assert follower.syncer.busy
     assert follower.core.applied == 1
 
 
@@ -406,7 +406,7 @@ def test_a_membership_change_is_applied_when_its_commit_is_on_disk(follower: Sce
     follower.hear(message)
     follower.flushed()
     follower.hear(Message(MessageType.HEARTBEAT, ME, sender=LEADER, term=TERM, commit=2))
-    assert follower.flusher.busy
+    assert follower.syncer.busy
     assert follower.core.committed == 2
     assert follower.core.applied == 0
     follower.flushed()

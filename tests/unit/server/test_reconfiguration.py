@@ -135,7 +135,7 @@ class Scene:
     def promote(self, member_id: int, name: str = "") -> None:
         self.changes.promote(member_id, self.finish, name)
 
-    def refusals(self) -> list[type]:
+    def rejections(self) -> list[type]:
         return [type(result) for _, result in self.results]
 
     def applied(self, at: int = -1, result: Any = MEMBERS) -> None:
@@ -221,7 +221,7 @@ def test_each_operation_goes_into_the_log_as_such(scene: Scene) -> None:
     assert [result for _, result in scene.results] == [MEMBERS] * 3
 
 
-def test_what_the_cluster_could_not_go_on_with_is_refused_at_once(scene: Scene) -> None:
+def test_what_the_cluster_could_not_go_on_with_is_rejected_at_once(scene: Scene) -> None:
     """CL-24, CL-32, CL-41, CL-42: nothing is proposed."""
     scene.promote(99)
     scene.matches[LEARNER] = 89
@@ -229,7 +229,7 @@ def test_what_the_cluster_could_not_go_on_with_is_refused_at_once(scene: Scene) 
     scene.steady.discard(TWO)
     scene.add("fourth")
     scene.remove(ONE)
-    assert scene.refusals() == [MemberNotFound, LearnerNotReady, UnhealthyCluster, UnhealthyCluster]
+    assert scene.rejections() == [MemberNotFound, LearnerNotReady, UnhealthyCluster, UnhealthyCluster]
     assert (scene.proposed, scene.raft.is_awake) == ([], False)
 
 
@@ -242,7 +242,7 @@ def test_what_only_the_members_know_is_left_to_applying(scene: Scene) -> None:
     scene.promote(ONE)
     scene.applied(result=MemberNotLearner())
     assert len(scene.proposed) == 3
-    assert scene.refusals() == [PeerURLExists, MemberNotFound, MemberNotLearner]
+    assert scene.rejections() == [PeerURLExists, MemberNotFound, MemberNotLearner]
 
 
 def test_who_removes_this_member_hears_so_when_the_others_know(scene: Scene) -> None:
@@ -287,14 +287,14 @@ def test_a_member_that_is_not_connected_may_be_removed(scene: Scene) -> None:
     assert scene.asked() == [(MemberChange.REMOVE, TWO)]
 
 
-def test_too_many_learners_are_refused(scene: Scene) -> None:
+def test_too_many_learners_are_rejected(scene: Scene) -> None:
     """CL-22: by --max-learners of the member that is asked."""
     scene.add("second", is_learner=True)
     txn = scene.backend.begin_write()
     scene.members.add(txn, Member(9, ("http://m9:1",), is_learner=True))
     scene.applied()
     scene.add("third", is_learner=True)
-    assert scene.refusals()[1:] == [TooManyLearners]
+    assert scene.rejections()[1:] == [TooManyLearners]
 
 
 def test_an_unstarted_member_is_one_to_wait_for(scene: Scene) -> None:
@@ -303,7 +303,7 @@ def test_an_unstarted_member_is_one_to_wait_for(scene: Scene) -> None:
     scene.members.remove(txn, TWO)
     scene.members.add(txn, Member(9, ("http://m9:1",)))
     scene.add("fourth")
-    assert scene.refusals() == [NotEnoughStarted]
+    assert scene.rejections() == [NotEnoughStarted]
 
 
 def test_without_the_strict_check_no_member_need_be_connected(tmp_path: Path) -> None:
@@ -312,7 +312,7 @@ def test_without_the_strict_check_no_member_need_be_connected(tmp_path: Path) ->
     scene.steady.clear()
     scene.add("fourth")
     scene.add("learner", is_learner=True)
-    assert (len(scene.proposed), scene.refusals()) == (1, [TooManyLearners])
+    assert (len(scene.proposed), scene.rejections()) == (1, [TooManyLearners])
     scene.backend.close()
 
 
@@ -320,7 +320,7 @@ def test_only_the_leader_knows_whether_a_learner_is_ready(scene: Scene) -> None:
     """CL-44."""
     scene.follow(ONE)
     scene.promote(LEARNER)
-    assert scene.refusals() == [NotLeader]
+    assert scene.rejections() == [NotLeader]
 
 
 # --- one at a time ----------------------------------------------------------------------------------------------------
@@ -347,7 +347,7 @@ def test_a_change_that_was_given_up_does_not_hold_up_the_next(scene: Scene) -> N
     scene.add("next")
     scene.now += 10.0
     scene.proposals.expire(scene.now, gave_up)
-    assert scene.refusals() == [TimeoutError]
+    assert scene.rejections() == [TimeoutError]
     scene.go_on()
     assert len(scene.proposed) == 2
     scene.applied(1)
@@ -448,7 +448,7 @@ def test_so_many_changes_may_wait(scene: Scene, monkeypatch: pytest.MonkeyPatch)
     for name in ("under way", "b", "c", "one too many"):
         scene.add(name)
     assert [name for name, _ in scene.results] == ["one too many"]
-    assert scene.refusals() == [TooManyRequests]
+    assert scene.rejections() == [TooManyRequests]
     scene.applied()
     scene.add("d")
     assert len(scene.results) == 2
@@ -458,7 +458,7 @@ def test_a_change_that_the_core_drops_is_surely_not_made(scene: Scene) -> None:
     """G-54: a transfer is under way. The next is tried all the same."""
     scene.drops = True
     scene.add("dropped")
-    assert scene.refusals() == [ProposalLost]
+    assert scene.rejections() == [ProposalLost]
     scene.drops = False
     scene.add("next")
     assert len(scene.proposed) == 1
@@ -472,7 +472,7 @@ def test_stopping_answers_everybody_once(scene: Scene) -> None:
     scene.changes.fail_all(Stopped())
     assert [name for name, _ in scene.results] == ["b", "c"]
     scene.proposals.fail_all(Stopped())
-    assert scene.refusals() == [Stopped] * 3
+    assert scene.rejections() == [Stopped] * 3
 
 
 # --- of followers -----------------------------------------------------------------------------------------------------

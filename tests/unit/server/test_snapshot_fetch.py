@@ -16,12 +16,12 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Routes, build_routes
 from raftkv.server.transport import (
-    Copies,
     CopyFacts,
     Identity,
     PeerCallError,
     PeerService,
-    RefusedByCluster,
+    RejectedByCluster,
+    SnapshotServer,
     fetch_copy,
     snapshot_server,
 )
@@ -50,7 +50,7 @@ class Giver:
         txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(INDEX, TERM), db=self.backend.tables.meta)
         self.backend.commit()
         self.ended: list[tuple[int, bool]] = []
-        self.copies = Copies(loop, self.backend, lambda: b"conf", lambda *ended: self.ended.append(ended))
+        self.copies = SnapshotServer(loop, self.backend, lambda: b"conf", lambda *ended: self.ended.append(ended))
         self.before_read: Callable[[int, Any, bytes], bool] = lambda *_: False
         self.reads = 0
         host: Any = FakeHost()
@@ -229,7 +229,7 @@ def test_a_broken_connection_costs_the_pieces_under_way(play: Callable[[Story], 
         await taker.fetch()
         assert taker.content == expected
         assert len(taker.facts) == 1, "the same copy goes on"
-        assert pieces < giver.reads <= pieces + module.PIECES_UNDER_WAY
+        assert pieces < giver.reads <= pieces + module.PIECES_IN_FLIGHT
         assert giver.ended == [(PEERS.member_id, True)]
 
     play(story)
@@ -406,7 +406,7 @@ def test_a_member_of_another_cluster_gets_nothing(play: Callable[[Story], None])
     """H-71."""
 
     async def story(giver: Giver, taker: Taker) -> None:
-        with pytest.raises(RefusedByCluster):
+        with pytest.raises(RejectedByCluster):
             await taker.fetch(identity=PEERS._replace(cluster_id=1))
         assert (taker.facts, len(giver.copies)) == ([], 0)
 

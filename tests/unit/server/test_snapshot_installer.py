@@ -76,7 +76,7 @@ class Scene:
         self.finish_error: Exception | None = None
         self.install_error: Exception | None = None
         self.blocking_pin_count = 0
-        self.refuse_pins = False
+        self.reject_pins = False
         monkeypatch.setattr(module, "fetch_copy", self._fetch_copy)
         monkeypatch.setattr(module, "ReceivedStore", lambda _directory, size_bytes: FakeReceived(self, size_bytes))
         this: Any = self
@@ -173,7 +173,7 @@ async def turns(count: int = 10) -> None:
 @pytest.fixture
 def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[Scene], Any]], None]:
     monkeypatch.setattr(module, "RETRY_S", 0.0)
-    monkeypatch.setattr(module, "NO_ROOM_S", 0.01)
+    monkeypatch.setattr(module, "NO_SPACE_S", 0.01)
     monkeypatch.setattr(module, "GO_ON_S", 0.01)
 
     def run(story: Callable[[Scene], Any]) -> None:
@@ -518,16 +518,16 @@ def test_reads_under_way_are_waited_for_and_in_the_end_no_new_ones_begin(
         scene.begin_install()
         for _ in range(10):
             await asyncio.sleep(0)
-        refused = scene.refuse_pins
+        refused = scene.reject_pins
         assert not refused
         ahead = module.PATIENT_S
         for _ in range(10):
             await asyncio.sleep(0)
-        assert scene.refuse_pins
+        assert scene.reject_pins
         assert scene.installer.installed == 0
         scene.blocking_pin_count = 0
         await scene.settle()
-        assert (scene.refuse_pins, scene.installer.installed) == (False, 1)
+        assert (scene.reject_pins, scene.installer.installed) == (False, 1)
 
     play(story)
 
@@ -543,7 +543,7 @@ def test_an_exchange_that_fails_ends_the_member(play: Play) -> None:
         assert scene.failed == [scene.install_error]
         assert "resume" not in scene.story
         assert "done" not in scene.story
-        assert not scene.refuse_pins
+        assert not scene.reject_pins
 
     play(story)
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import Copies
+from raftkv.server.transport import SnapshotServer
 from raftkv.server.transport import snapshot_server as module
 from raftkv.storage.backend import SCHEMA_VERSION, BackendError
 from tests.unit.server.peers_support import FakeCall
@@ -89,7 +89,7 @@ class Scene:
         self.made: list[FakeCopy] = []
         self.ended: list[tuple[int, bool]] = []
         this: Any = self
-        self.copies = Copies(this.loop, this, lambda: b"conf", lambda *ended: self.ended.append(ended))
+        self.copies = SnapshotServer(this.loop, this, lambda: b"conf", lambda *ended: self.ended.append(ended))
 
     def begin_copy(self) -> FakeCopy:
         if self.failure is not None:
@@ -119,9 +119,9 @@ class Scene:
     def piece(self, copy_id: int, offset: int, size: int) -> bytes:
         call = self.read(copy_id, offset, size)
         self.loop.reads.pop().end()
-        answer = peer_pb2.ReadCopyResponse.FromString(call.replies[0])
-        assert answer.crc32c == google_crc32c.value(answer.data)
-        return answer.data
+        response = peer_pb2.ReadCopyResponse.FromString(call.replies[0])
+        assert response.crc32c == google_crc32c.value(response.data)
+        return response.data
 
     def close(self, copy_id: int, *, received: bool) -> FakeCall:
         request = peer_pb2.CloseCopyRequest(copy_id=copy_id, received=received)

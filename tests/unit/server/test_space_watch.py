@@ -53,9 +53,9 @@ class Disk:
 
     def retry(self, *, wal_is_full: bool) -> None:
         self.has_full_disk = self.full or wal_is_full
-        self.refuse_on_full_disk(self.heeds_disk)
+        self.reject_on_full_disk(self.heeds_disk)
 
-    def refuse_on_full_disk(self, heeds: bool) -> None:
+    def reject_on_full_disk(self, heeds: bool) -> None:
         self.heeds_disk = heeds
         self.headroom_bytes = 0 if self.has_full_disk and heeds else 1 << 30
 

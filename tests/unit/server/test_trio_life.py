@@ -37,7 +37,7 @@ def test_any_member_takes_writes_and_reads_what_any_took(tmp_path: Path) -> None
     play(tmp_path, story)
 
 
-def test_a_refusal_comes_back_to_the_follower_that_was_asked(tmp_path: Path) -> None:
+def test_a_rejection_comes_back_to_the_follower_that_was_asked(tmp_path: Path) -> None:
     """RF-52, RF-54."""
 
     async def story(trio: Trio) -> None:
@@ -76,7 +76,7 @@ def test_the_members_know_each_others_names_and_data(tmp_path: Path) -> None:
         by_id = {each.id: each for each in first}
         for seat in trio.seats:
             assert by_id[seat.id].name == seat.name
-            assert by_id[seat.id].data_id == seat.node.peering.identity.data_id != 0
+            assert by_id[seat.id].data_id == seat.node.peer_manager.identity.data_id != 0
         assert [each.id for each in first] == sorted(by_id)
 
     play(tmp_path, story)
@@ -322,11 +322,11 @@ def test_a_member_that_comes_back_is_connected_to_at_once(tmp_path: Path, monkey
         gone, other = await trio.followers()
         await gone.end()
         for seat in (leader, other):
-            to_it = seat.node.peering.links.get(gone.id)
+            to_it = seat.node.peer_manager.links.get(gone.id)
             assert to_it is not None
             await until(lambda to_it=to_it: to_it._channel.state is ChannelState.BACKING_OFF)
         await trio.restart(gone)
         for seat in (leader, other):
-            await until(lambda seat=seat: seat.node.peering.links.connected_since(gone.id) is not None)
+            await until(lambda seat=seat: seat.node.peer_manager.links.connected_since(gone.id) is not None)
 
     play(tmp_path, story)

@@ -29,7 +29,7 @@ DELETE_ALL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(apply_queue, "MAX_WORK", 10)
-    monkeypatch.setattr(writer, "SLICE_KEYS", 1)
+    monkeypatch.setattr(writer, "KEYS_PER_STEP", 1)
 
 
 class Gate:
@@ -41,8 +41,8 @@ class Gate:
         """Heartbeats sent or answered since the last slice."""
         self.steps = 0
         self._opens = opens
-        self._send, self._finish = node.peering.links.send, node.applies._finish
-        node.peering.links.send, node.applies._finish = self.send, self.finish
+        self._send, self._finish = node.peer_manager.links.send, node.applies._finish
+        node.peer_manager.links.send, node.applies._finish = self.send, self.finish
 
     def send(self, messages: Sequence[Message]) -> None:
         self.beats += sum(each.type in (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP) for each in messages)

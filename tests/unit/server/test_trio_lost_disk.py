@@ -37,7 +37,7 @@ def test_a_member_that_was_cut_off_from_the_start_does_not_elect_with_one_that_l
         await cut_off.begin()
         cut_off.cut_off()
         await asyncio.gather(await first.begin(), await lost.begin())
-        await until(lambda: all(cut_off.node.peering.links.reaches(each.id) for each in (first, lost)))
+        await until(lambda: all(cut_off.node.peer_manager.links.reaches(each.id) for each in (first, lost)))
         await first.put(b"k", b"acknowledged")
         assert not any(each.data_id for each in trio.known(cut_off)), "it has not heard of their data directories"
 

@@ -20,7 +20,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal
 from raftkv.server.errors import DataForgotten, Forwarded, Removed
-from raftkv.server.maintenance.defragment import DefragmentRefused
+from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.transport import links as links_module
 from raftkv.state.apply import Kind
 from raftkv.state.membership import LearnerNotReady, MemberNotFound, MemberNotLearner, PeerURLExists
@@ -71,7 +71,7 @@ def test_a_member_that_lags_behind_the_log_is_given_a_copy_of_the_store(tmp_path
         assert 7 in lagging.node.lessor
         assert await trio.same() == lagging.node.applier.index
         assert (installer.installed, installer.failed, installer.busy) == (1, 0, False)
-        assert (leader.node.peering.copies.sent, leader.node.peering.copies.failed) == (1, 0)
+        assert (leader.node.peer_manager.copies.sent, leader.node.peer_manager.copies.failed) == (1, 0)
         await lagging.end(cut=True)
         await trio.restart(lagging)
         await trio.same()
@@ -158,7 +158,7 @@ def test_a_store_is_defragmented_and_replaced_one_after_the_other(tmp_path: Path
         if first == "install":
             lagging.reconnect()
             await until(lambda: node.applies.is_paused)
-            with pytest.raises(DefragmentRefused, match="another member's"):
+            with pytest.raises(DefragmentRejected, match="another member's"):
                 await node.defragment()
             pin.close()
         else:
@@ -195,7 +195,7 @@ async def _catch_up(trio: Trio, lagging: Seat, newcomer: Seat) -> None:
     await trio.same()
     assert lagging.look(b"k29") == b"v"
     assert trio.known(lagging) == trio.known(newcomer)
-    assert lagging.node.peering.links.connected_since(newcomer.id) is not None
+    assert lagging.node.peer_manager.links.connected_since(newcomer.id) is not None
 
 
 def test_a_member_that_missed_the_addition_of_its_leader_is_given_a_copy(tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ def test_a_member_that_has_not_heard_that_its_leader_is_one_goes_on_from_its_log
 
 def _give_no_more_pieces(seat: Seat) -> None:
     """A member that reads a copy of its store waits for ever."""
-    copies: Any = seat.node.peering.copies
+    copies: Any = seat.node.peer_manager.copies
     on_read, silence = copies._on_read, SimpleNamespace(reply=lambda _: None, fail=lambda *_: None)
     copies._on_read = lambda _call, *read: on_read(silence, *read)
 
@@ -259,12 +259,12 @@ def test_a_fetch_from_a_leader_that_has_gone_silent_is_taken_over_by_the_next(tm
         _give_no_more_pieces(leader)
         lagging.reconnect()
         installer = lagging.node.installer
-        await until(lambda: len(leader.node.peering.copies))
+        await until(lambda: len(leader.node.peer_manager.copies))
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         await until(lambda: installer.installed)
         assert (installer.installed, installer.failed) == (1, 0)
-        assert (other.node.peering.copies.sent, leader.node.peering.copies.sent) == (1, 0)
+        assert (other.node.peer_manager.copies.sent, leader.node.peer_manager.copies.sent) == (1, 0)
         await lagging.put(b"k")
         await trio.same()
 
@@ -278,7 +278,7 @@ def test_a_member_that_was_killed_while_it_fetched_is_soon_given_another_copy(tm
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peering.copies
+        copies: Any = leader.node.peer_manager.copies
         _give_no_more_pieces(leader)
         copies._end_when_read = lambda _copy_id, received: None  # a killed member says nothing
         lagging.reconnect()
@@ -310,7 +310,7 @@ def test_a_copy_that_the_next_leaders_log_does_not_continue_is_followed_by_anoth
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         for number in range(30):
             await other.put(b"k%d" % number)
-        await until(lambda: other.node.peering.copies._expected, "another copy is offered")
+        await until(lambda: other.node.peer_manager.copies._expected, "another copy is offered")
         pin.close()
         await trio.same()
         assert installer.installed == 2
@@ -325,13 +325,13 @@ def test_a_member_whose_answer_was_lost_with_its_connection_soon_goes_on(tmp_pat
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        peering, copies = lagging.node.peering, leader.node.peering.copies
+        peer_manager, copies = lagging.node.peer_manager, leader.node.peer_manager.copies
         installer: Any = lagging.node.installer
         finish, gate = installer._finish, threading.Event()
         installer._finish = lambda *copy: (gate.wait(PATIENCE_S), finish(*copy))
         lagging.reconnect()
         await until(lambda: copies.sent and copies._expected, "it is offered another copy before it has used the first")
-        links: Any = peering.links
+        links: Any = peer_manager.links
         send = links.send
 
         def break_with_the_answer(messages: Sequence[Message]) -> None:
@@ -355,10 +355,10 @@ class BusyStore:
 
     def __init__(self, store: Any) -> None:
         self.store = store
-        self.refusals = 0
+        self.rejections = 0
 
     def begin_copy(self) -> None:
-        self.refusals += 1
+        self.rejections += 1
         raise TooManyPinsError("a large change is being written; try again in a moment")
 
 
@@ -369,11 +369,11 @@ def test_a_leader_that_cannot_give_a_copy_at_once_is_asked_again(tmp_path: Path)
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peering.copies
+        copies: Any = leader.node.peer_manager.copies
         busy = BusyStore(copies._backend)
         copies._backend = busy
         lagging.reconnect()
-        await until(lambda: busy.refusals)
+        await until(lambda: busy.rejections)
         copies._backend = busy.store
         await trio.same()
         assert lagging.node.installer.installed == 1
@@ -389,11 +389,11 @@ def test_a_copy_may_have_entries_of_a_leader_that_this_member_has_not_heard_of(t
         leader = await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peering.copies
+        copies: Any = leader.node.peer_manager.copies
         busy = BusyStore(copies._backend)
         copies._backend = busy
         lagging.reconnect()
-        await until(lambda: busy.refusals)
+        await until(lambda: busy.rejections)
         inbox: Any = lagging.node.inbox
         hear = inbox.on_peer_message
         inbox.on_peer_message = lambda _lost: None
@@ -615,7 +615,7 @@ def test_a_removed_member_ends_and_the_others_go_on(tmp_path: Path, who: str) ->
         leader = await trio.leader()
         assert leader.node.members.removed == [leaver.id]
         assert len(leader.node.applier.conf_state.voters) == 2
-        await until(lambda: leader.node.peering.links.get(leaver.id) is None)
+        await until(lambda: leader.node.peer_manager.links.get(leaver.id) is None)
         assert leaver.node.backend.read() is not None
         with pytest.raises(MemberNotFound):
             await trio.remove(leaver)
@@ -683,7 +683,7 @@ def test_a_removed_leader_stays_until_the_other_of_two_knows(tmp_path: Path) -> 
 
     async def story(trio: Trio) -> None:
         leader, [other] = await trio.leader(), await trio.followers()
-        links = leader.node.peering.links
+        links = leader.node.peer_manager.links
         send = links.send
         removal_index = math.inf
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import Entry, HardState
-from raftkv.server.consensus.wal_syncer import Flusher
+from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.storage.wal import FlushResult, KernelSync, Wal, WalIoError
 
 
@@ -20,7 +20,7 @@ class FakeKernel:
     def __init__(self) -> None:
         self._eventfd = os.eventfd(0)
         self.submitted: list[int] = []
-        self.refuses: OSError | None = None
+        self.rejects: OSError | None = None
         self.fails: OSError | None = None
         self.closed = False
 
@@ -28,8 +28,8 @@ class FakeKernel:
         return self._eventfd
 
     def submit(self, descriptor: int) -> None:
-        if self.refuses is not None:
-            raise self.refuses
+        if self.rejects is not None:
+            raise self.rejects
         self.submitted.append(descriptor)
 
     def complete(self) -> None:
@@ -52,19 +52,19 @@ class Rig:
         self.wal = Wal.create(directory / "wal", b"", segment_bytes=1 << 20)
         self.reports: asyncio.Queue[FlushResult | Exception] = asyncio.Queue()
         put = self.reports.put_nowait
-        self.flusher = Flusher(self.loop, self.wal, put, put, kernel)  # type: ignore[arg-type]
+        self.syncer = WalSyncer(self.loop, self.wal, put, put, kernel)  # type: ignore[arg-type]
         self._index = 0
 
     def kick(self, data: bytes = b"data") -> None:
         self._index += 1
         self.wal.stage(HardState(1, 1, 0), [Entry(1, self._index, data=data)])
-        self.flusher.kick()
+        self.syncer.kick()
 
     async def report(self) -> FlushResult | Exception:
         return await asyncio.wait_for(self.reports.get(), 30)
 
     def entries(self, directory: Path) -> int:
-        self.flusher.stop()
+        self.syncer.stop()
         self.wal.close()
         return len(Wal.open(directory / "wal", segment_bytes=1 << 20)[1].entries)
 
@@ -75,11 +75,11 @@ def test_flushes_follow_one_another(tmp_path: Path, kernel: Callable[[], KernelS
         rig = Rig(tmp_path, kernel())
         for _ in range(20):
             rig.kick(bytes(100_000))  # segments end on the way, and housekeeping has something to do
-            assert rig.flusher.busy
+            assert rig.syncer.busy
             result = await rig.report()
             assert isinstance(result, FlushResult)
             assert result.bytes_written > 100_000
-            assert not rig.flusher.busy
+            assert not rig.syncer.busy
         assert rig.entries(tmp_path) == 20
 
     asyncio.run(main())
@@ -97,7 +97,7 @@ def test_a_large_flush_goes_to_the_thread(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("when", ["refuses", "fails"])
+@pytest.mark.parametrize("when", ["rejects", "fails"])
 def test_a_kernel_that_cannot_is_done_without(tmp_path: Path, when: str) -> None:
     """The same flush, and all that follow, are synced in the thread."""
 
@@ -129,8 +129,8 @@ def test_a_failed_sync_is_reported_and_nothing_follows(tmp_path: Path) -> None:
         rig.kick()
         kernel.complete()
         assert isinstance(await rig.report(), WalIoError)
-        assert rig.flusher.busy, "no other flush may begin"
-        rig.flusher.stop()
+        assert rig.syncer.busy, "no other flush may begin"
+        rig.syncer.stop()
 
     asyncio.run(main())
 
@@ -146,7 +146,7 @@ def test_a_failure_in_the_thread_is_reported(tmp_path: Path, monkeypatch: pytest
             patch.setattr(os, "fdatasync", fail)
             rig.kick()
             assert isinstance(await rig.report(), WalIoError)
-        rig.flusher.stop()
+        rig.syncer.stop()
 
     asyncio.run(main())
 
@@ -199,7 +199,7 @@ def test_a_sync_that_fails_while_stopping_is_reported_and_the_log_not_sealed(
         rig.kick()
         if kernel is not None:
             kernel.complete()
-        assert not rig.flusher.stop()
+        assert not rig.syncer.stop()
         assert isinstance(rig.reports.get_nowait(), WalIoError)
         assert rig.reports.empty()
         (segment,) = (tmp_path / "wal").glob("*.wal")

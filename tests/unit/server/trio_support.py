@@ -93,7 +93,7 @@ class Seat:
         listener, self._listener = self._listener, None
         if cut:
             listener.close()
-            self.node.peering.links.close()
+            self.node.peer_manager.links.close()
         else:
             await self.node.hand_over()
             await listener.drain()
@@ -102,11 +102,11 @@ class Seat:
     def cut_off(self) -> None:
         """Raft's messages to it and from it are lost from now on, silently."""
         node: Any = self.node
-        node.peering.links.send = node.inbox.on_peer_message = lambda _lost: None
+        node.peer_manager.links.send = node.inbox.on_peer_message = lambda _lost: None
 
     def reconnect(self) -> None:
         node: Any = self.node
-        del node.peering.links.send, node.inbox.on_peer_message
+        del node.peer_manager.links.send, node.inbox.on_peer_message
 
     def stall_apply(self) -> None:
         """Committed entries wait from now on, as they do for disk space. Requests are still proposed."""

@@ -25,7 +25,7 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
-from raftkv.server.transport import Copies, Identity
+from raftkv.server.transport import Identity, SnapshotServer
 from raftkv.server.transport.snapshot_server import IDLE_S
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.wal import LogPosition, Wal, WalContents
@@ -116,7 +116,7 @@ class _Host:
 class Peer:
     url: str
     host: _Host
-    copies: Copies
+    copies: SnapshotServer
 
 
 @asynccontextmanager
@@ -128,7 +128,7 @@ async def serving(directory: Path, token: str = "cluster") -> AsyncIterator[Peer
     url = f"http://127.0.0.1:{sock.getsockname()[1]}"
     host: Any = _Host(booted, url)
     conf_state = encode_conf_state(booted.applier.conf_state)
-    copies = Copies(loop, booted.backend, lambda: conf_state, lambda _member, _received: None)
+    copies = SnapshotServer(loop, booted.backend, lambda: conf_state, lambda _member, _received: None)
     listener = Listener(loop, build_routes((peer_service(host, copies).service(no_inspection),)))
     await listener.start(sock)
     try:
@@ -329,7 +329,7 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
         (_too_many_copies, "the store cannot be copied from .*: too many copies. Nothing was changed"),
     ],
 )
-def test_refused_and_nothing_changed(
+def test_rejected_and_nothing_changed(
     attempt: Callable[[Peer, Path], Coroutine[Any, Any, Rebuilt]], text: str, directories: tuple[Path, Path]
 ) -> None:
     ours, peers = directories
@@ -351,7 +351,7 @@ def _expect_unchanged(ours: Path) -> None:
         assert (value(booted), booted.applier.index, booted.storage.last_index()) == (b"wrong 6", 6, 6)
 
 
-def test_another_clusters_member_is_refused(directories: tuple[Path, Path]) -> None:
+def test_another_clusters_member_is_rejected(directories: tuple[Path, Path]) -> None:
     """H-71."""
     ours, peers = directories
     Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
@@ -361,7 +361,7 @@ def test_another_clusters_member_is_refused(directories: tuple[Path, Path]) -> N
     _expect_unchanged(ours)
 
 
-def test_a_peer_that_lags_behind_the_beginning_of_the_log_is_refused(directories: tuple[Path, Path]) -> None:
+def test_a_peer_that_lags_behind_the_beginning_of_the_log_is_rejected(directories: tuple[Path, Path]) -> None:
     ours, peers = directories
     Story(name=OURS, terms=[1] * 8, applied=9).write(ours)
     Story(name=PEER, terms=[1] * 4, applied=5).write(peers)

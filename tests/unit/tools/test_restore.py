@@ -20,7 +20,7 @@ from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.initial_cluster import found_cluster
 from raftkv.state.apply import encode_batch
 from raftkv.state.mvcc import CompactedError
-from raftkv.storage.backend import DamagedError, Meta, NoSpaceError, last_applied
+from raftkv.storage.backend import CorruptionError, Meta, NoSpaceError, last_applied
 from raftkv.storage.backend.schema import unpack_consistent_index
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
 from raftkv.storage.wal import LogPosition
@@ -220,11 +220,11 @@ def test_a_root_that_may_not_give_files_away_restores_all_the_same(
 ) -> None:
     """In a container without CAP_CHOWN, or on a file system that knows no owners."""
 
-    def refuse(*_: object, **__: object) -> None:
+    def reject(*_: object, **__: object) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(os, "chown", refuse)
+    monkeypatch.setattr(os, "chown", reject)
     settings = config(directory / "m1")
     settings.data_dir.mkdir()
     restore(settings, snapshot)
@@ -317,7 +317,7 @@ def _cut_in_the_middle(content: bytearray) -> None:
         (bytearray.clear, "the file is empty"),
     ],
 )
-def test_a_damaged_file_leaves_nothing(
+def test_a_corrupt_file_leaves_nothing(
     damage: Callable[[bytearray], None], text: str, directory: Path, snapshot: Path
 ) -> None:
     """CT-22: a wrong checksum. What was there before stays there."""
@@ -326,7 +326,7 @@ def test_a_damaged_file_leaves_nothing(
     (directory / "bad.db").write_bytes(content)
     (directory / "m2").mkdir()
     for name in ("m1", "m2"):
-        with pytest.raises(DamagedError, match=text):
+        with pytest.raises(CorruptionError, match=text):
             restore(config(directory / name), directory / "bad.db")
     assert not (directory / "m1").exists()
     assert list((directory / "m2").iterdir()) == []
@@ -345,7 +345,7 @@ def test_what_cannot_be_read_is_not_restored_unchecked(directory: Path, snapshot
     content = bytearray(snapshot.read_bytes())
     content[8192:-32] = b"\xa5" * (len(content) - 8192 - 32)
     (directory / "bad.db").write_bytes(content)
-    with pytest.raises(DamagedError, match="damaged: reading it"):
+    with pytest.raises(CorruptionError, match="damaged: reading it"):
         restore(config(directory / "m1"), directory / "bad.db", skip_hash_check=True)
     assert not (directory / "m1").exists()
 

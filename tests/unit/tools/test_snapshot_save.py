@@ -18,7 +18,7 @@ from raftkv.server.bootstrap.data_dir import DirectoryLock
 from raftkv.state.apply import encode_member_change
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.mvcc.writer import Writer
-from raftkv.storage.backend import DamagedError
+from raftkv.storage.backend import CorruptionError
 from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 from tests.support.stopped_member import booted
 from tests.unit.server.backup_support import NAMES, config, dump_backend, dump_file, live, put, requests
@@ -198,12 +198,12 @@ def test_status(data_dir: Path) -> None:
     assert snapshot_status(copy) == status._replace(verified=False)
 
 
-def test_status_of_a_damaged_one(data_dir: Path) -> None:
+def test_status_of_a_corrupt_one(data_dir: Path) -> None:
     live(config(data_dir), [put(1)])
     path = data_dir.parent / "backup.db"
     save_offline(data_dir, None, path)
     content = bytearray(path.read_bytes())
     content[20_000] ^= 1
     path.write_bytes(content)
-    with pytest.raises(DamagedError, match="damaged: the SHA-256 of its content is"):
+    with pytest.raises(CorruptionError, match="damaged: the SHA-256 of its content is"):
         snapshot_status(path)

@@ -8,7 +8,7 @@ from raftkv.cli.base.failures import EXIT_BAD_CONNECTION
 from raftkv.cli.base.flags import LIST, NUMBER, TEXT, Flag
 from raftkv.cli.commands.verb import WITHOUT_PROTOBUF, Group, Verb
 
-MOST_WITHOUT_QUESTION: Final = 10
+MAX_WITHOUT_QUESTION: Final = 10
 """`del` asks before it deletes more keys, on a terminal."""
 LOCK_TTL_S: Final = 10
 
@@ -73,7 +73,7 @@ DEL: Final = Verb(
         Flag("prev-kv", "print what was deleted"),
         Flag("yes", "do not ask before many keys are deleted", short="y"),
     ),
-    f"{_INTERVAL} On a terminal it asks before it deletes more than {MOST_WITHOUT_QUESTION} keys.",
+    f"{_INTERVAL} On a terminal it asks before it deletes more than {MAX_WITHOUT_QUESTION} keys.",
     ("raftkv del greeting", "raftkv del --prefix jobs/"),
     takes=("key",),
 )

@@ -37,7 +37,7 @@ LEAF_BYTES: Final = 4 * PAGE_BYTES
 to half of the file."""
 INLINE_BYTES: Final = PAGE_BYTES // 4
 """Buckets up to this size are inline, as bbolt itself decides."""
-_LEAST_CHILDREN: Final = 4
+_MIN_CHILDREN: Final = 4
 """A branch takes so many, however long the keys are. bbolt needs two in every branch."""
 _META_PAGES: Final = 2
 _META_CONSTANT_BYTES: Final = 16
@@ -180,11 +180,11 @@ class TreePlan:
         """After the last item."""
         self._close_leaf(self._leaf_bytes, self._item_count)
         element_bytes = BRANCH.size + longest_key
-        most_children = max(_LEAST_CHILDREN, (PAGE_BYTES - PAGE.size) // element_bytes)
-        self.branch_pages = _pages_for(PAGE.size + most_children * element_bytes)
+        max_children = max(_MIN_CHILDREN, (PAGE_BYTES - PAGE.size) // element_bytes)
+        self.branch_pages = _pages_for(PAGE.size + max_children * element_bytes)
         nodes = len(self.item_counts)
         while nodes > 1:
-            self.levels.append(Level(nodes, -(-nodes // most_children)))
+            self.levels.append(Level(nodes, -(-nodes // max_children)))
             nodes = self.levels[-1].nodes
         self.page_count = sum(self.leaf_pages) + sum(level.nodes for level in self.levels) * self.branch_pages
 

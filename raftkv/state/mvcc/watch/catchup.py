@@ -21,9 +21,9 @@ from raftkv.state.mvcc.watch.watchers import Group, LongRevision, Roster, Watche
 from raftkv.storage.backend.handles import Db, ReadTxn
 from raftkv.storage.backend.schema import pack_revision
 
-SLICE_REVISIONS: Final = 1000
+REVISIONS_PER_STEP: Final = 1000
 """Most revisions in one slice, and so in one response. Also how far ahead of a walk a watcher may be to join it."""
-SLICE_BYTES: Final = 1 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """After so many bytes a slice ends. A revision is delivered in one piece (W-55), so a walk holds this much plus one
 revision in memory."""
 EVENT_BYTES: Final = 2048
@@ -111,7 +111,7 @@ class Catchup:
         """Serves the watcher from its `next_revision` on: by a walk that is close below it, by a new one, or later."""
         wanted = watcher.next_revision
         for walk in self._walks:
-            if walk.position + (walk.long is not None) <= wanted <= walk.position + SLICE_REVISIONS:
+            if walk.position + (walk.long is not None) <= wanted <= walk.position + REVISIONS_PER_STEP:
                 walk.roster.add(watcher)
                 return
         if len(self._walks) < MAX_WALKS:
@@ -139,7 +139,7 @@ class Catchup:
             if ahead == 0 and walk.long is None and other.long is None:
                 other.roster = merged(walk.roster, other.roster)
                 return
-            close_behind = close_behind or 0 < ahead <= SLICE_REVISIONS
+            close_behind = close_behind or 0 < ahead <= REVISIONS_PER_STEP
         if close_behind:
             self._walks.appendleft(walk)
         else:
@@ -176,15 +176,15 @@ class Catchup:
             events: Iterable[tuple[bytes, bytes]] = cursor.iternext() if cursor.set_range(start) else ()
             for revision_key, stored in events:
                 revision = int.from_bytes(revision_key[:8], "big")
-                is_full = size_bytes >= SLICE_BYTES or scanned >= budget
+                is_full = size_bytes >= BYTES_PER_STEP or scanned >= budget
                 if revision != reading:
                     if revision >= beyond:
                         break
-                    if revisions and (revisions == SLICE_REVISIONS or is_full):
+                    if revisions and (revisions == REVISIONS_PER_STEP or is_full):
                         return Slice(hits, revision, scanned + size_bytes // EVENT_BYTES)
                     reading = revision
                     revisions += 1
-                elif size_bytes >= SLICE_BYTES or scanned >= max(budget, LONG_REVISION):
+                elif size_bytes >= BYTES_PER_STEP or scanned >= max(budget, LONG_REVISION):
                     cost = scanned + size_bytes // EVENT_BYTES
                     return self._stop_within(walk, revision, revision_key, hits, cost)
                 scanned += 1

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from raftkv.storage.backend.errors import REBUILD, DamagedError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.files import write_all
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_metas
 from raftkv.system.paths import sync_directory
@@ -76,21 +76,21 @@ def encode_checkpoint(record: CheckpointRecord) -> bytes:
 
 
 def read_checkpoint(path: Path) -> CheckpointRecord | None:
-    """None if there is no such file. Raises DamagedError if it is not a complete checkpoint."""
+    """None if there is no such file. Raises CorruptionError if it is not a complete checkpoint."""
     try:
         raw = path.read_bytes()
     except FileNotFoundError:
         return None
     if len(raw) < _HEADER.size + _CRC.size or raw[: len(_MAGIC)] != _MAGIC:
-        raise DamagedError(path, "this is not a checkpoint file", REBUILD)
+        raise CorruptionError(path, "this is not a checkpoint file", REBUILD)
     if google_crc32c.value(raw[: -_CRC.size]) != _CRC.unpack(raw[-_CRC.size :])[0]:
-        raise DamagedError(path, "the checksum does not match", REBUILD)
+        raise CorruptionError(path, "the checksum does not match", REBUILD)
     _, version, flags, index, term, txn_id, boot_id, pages_bytes = _HEADER.unpack_from(raw)
     if version != _FORMAT:
-        raise DamagedError(path, f"unknown format {version}", "start the raftkv version that wrote it")
+        raise CorruptionError(path, f"unknown format {version}", "start the raftkv version that wrote it")
     metas = parse_metas(raw[_HEADER.size : -_CRC.size])
     if metas is None or len(metas.raw) != pages_bytes or metas.newest.txn_id != txn_id:
-        raise DamagedError(path, "the saved pages are not LMDB meta pages", REBUILD)
+        raise CorruptionError(path, "the saved pages are not LMDB meta pages", REBUILD)
     return CheckpointRecord(metas, index, term, bool(flags & _CLEAN), boot_id.decode("ascii", "replace"))
 
 

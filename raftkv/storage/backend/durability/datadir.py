@@ -31,7 +31,7 @@ from raftkv.storage.backend.durability.checkpoint_file import (
     read_checkpoint,
     write_checkpoint,
 )
-from raftkv.storage.backend.errors import REBUILD, DamagedError, LockedError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError, LockedError
 from raftkv.storage.backend.files import write_all
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
 from raftkv.system.page_cache import drop_page_cache
@@ -115,21 +115,21 @@ def finish_swap(directory: Path, consistent: tuple[int, int]) -> bool:
 def load_checkpoint(directory: Path) -> CheckpointRecord | None:
     """The checkpoint beside the data file; None if this directory never had a store.
 
-    Raises DamagedError if one exists without the other, or if the data file is too short for the snapshot.
+    Raises CorruptionError if one exists without the other, or if the data file is too short for the snapshot.
     """
     data, path = directory / DATA_NAME, directory / CHECKPOINT_NAME
     record = read_checkpoint(path)
     if record is None:
         if exists(data):
-            raise DamagedError(path, f"missing, but {DATA_NAME} is there", REBUILD)
+            raise CorruptionError(path, f"missing, but {DATA_NAME} is there", REBUILD)
         return None
     try:
         size_bytes = data.stat().st_size
     except FileNotFoundError:
-        raise DamagedError(data, f"missing, but {CHECKPOINT_NAME} is there", REBUILD) from None
+        raise CorruptionError(data, f"missing, but {CHECKPOINT_NAME} is there", REBUILD) from None
     if size_bytes < record.metas.size_bytes:
         found = f"cut to {size_bytes} bytes; its last checkpoint needs {record.metas.size_bytes}"
-        raise DamagedError(data, found, REBUILD)
+        raise CorruptionError(data, found, REBUILD)
     return record
 
 
@@ -151,7 +151,7 @@ def put_back(directory: Path, record: CheckpointRecord) -> None:
 
 
 def check_data_file(directory: Path, record: CheckpointRecord) -> None:
-    """Raises DamagedError unless data.mdb is at the snapshot of this checkpoint."""
+    """Raises CorruptionError unless data.mdb is at the snapshot of this checkpoint."""
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -160,18 +160,18 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
     finally:
         os.close(fd)
     if size_bytes < metas.size_bytes:
-        raise DamagedError(path, f"cut to {size_bytes} bytes; {metas.size_bytes} are in use", REBUILD)
+        raise CorruptionError(path, f"cut to {size_bytes} bytes; {metas.size_bytes} are in use", REBUILD)
     saved = record.metas.newest.txn_id
     if metas.newest.txn_id != saved:
         found = f"holds snapshot {metas.newest.txn_id}, but its checkpoint is snapshot {saved}"
-        raise DamagedError(path, found, REBUILD)
+        raise CorruptionError(path, found, REBUILD)
 
 
 def install(directory: Path, copy: Path) -> None:
     """Makes a received copy (the bytes of a `HotCopy`, on the same file system) the store of a directory.
 
     Moves `copy`. After a crash the directory has the old store or the new one.
-    Raises DamagedError if it is not a complete data file, LockedError, OSError.
+    Raises CorruptionError if it is not a complete data file, LockedError, OSError.
     """
     make_directory(directory)
     lock = DirectoryLock(directory)
@@ -181,7 +181,7 @@ def install(directory: Path, copy: Path) -> None:
             metas = read_metas(fd, copy)
             size_bytes = os.fstat(fd).st_size
             if size_bytes < metas.size_bytes:
-                raise DamagedError(copy, f"{size_bytes} bytes of {metas.size_bytes}", "send the snapshot again")
+                raise CorruptionError(copy, f"{size_bytes} bytes of {metas.size_bytes}", "send the snapshot again")
             os.fsync(fd)
         finally:
             os.close(fd)

@@ -58,7 +58,7 @@ def last_applied(directory: Path) -> int:
 
 def forget_commits(directory: Path) -> None:
     """For a store that is closed and begins a new log: clears the free pages that still name an entry of the old one.
-    Durable when this returns. Raises DamagedError, OSError."""
+    Durable when this returns. Raises CorruptionError, OSError."""
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:

@@ -44,7 +44,7 @@ def recover(directory: Path, boot_id: str) -> tuple[CheckpointRecord, Recovered]
 
     A store that was not closed goes back to its checkpoint even if the machine has not booted since (`boot_id`). The
     page cache may still have the later pages, but that is not certain: the volume may have been detached and attached
-    again, or be a snapshot that was taken while the last process ran. Raises DamagedError, OSError.
+    again, or be a snapshot that was taken while the last process ran. Raises CorruptionError, OSError.
     """
     datadir.remove_leftovers(directory)
     # The last process may have died between its renames and their sync. On disk `checkpoint` may then still be the file

@@ -20,7 +20,7 @@ from typing import Any, Final
 import lmdb
 
 from raftkv.storage.backend.environment import from_lmdb
-from raftkv.storage.backend.errors import BackendError, DamagedError, NoSpaceError, SchemaError
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError, SchemaError
 
 _ROOT: Final = Path(__file__).resolve().parents[4]
 # -P, and the root at the end of the path: a module in the member's working directory must not shadow ours.
@@ -109,7 +109,7 @@ def _encode(failure: BaseException) -> dict[str, Any]:
         failure = from_lmdb(failure, Path("the store"))
     if isinstance(failure, MemoryError):
         failure = OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
-    if isinstance(failure, DamagedError):
+    if isinstance(failure, CorruptionError):
         return {"damaged": str(failure.path), "found": failure.found, "remedy": failure.remedy}
     if isinstance(failure, OSError):
         return {"errno": failure.errno, "text": failure.strerror, "path": failure.filename}
@@ -118,7 +118,7 @@ def _encode(failure: BaseException) -> dict[str, Any]:
 
 def _decode(told: dict[str, Any]) -> Exception:
     if "damaged" in told:
-        return DamagedError(Path(told["damaged"]), told["found"], told["remedy"])
+        return CorruptionError(Path(told["damaged"]), told["found"], told["remedy"])
     if "errno" in told:
         return OSError(told["errno"], told["text"], told["path"])
     return _KINDS.get(told["kind"], BackendError)(told["text"])

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import lmdb
 
 from raftkv.storage.backend.environment import consistent_index, from_lmdb, open_file, open_meta
-from raftkv.storage.backend.errors import DamagedError, SchemaError
+from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
 
@@ -22,7 +22,7 @@ _OWNING_BYTES: Final = 1 << 20
 """Room in the map and on the disk for the three or four pages that are copied to write the member id."""
 
 
-class StoreFacts(NamedTuple):
+class StoreInfo(NamedTuple):
     """As of the newest commit in the file. None: the store has no such entry."""
 
     size_bytes: int
@@ -36,11 +36,11 @@ class StoreFacts(NamedTuple):
     """As `wire` encodes it."""
 
 
-def store_facts(path: Path) -> StoreFacts:
+def store_info(path: Path) -> StoreInfo:
     """Reads the facts from a data file of any name.
 
     Not for a store that is open, because its pages may be reused during the read. A damaged page can kill the process,
-    so a file from elsewhere must have been checked with its checksums. Raises DamagedError unless it is a complete
+    so a file from elsewhere must have been checked with its checksums. Raises CorruptionError unless it is a complete
     store that this raftkv knows, OSError.
     """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -51,7 +51,7 @@ def store_facts(path: Path) -> StoreFacts:
         os.close(fd)
     if found_bytes < metas.size_bytes:
         # LMDB would find out by SIGBUS, which ends the process.
-        raise DamagedError(path, f"{found_bytes} bytes of {metas.size_bytes}", "fetch it again")
+        raise CorruptionError(path, f"{found_bytes} bytes of {metas.size_bytes}", "fetch it again")
     env = open_file(path, metas.size_bytes, readahead=False)  # only a few pages are read
     try:
         meta = open_meta(env, path)
@@ -61,18 +61,18 @@ def store_facts(path: Path) -> StoreFacts:
             conf_state = txn.get(Meta.CONF_STATE, db=meta)
         cluster_id, member_id = (None if raw is None else unpack_u64(raw) for raw in raw_ids)
     except SchemaError as error:
-        raise DamagedError(path, f"an id in it cannot be read ({error})", "fetch it again") from error
+        raise CorruptionError(path, f"an id in it cannot be read ({error})", "fetch it again") from error
     except lmdb.Error as error:
         raise from_lmdb(error, path) from error
     finally:
         env.close()
-    return StoreFacts(metas.size_bytes, index, term, cluster_id, member_id, conf_state)
+    return StoreInfo(metas.size_bytes, index, term, cluster_id, member_id, conf_state)
 
 
 def claim_store(path: Path, member_id: int) -> None:
     """Writes this member's id into a data file that is not open, and the mark that it has a log. The caller syncs it.
 
-    Without the mark, a start that finds no log would delete the store as a half-made one. Raises DamagedError, and
+    Without the mark, a start that finds no log would delete the store as a half-made one. Raises CorruptionError, and
     OSError, also if the disk is full; delete the file then.
     """
     size_bytes = path.stat().st_size

@@ -31,7 +31,7 @@ class LiveStore:
     __slots__ = ("_env", "tables", "txn", "txn_id", "views")
 
     def __init__(self, fd: int) -> None:
-        """`fd`: of the data file. That may have been replaced since. Raises DamagedError, OSError, BackendError."""
+        """`fd`: of the data file. That may have been replaced since. Raises CorruptionError, OSError, BackendError."""
         path = Path(f"/proc/self/fd/{fd}")
         self._env = open_file(path, os.fstat(fd).st_size + _GROWTH_BYTES)
         try:

@@ -36,12 +36,12 @@ class NewStore:
     txn: WriteTxn
     """The open transaction. `append` and `note` may replace it."""
 
-    def __init__(self, path: Path, most_bytes: int) -> None:
-        """`most_bytes`: more than the store can need; it costs only addresses. Raises NoSpaceError, OSError."""
+    def __init__(self, path: Path, max_bytes: int) -> None:
+        """`max_bytes`: more than the store can need; it costs only addresses. Raises NoSpaceError, OSError."""
         self.path = path
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
-            self._env = open_file(path, most_bytes + _RESERVED_BYTES, readonly=False)
+            self._env = open_file(path, max_bytes + _RESERVED_BYTES, readonly=False)
         except BaseException:
             os.close(self._fd)
             path.unlink()

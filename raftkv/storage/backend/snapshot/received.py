@@ -25,10 +25,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.storage.backend.durability.datadir import INCOMING_DIR_NAME, DirectoryLock, make_directory, stage_next
-from raftkv.storage.backend.errors import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.lmdb_file import DATA_NAME
-from raftkv.storage.backend.snapshot.info import StoreFacts, claim_store, store_facts
+from raftkv.storage.backend.snapshot.info import StoreInfo, claim_store, store_info
 from raftkv.system.paths import is_directory, sync_directory
 
 _log = logging.getLogger(__name__)
@@ -81,7 +81,7 @@ class ReceivedStore:
         """Reserves room for a copy of `size_bytes` beside the store in `directory`, which may be open, or not exist
         yet.
 
-        In a thread. Deletes what an earlier, unfinished copy left. Raises NoSpaceError, DamagedError if no store can
+        In a thread. Deletes what an earlier, unfinished copy left. Raises NoSpaceError, CorruptionError if no store can
         have that size, OSError; nothing is left behind then.
         """
         self._directory = directory
@@ -100,7 +100,7 @@ class ReceivedStore:
         self.size_bytes = size_bytes
         self.done = False
         if size_bytes <= 0 or size_bytes % 512:
-            raise DamagedError(self._incoming, f"no store has a size of {size_bytes} bytes", SEND_AGAIN)
+            raise CorruptionError(self._incoming, f"no store has a size of {size_bytes} bytes", SEND_AGAIN)
         make_directory(directory)
         shutil.rmtree(self._incoming.parent, ignore_errors=True)
         try:
@@ -121,12 +121,13 @@ class ReceivedStore:
     def write(self, offset: int, data: bytes) -> None:
         """In a thread. Pieces may come in any order, and more than once.
 
-        Raises DamagedError if the piece is not within the store, BackendError after `discard`, NoSpaceError, OSError.
+        Raises CorruptionError if the piece is not within the store, BackendError after `discard`, NoSpaceError,
+        OSError.
         """
         end = offset + len(data)
         if not 0 <= offset <= end <= self.size_bytes:
             found = f"got bytes {offset} to {end} of a store that has {self.size_bytes}"
-            raise DamagedError(self._incoming, found, SEND_AGAIN)
+            raise CorruptionError(self._incoming, found, SEND_AGAIN)
         with self._changed:
             if self._fd < 0:
                 raise BackendError(f"{self._incoming}: this copy was cancelled")
@@ -161,7 +162,7 @@ class ReceivedStore:
         """In a thread. Checks that the copy is complete and as announced, writes this member's id into it, and syncs
         it.
 
-        From here on it survives a crash, until `settle_received` decides. Raises DamagedError with every difference,
+        From here on it survives a crash, until `settle_received` decides. Raises CorruptionError with every difference,
         BackendError if a write has failed, NoSpaceError, OSError.
         """
         assert self._fd >= 0, "finished or discarded"
@@ -191,10 +192,10 @@ class ReceivedStore:
         if self._failure is not None:
             raise BackendError(f"{self._incoming}: writing it failed: {self._failure}") from self._failure
         if self._arrived != [(0, self.size_bytes)]:
-            raise DamagedError(self._incoming, f"{self.received_bytes} bytes of {self.size_bytes}", SEND_AGAIN)
-        differing = _differing(store_facts(self._incoming), self.size_bytes, expect)
+            raise CorruptionError(self._incoming, f"{self.received_bytes} bytes of {self.size_bytes}", SEND_AGAIN)
+        differing = _differing(store_info(self._incoming), self.size_bytes, expect)
         if differing:
-            raise DamagedError(self._incoming, "; ".join(differing), SEND_AGAIN)
+            raise CorruptionError(self._incoming, "; ".join(differing), SEND_AGAIN)
 
     def _raise_if_full(self, error: OSError) -> None:
         if error.errno in FULL_ERRNOS:
@@ -262,7 +263,7 @@ def _joined(spans: list[tuple[int, int]], begin: int, end: int) -> list[tuple[in
     return sorted([*apart, (min(each[0] for each in touching), max(each[1] for each in touching))])
 
 
-def _differing(facts: StoreFacts, size_bytes: int, expect: Expected) -> list[str]:
+def _differing(facts: StoreInfo, size_bytes: int, expect: Expected) -> list[str]:
     """One phrase for each difference between a store and what was announced."""
     pairs = {
         "size_bytes": (facts.size_bytes, size_bytes),

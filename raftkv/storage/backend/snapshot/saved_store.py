@@ -14,20 +14,20 @@ import google_crc32c
 import lmdb
 
 from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
-from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.handles import Db, ReadTxn
 from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables
 from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
 
-_SIGNALS_OF_DAMAGE: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
+_SIGNALS_OF_CORRUPTION: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
 """Signals that end a process when a damaged page number leads out of the file."""
 _ABSENT: Final = cast("Db", None)
 """In place of a table that a store of an earlier release lacks. It must not be read."""
 
 
 def open_saved_tables(env: lmdb.Environment, path: Path) -> Tables:
-    """Without making missing ones. Raises DamagedError. `path`: for the message."""
+    """Without making missing ones. Raises CorruptionError. `path`: for the message."""
     return Tables(*(_open_table(env, name, path) for name in Tables._fields))
 
 
@@ -38,7 +38,7 @@ def _open_table(env: lmdb.Environment, name: str, path: Path) -> Db:
     except lmdb.NotFoundError:
         if name in LATER_TABLES:
             return _ABSENT
-        raise DamagedError(path, f"not a complete raftkv store: the table {name} is missing", TAKE_ANOTHER) from None
+        raise CorruptionError(path, f"not a complete raftkv store: the table {name} is missing", TAKE_ANOTHER) from None
 
 
 class SavedStore:
@@ -50,7 +50,7 @@ class SavedStore:
     tables: Tables
 
     def __init__(self, path: Path) -> None:
-        """Raises DamagedError unless it is a complete store that this raftkv knows, OSError."""
+        """Raises CorruptionError unless it is a complete store that this raftkv knows, OSError."""
         self._path = path
         self._env = open_file(path, open_snapshot(path).size_bytes)
         try:
@@ -78,7 +78,8 @@ class SavedStore:
         """CRC-32 Castagnoli over all tables in the order of their names: name, then keys and values. Reads everything.
 
         etcd's tools hash their own format in the same way. The same file always gives the same number.
-        Snapshots of two members in the same state differ, because a store holds its member's id. Raises DamagedError.
+        Snapshots of two members in the same state differ, because a store holds its member's id. Raises
+        CorruptionError.
         """
         crc = 0
         extend = google_crc32c.extend
@@ -101,7 +102,7 @@ def read_through(path: str) -> None:
 
 
 def check_by_reading(path: Path) -> None:
-    """For a file without a checksum: raises DamagedError if it cannot be read to its end, OSError.
+    """For a file without a checksum: raises CorruptionError if it cannot be read to its end, OSError.
 
     A child process does it, because a damaged page can kill the process that reads it. No error means that the store
     can be read, not that the values are right: without a checksum that cannot be known.
@@ -109,8 +110,8 @@ def check_by_reading(path: Path) -> None:
     try:
         run_in_child(f"reading {path}", read_through, str(path))
     except EndedBySignal as end:
-        if end.signal_number not in _SIGNALS_OF_DAMAGE:
+        if end.signal_number not in _SIGNALS_OF_CORRUPTION:
             raise  # an operator killed it, or there was too little memory
-        raise DamagedError(path, f"damaged: reading it ended in signal {end.signal_number}", TAKE_ANOTHER) from end
-    except DamagedError as damage:
-        raise DamagedError(path, f"damaged: reading it failed ({damage.found})", TAKE_ANOTHER) from damage
+        raise CorruptionError(path, f"damaged: reading it ended in signal {end.signal_number}", TAKE_ANOTHER) from end
+    except CorruptionError as damage:
+        raise CorruptionError(path, f"damaged: reading it failed ({damage.found})", TAKE_ANOTHER) from damage

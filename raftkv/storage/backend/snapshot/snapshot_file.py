@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.storage.backend.errors import DamagedError
+from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.files import write_all
 from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES, parse_metas
 from raftkv.storage.encryption import Encryptor, Recipients
@@ -67,7 +67,7 @@ class SnapshotFile(NamedTuple):
 
 
 def open_snapshot(path: Path) -> SnapshotFile:
-    """Raises DamagedError if the file is not a snapshot or was cut short, OSError."""
+    """Raises CorruptionError if the file is not a snapshot or was cut short, OSError."""
     with path.open("rb") as file:
         head = file.read(2 * MAX_PAGE_BYTES)
         found_bytes = file.seek(0, os.SEEK_END)
@@ -79,12 +79,12 @@ def open_snapshot(path: Path) -> SnapshotFile:
         raise _not_a_snapshot(path, head)
     store_bytes = found_bytes - DIGEST_BYTES if has_digest else found_bytes
     if store_bytes < metas.size_bytes:
-        raise DamagedError(
+        raise CorruptionError(
             path, f"cut short, it has {store_bytes:,} bytes of a store of {metas.size_bytes:,}", TAKE_ANOTHER
         )
     if store_bytes % _SECTOR_BYTES or (has_digest and store_bytes != metas.size_bytes):
         found = f"its {found_bytes:,} bytes are not a store of {metas.size_bytes:,} bytes and a checksum"
-        raise DamagedError(path, found, TAKE_ANOTHER)
+        raise CorruptionError(path, found, TAKE_ANOTHER)
     # A data file may be longer than its content: up to the size of the map, or by the blocks reserved ahead.
     return SnapshotFile(path, metas.size_bytes, digest)
 
@@ -94,20 +94,20 @@ def is_with_digest(file_bytes: int) -> bool:
     return file_bytes % _SECTOR_BYTES == DIGEST_BYTES
 
 
-def _not_a_snapshot(path: Path, head: bytes) -> DamagedError:
+def _not_a_snapshot(path: Path, head: bytes) -> CorruptionError:
     if not head:
-        return DamagedError(path, "the file is empty", TAKE_ANOTHER)
+        return CorruptionError(path, "the file is empty", TAKE_ANOTHER)
     for kind in _FOREIGN:
         if head[kind.offset : kind.offset + len(kind.magic)] == kind.magic:
-            return DamagedError(path, kind.found, kind.remedy)
-    return DamagedError(path, "this is neither a snapshot of raftkv nor one of etcd", TAKE_ANOTHER)
+            return CorruptionError(path, kind.found, kind.remedy)
+    return CorruptionError(path, "this is neither a snapshot of raftkv nor one of etcd", TAKE_ANOTHER)
 
 
 def store_pieces(saved: SnapshotFile, *, verify: bool, progress: Progress | None = None) -> Iterator[bytes]:
     """The bytes of the store, piece by piece.
 
     `verify`: compare the checksum, if there is one, after the last piece. So use the result only if the iterator ends
-    without an error. Raises DamagedError, OSError.
+    without an error. Raises CorruptionError, OSError.
     """
     sha256 = hashlib.sha256()
     done_bytes = 0
@@ -115,7 +115,7 @@ def store_pieces(saved: SnapshotFile, *, verify: bool, progress: Progress | None
         while done_bytes < saved.size_bytes:
             piece = file.read(min(PIECE_BYTES, saved.size_bytes - done_bytes))
             if not piece:
-                raise DamagedError(saved.path, "it became shorter while it was read", TAKE_ANOTHER)
+                raise CorruptionError(saved.path, "it became shorter while it was read", TAKE_ANOTHER)
             sha256.update(piece)
             done_bytes += len(piece)
             if progress is not None:
@@ -123,11 +123,11 @@ def store_pieces(saved: SnapshotFile, *, verify: bool, progress: Progress | None
             yield piece
     if verify and saved.digest is not None and sha256.digest() != saved.digest:
         found = f"damaged: the SHA-256 of its content is {sha256.hexdigest()}, its end says {saved.digest.hex()}"
-        raise DamagedError(saved.path, found, TAKE_ANOTHER)
+        raise CorruptionError(saved.path, found, TAKE_ANOTHER)
 
 
 def verify_snapshot(saved: SnapshotFile, progress: Progress | None = None) -> None:
-    """Reads the file and compares its checksum, if it has one. Raises DamagedError, OSError."""
+    """Reads the file and compares its checksum, if it has one. Raises CorruptionError, OSError."""
     for _ in store_pieces(saved, verify=True, progress=progress):
         pass
 
@@ -186,16 +186,18 @@ class SnapshotWriter:
         self.write(sha256.digest())
 
     def verify(self) -> int:
-        """Checks that a whole snapshot was written. Returns the size of the store. Raises DamagedError."""
+        """Checks that a whole snapshot was written. Returns the size of the store. Raises CorruptionError."""
         store_bytes = self.written_bytes - DIGEST_BYTES
         if store_bytes <= 0 or store_bytes % _SECTOR_BYTES:
-            raise DamagedError(self._part, f"{self.written_bytes:,} bytes are not a complete snapshot", "take it again")
+            raise CorruptionError(
+                self._part, f"{self.written_bytes:,} bytes are not a complete snapshot", "take it again"
+            )
         if self._sha256.digest() != self._held_back:
-            raise DamagedError(self._part, "the data does not match the SHA-256 at its end", "take it again")
+            raise CorruptionError(self._part, "the data does not match the SHA-256 at its end", "take it again")
         return store_bytes
 
     def finish(self) -> int:
-        """Verifies, syncs and renames the file. Returns the size of the store. Raises DamagedError, OSError."""
+        """Verifies, syncs and renames the file. Returns the size of the store. Raises CorruptionError, OSError."""
         store_bytes = self.verify()
         if self._encryptor is not None:
             self._encryptor.finish()

@@ -33,18 +33,18 @@ def extents(fd: int) -> Iterator[Extent]:
     """All extents from the start of the file, also those behind its end. Empty if the file system does not tell."""
     begin = 0
     while True:
-        answer = bytearray(_REQUEST.size + _AT_ONCE * _EXTENT.size)
-        _REQUEST.pack_into(answer, 0, begin, (1 << 63) - begin, 0, 0, _AT_ONCE, 0)
+        response = bytearray(_REQUEST.size + _AT_ONCE * _EXTENT.size)
+        _REQUEST.pack_into(response, 0, begin, (1 << 63) - begin, 0, 0, _AT_ONCE, 0)
         try:
-            fcntl.ioctl(fd, _FIEMAP, answer)
+            fcntl.ioctl(fd, _FIEMAP, response)
         except OSError as error:
             if error.errno in _UNSUPPORTED:
                 return
             raise
-        found = _REQUEST.unpack_from(answer)[3]
+        found = _REQUEST.unpack_from(response)[3]
         flags = _LAST
         for at in range(found):
-            offset, _, length, flags = _EXTENT.unpack_from(answer, _REQUEST.size + at * _EXTENT.size)
+            offset, _, length, flags = _EXTENT.unpack_from(response, _REQUEST.size + at * _EXTENT.size)
             begin = offset + length
             yield Extent(offset, begin, bool(flags & _SHARED))
         if flags & _LAST:

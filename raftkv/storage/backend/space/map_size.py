@@ -34,14 +34,14 @@ def choose_map_size(directory: Path, quota_bytes: int | None, used_bytes: int) -
     Raises LimitError if the system refuses even the smallest map that is enough, OSError.
     """
     allowed_bytes = max(quota_bytes or 0, used_bytes)
-    least_bytes = _whole(allowed_bytes + allowed_bytes // 4 + _GIB)
+    min_bytes = _whole(allowed_bytes + allowed_bytes // 4 + _GIB)
     disk_bytes = _disk_bytes(directory) if quota_bytes is None else 0
     size_bytes = _whole(max(USUAL_BYTES, 4 * allowed_bytes, disk_bytes))
     wanted_bytes = size_bytes
-    while (refusal := _refusal(directory, size_bytes)) is not None:
-        if size_bytes <= least_bytes:
-            raise refusal
-        size_bytes = max(_whole(size_bytes // 2), least_bytes)
+    while (rejection := _rejection(directory, size_bytes)) is not None:
+        if size_bytes <= min_bytes:
+            raise rejection
+        size_bytes = max(_whole(size_bytes // 2), min_bytes)
     if size_bytes < wanted_bytes:
         fields = {"store_can_grow_to_bytes": size_bytes, "wanted_bytes": wanted_bytes}
         _log.info("the system limits how far the store can grow", extra={"kv": fields})
@@ -58,7 +58,7 @@ def _disk_bytes(directory: Path) -> int:
     return counts.f_blocks * counts.f_frsize
 
 
-def _refusal(directory: Path, size_bytes: int) -> LimitError | None:
+def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
     """Tries it, because several limits count: those of the process, the machine and the file system."""
     gib = -(-size_bytes // _GIB)
     try:

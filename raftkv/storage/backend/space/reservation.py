@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 RESERVE_STEP_BYTES: Final = 64 << 20
 """How far a large store reserves ahead. A smaller one doubles, so that a new member needs little disk."""
-LEAST_STEP_BYTES: Final = 4 << 20
+MIN_STEP_BYTES: Final = 4 << 20
 SPARE_BYTES: Final = 4 << 20
 """The file is longer than its reserved part, by this and a sixteenth of that part, without blocks. So a transaction
 that outgrows its reservation is safe as long as the disk has room."""
@@ -76,7 +76,7 @@ class Reservation:
         Raises NoSpaceError; what was reserved before stays reserved."""
         if needed_bytes > self._limit_bytes:
             raise NoSpaceError(f"the store needs {needed_bytes} bytes, but its map ends at {self._limit_bytes}")
-        step_bytes = min(self._step_bytes, max(needed_bytes, LEAST_STEP_BYTES))
+        step_bytes = min(self._step_bytes, max(needed_bytes, MIN_STEP_BYTES))
         for target in (min(needed_bytes + step_bytes, self._limit_bytes), needed_bytes):
             try:
                 # From the old end, not from 0. So only new blocks cost time. And where the file system has no
@@ -153,7 +153,7 @@ class Room:
     def keep_ahead(self, ahead_bytes: int) -> None:
         """Makes sure that the store can grow by this later. A small store reserves only a part, and checks that the
         disk has the rest. Raises NoSpaceError."""
-        blocks_bytes = min(ahead_bytes, max(self._size_bytes, LEAST_STEP_BYTES))
+        blocks_bytes = min(ahead_bytes, max(self._size_bytes, MIN_STEP_BYTES))
         self.reserve(blocks_bytes)
         missing_bytes = ahead_bytes - blocks_bytes
         rewritten_bytes = min(self._size_bytes, REWRITTEN_BYTES)

@@ -32,7 +32,7 @@ def list_op(draw: Draw[Any]) -> list[Op]:
     return [Call("Cluster.MemberList", {"linearizable": chance(draw, 2)}, common.member(draw))]
 
 
-def refused_op(draw: Draw[Any]) -> list[Op]:
+def rejected_op(draw: Draw[Any]) -> list[Op]:
     member = common.member(draw)
     kind = draw(st.sampled_from(("add", "add", "remove", "update", "promote")))
     if kind == "add":

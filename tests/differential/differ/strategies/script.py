@@ -19,8 +19,8 @@ from tests.differential.differ.strategies.common import Draw, chance
 
 Maker = Callable[[Draw[Any]], list[Op]]
 
-LEAST_OPS: Final = 50
-_MOST_OPS: Final = 60
+MIN_OPS: Final = 50
+_MAX_OPS: Final = 60
 _ENTROPY_BYTES: Final = 1 << 17
 """More than any script draws."""
 
@@ -48,7 +48,7 @@ FAMILIES: Final = (
         + (lease.revoke_op, lease.look_op, lease.look_op, lease.keep_alive_op, lease.expire_op),
         weight=3,
     ),
-    Family("cluster", (cluster.list_op, cluster.refused_op, cluster.learner_op), weight=1),
+    Family("cluster", (cluster.list_op, cluster.rejected_op, cluster.learner_op), weight=1),
     Family(
         "maintenance",
         (maintenance.look_op,) * 2
@@ -95,7 +95,7 @@ def script_of(seed: int, families: tuple[Family, ...]) -> Script:
     return made[0]
 
 
-_op_counts = st.integers(LEAST_OPS, _MOST_OPS)
+_op_counts = st.integers(MIN_OPS, _MAX_OPS)
 
 
 @st.composite

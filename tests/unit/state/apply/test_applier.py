@@ -137,7 +137,7 @@ def test_disk_error_is_not_a_result(machine: Machine, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(
-    ("request_", "refusal"),
+    ("request_", "rejection"),
     [
         (put(b"x", lease=9), LeaseNotFound),
         (put(b"x", b"", ignore_value=True), KeyNotFoundError),
@@ -165,14 +165,14 @@ def test_disk_error_is_not_a_result(machine: Machine, monkeypatch: pytest.Monkey
         ),
     ],
 )
-def test_refused_request_changes_nothing(machine: Machine, request_: Request, refusal: type[Exception]) -> None:
+def test_rejected_request_changes_nothing(machine: Machine, request_: Request, rejection: type[Exception]) -> None:
     """RF-52: not in the tables, not in memory, and no event for watchers. It uses no revision."""
     machine.apply(grant(1), put(b"a", lease=1), put(b"b"), compact(2))
     before = machine.content()
 
     applied, events, _ = machine.applier.apply([machine.entry(request_)])
 
-    assert [outcome(result) for result in applied[0].results] == [refusal]
+    assert [outcome(result) for result in applied[0].results] == [rejection]
     assert list(events) == []
     assert machine.store.current_revision == 3
     after = machine.content()
@@ -181,7 +181,7 @@ def test_refused_request_changes_nothing(machine: Machine, request_: Request, re
     assert changed == [Meta.CONSISTENT_INDEX, Meta.STATE_HASH]
 
 
-def test_refused_request_does_not_affect_others_in_the_entry(machine: Machine) -> None:
+def test_rejected_request_does_not_affect_others_in_the_entry(machine: Machine) -> None:
     results = machine.apply(put(b"a"), put(b"b", lease=9), put(b"c"), revoke(9), delete(b"a", b"z"))
     assert [outcome(result) for result in results] == [
         (2, b""),
@@ -271,7 +271,7 @@ def _refused(machine: Machine) -> dict[str, type[Exception]]:
     return refused
 
 
-def test_nospace_refuses_only_requests_that_add_data(machine: Machine) -> None:
+def test_nospace_rejects_only_requests_that_add_data(machine: Machine) -> None:
     """AL-25, AL-26, CL-54. The alarm may be of any member (AL-06)."""
     machine.apply(grant(1), put(b"a", lease=1), raise_alarm(NOSPACE, member_id=1234))
     assert _refused(machine) == dict.fromkeys(
@@ -279,7 +279,7 @@ def test_nospace_refuses_only_requests_that_add_data(machine: Machine) -> None:
     )
 
 
-def test_corrupt_refuses_all_changes_of_data(machine: Machine) -> None:
+def test_corrupt_rejects_all_changes_of_data(machine: Machine) -> None:
     """AL-10, CL-54."""
     machine.apply(grant(1), put(b"a", lease=1), raise_alarm(CORRUPT))
     unharmed = {"publish", "update", "alarm"}
@@ -296,7 +296,7 @@ def test_alarm_affects_the_next_request_of_the_same_entry(machine: Machine) -> N
     assert [outcome(result) for result in results[::2]] == [(2, b""), NoSpaceAlarm, (3, b"")]
 
 
-def test_requests_are_refused_until_the_last_alarm_of_the_type_is_disarmed(machine: Machine) -> None:
+def test_requests_are_rejected_until_the_last_alarm_of_the_type_is_disarmed(machine: Machine) -> None:
     """AL-04, AL-06."""
     machine.apply(raise_alarm(NOSPACE, 1), raise_alarm(NOSPACE, 2), disarm(NOSPACE, 1))
     assert [outcome(result) for result in machine.apply(put(b"a"))] == [NoSpaceAlarm]
@@ -377,12 +377,12 @@ def test_growth_counts_bytes_and_requests_of_all_entries() -> None:
     assert batch_growth(entries) == (COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * 5)
 
 
-def test_expiry_is_refused_in_a_later_term(machine: Machine) -> None:
+def test_expiry_is_rejected_in_a_later_term(machine: Machine) -> None:
     """L-50: a new leader may have committed the proposal of a deposed one. The lease keeps its keys."""
     machine.apply(grant(7), put(b"k", lease=7))
     stale = peer_pb2.LeaseExpiry(ID=7, term=TERM - 1).SerializeToString()
-    [refusal] = machine.apply((Kind.LEASE_EXPIRE, stale))
-    assert isinstance(refusal, NotPrimaryLessor)
+    [rejection] = machine.apply((Kind.LEASE_EXPIRE, stale))
+    assert isinstance(rejection, NotPrimaryLessor)
     assert 7 in machine.lessor
     revision = machine.store.current_revision
     [ended] = machine.apply((Kind.LEASE_EXPIRE, peer_pb2.LeaseExpiry(ID=7, term=TERM).SerializeToString()))
@@ -410,14 +410,14 @@ def test_lease_checkpoints_are_stored(machine: Machine) -> None:
 
 
 def test_a_member_without_room_for_a_time_goes_on(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(_pages: int) -> None:
+    def reject(_pages: int) -> None:
         raise NoSpaceError("the disk is full")
 
     told = peer_pb2.LeaseCheckpoints(term=TERM, time_s=1_800_000_000).SerializeToString()
     revision = machine.store.current_revision
     reserve_more = machine.backend.reserve_more
     monkeypatch.setattr(
-        type(machine.backend), "reserve_more", lambda _self, pages: refuse(pages) if pages else reserve_more(pages)
+        type(machine.backend), "reserve_more", lambda _self, pages: reject(pages) if pages else reserve_more(pages)
     )
     assert machine.apply((Kind.LEASE_CHECKPOINT, told)) == [(revision, b"")]
 
@@ -435,9 +435,9 @@ def test_the_time_of_the_leader_is_stored_with_the_next_revision(machine: Machin
     assert [times.time_of(txn, tables, each) for each in (revision, revision + 1)] == [0, 1_800_000_000]
 
 
-def test_checkpoint_is_refused_in_a_later_term(machine: Machine) -> None:
+def test_checkpoint_is_rejected_in_a_later_term(machine: Machine) -> None:
     """L-54: the lease may have been renewed since."""
     machine.apply(grant(7, 600))
-    [refusal] = machine.apply(_checkpoint(TERM - 1, (7, 250)))
-    assert isinstance(refusal, NotPrimaryLessor)
+    [rejection] = machine.apply(_checkpoint(TERM - 1, (7, 250)))
+    assert isinstance(rejection, NotPrimaryLessor)
     assert not machine.lessor.has_checkpoint(7)

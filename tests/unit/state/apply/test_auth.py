@@ -240,7 +240,7 @@ def test_user_without_a_role_may_only_do_what_needs_none(guarded: Machine, name:
 @pytest.mark.parametrize(
     ("name", "request_"), [*ALICE_MAY, *ALICE_MAY_NOT], ids=[each[0] for each in (*ALICE_MAY, *ALICE_MAY_NOT)]
 )
-def test_request_without_a_user_is_refused(guarded: Machine, name: str, request_: Request) -> None:
+def test_request_without_a_user_is_rejected(guarded: Machine, name: str, request_: Request) -> None:
     """AU-37, AU-48."""
     given = result(guarded, as_user("", request_))
     if name == "empty txn":  # as with etcd: it touches no key
@@ -274,7 +274,7 @@ def test_check_of_a_lease_does_not_read_all_its_keys(guarded: Machine, monkeypat
 # --- who it is --------------------------------------------------------------------------------------------------------
 
 
-def test_identity_from_before_a_change_is_refused(guarded: Machine) -> None:
+def test_identity_from_before_a_change_is_rejected(guarded: Machine) -> None:
     """AU-49."""
     revision = guarded.auth.revision
     assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision)), Response)
@@ -299,7 +299,7 @@ def test_permission_revoked_earlier_in_the_same_entry_is_gone(guarded: Machine) 
     assert guarded.read(b"w/1").kvs[0].value == b"1"
 
 
-def test_unknown_user_is_refused(guarded: Machine) -> None:
+def test_unknown_user_is_rejected(guarded: Machine) -> None:
     """AU-37, AU-51."""
     assert result(guarded, as_user("nobody", put(b"w/1"))) is PermissionDenied
     assert result(guarded, as_user("nobody", grant(9))) is PermissionDenied
@@ -322,7 +322,7 @@ FOR_USERS_ONLY = [
 
 
 @pytest.mark.parametrize("request_", [each[1] for each in FOR_USERS_ONLY], ids=[each[0] for each in FOR_USERS_ONLY])
-def test_request_from_before_authentication_was_enabled_is_refused(guarded: Machine, request_: Request) -> None:
+def test_request_from_before_authentication_was_enabled_is_rejected(guarded: Machine, request_: Request) -> None:
     assert result(guarded, request_) is UserEmpty
 
 
@@ -411,7 +411,7 @@ def test_password_hash_is_base64(machine: Machine, hashed: str, stored: bytes) -
 
 
 @pytest.mark.parametrize("hashed", ["a", "aGFzaA", "aGFz=", "aGFz====", "=aGF", "aG z", "aGFzaA==aGFz", "äGFz", "-_-_"])
-def test_invalid_base64_is_refused(machine: Machine, hashed: str) -> None:
+def test_invalid_base64_is_rejected(machine: Machine, hashed: str) -> None:
     assert result(machine, add_user("alice", hashed=hashed)) is PasswordlessUser
     assert result(machine, add_user("", hashed=hashed)) is UserEmpty
     assert result(machine, change_password("alice", hashed)) is UserNotFound
@@ -427,7 +427,7 @@ def test_invalid_base64_is_refused(machine: Machine, hashed: str) -> None:
     assert isinstance(result(machine, change_password("cert", hashed)), Response)
 
 
-def test_grant_without_a_permission_is_refused(machine: Machine) -> None:
+def test_grant_without_a_permission_is_rejected(machine: Machine) -> None:
     """AU-32."""
     request = Kind.ROLE_GRANT_PERMISSION, raw(rpc_pb2.AuthRoleGrantPermissionRequest(name="r"))
     assert result(machine, request) is PermissionNotGiven
@@ -450,7 +450,7 @@ def test_login_without_a_nonce_returns_no_token(guarded: Machine) -> None:
     assert len(guarded.auth.tokens) == 0
 
 
-def test_refused_logins(machine: Machine) -> None:
+def test_rejected_logins(machine: Machine) -> None:
     """AU-40, AU-41."""
     assert result(machine, authenticate("alice", 1)) is AuthNotEnabled
     turn_on(machine)

@@ -25,7 +25,7 @@ def test_round_trip(proposer: int, number: int, requests: list[tuple[int, bytes]
 
 @given(st.binary(max_size=80) | st.binary(max_size=60).map(lambda tail: TWO_PUTS[:HEAD_BYTES] + tail))
 @example(b"")
-def test_random_bytes_are_a_batch_or_refused(data: bytes) -> None:
+def test_random_bytes_are_a_batch_or_rejected(data: bytes) -> None:
     """Every batch has only one encoding: accepted bytes are encoded to the same bytes again."""
     try:
         batch = decode_batch(data)
@@ -35,7 +35,7 @@ def test_random_bytes_are_a_batch_or_refused(data: bytes) -> None:
 
 
 @given(st.data())
-def test_changed_byte_is_refused_or_changes_a_field(data: st.DataObject) -> None:
+def test_changed_byte_is_rejected_or_changes_a_field(data: st.DataObject) -> None:
     """No byte is ignored."""
     at = data.draw(st.integers(0, len(TWO_PUTS) - 1))
     changed = bytearray(TWO_PUTS)
@@ -47,12 +47,12 @@ def test_changed_byte_is_refused_or_changes_a_field(data: st.DataObject) -> None
 
 
 @pytest.mark.parametrize("length", range(len(TWO_PUTS)))
-def test_incomplete_batch_is_refused(length: int) -> None:
+def test_incomplete_batch_is_rejected(length: int) -> None:
     with pytest.raises(MalformedEntry):
         decode_batch(TWO_PUTS[:length])
 
 
-def test_bytes_after_the_last_request_are_refused() -> None:
+def test_bytes_after_the_last_request_are_rejected() -> None:
     with pytest.raises(MalformedEntry, match="the requests of an entry have"):
         decode_batch(TWO_PUTS + b"\x00")
 
@@ -62,7 +62,7 @@ def test_error_for_a_newer_format_asks_for_an_upgrade() -> None:
         decode_batch(b"\x03" + TWO_PUTS[1:])
 
 
-def test_impossible_count_is_refused() -> None:
+def test_impossible_count_is_rejected() -> None:
     with pytest.raises(MalformedEntry):
         decode_batch(TWO_PUTS[: HEAD_BYTES - 4] + b"\xff" * 4 + TWO_PUTS[HEAD_BYTES:])
 

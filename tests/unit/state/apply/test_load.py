@@ -206,7 +206,7 @@ def _moved(each: Entry, by: int) -> Entry:
     ("key", "raw"),
     [(Meta.CONF_STATE, b"\x07"), (Meta.STATE_HASH, b"\x01"), (Meta.CONSISTENT_INDEX, b"\x00" * 15)],
 )
-def test_damaged_copy_is_refused(machine: Machine, key: bytes, raw: bytes) -> None:
+def test_corrupt_copy_is_rejected(machine: Machine, key: bytes, raw: bytes) -> None:
     machine.backend.begin_write().put(key, raw, db=machine.backend.tables.meta)
     with pytest.raises(SchemaError):
         machine.applier.load()

@@ -64,7 +64,7 @@ def seen(machine: Machine) -> object:
 def small_slices() -> object:
     with pytest.MonkeyPatch.context() as patch:
         for module in (writer, lessor, transactions):
-            patch.setattr(module, "SLICE_KEYS", 1)
+            patch.setattr(module, "KEYS_PER_STEP", 1)
         patch.setattr(applier, "STEP_WORK", 2)
         patch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
         yield
@@ -75,7 +75,7 @@ def small_slices() -> object:
 def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> None:
     with machines(2) as (one, other):
         in_one_go = one.applier.apply(entries).applied
-        other.store.frame_cache = range_cache.FrameCache(10_000)
+        other.store.range_cache = range_cache.RangeCache(10_000)
         assert plain(apply_in_steps(other, entries, max_work)) == plain(in_one_go)
         assert_same_state(one, other)
         assert one.store.follows_36 == other.store.follows_36
@@ -115,7 +115,7 @@ def test_long_entry_follows_the_cluster_version(version: bytes) -> None:
 @pytest.mark.parametrize("with_values", [False, True])
 def test_requests_that_read_large_values_are_long(monkeypatch: pytest.MonkeyPatch, with_values: bool) -> None:
     """Reading 20 of these takes as long as deleting hundreds of keys."""
-    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "BYTES_PER_STEP", 100_000)
     value = random.Random(1).randbytes(50_000)
     read = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", keys_only=not with_values)
     write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))
@@ -143,7 +143,7 @@ def test_entry_is_long_if_its_requests_return_large_values_of_single_keys(
     monkeypatch: pytest.MonkeyPatch, deletes: bool
 ) -> None:
     """As when many clients lose a race for a large object, and each gets its new state."""
-    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "BYTES_PER_STEP", 100_000)
     keys = [b"k%02d" % number for number in range(20)]
     is_new = rpc_pb2.Compare(target=rpc_pb2.Compare.VERSION)
     requests = []
@@ -167,8 +167,8 @@ def test_entry_is_long_if_its_requests_return_large_values_of_single_keys(
 
 def test_values_of_an_interval_are_compared_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Large ones take longer than the same number of keys."""
-    monkeypatch.setattr(transactions, "SLICE_KEYS", 1000)
-    monkeypatch.setattr(transactions, "SLICE_BYTES", 100_000)
+    monkeypatch.setattr(transactions, "KEYS_PER_STEP", 1000)
+    monkeypatch.setattr(transactions, "BYTES_PER_STEP", 100_000)
     compare = rpc_pb2.Compare(key=b"k", range_end=b"l", target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.GREATER)
     with machines(1) as (machine,):
         machine.applier.apply([entry(1, [put(b"k%02d" % number, bytes(50_000)) for number in range(20)])])

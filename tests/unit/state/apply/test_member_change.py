@@ -171,7 +171,7 @@ def test_alarms_do_not_block_member_changes(machine: Machine) -> None:
 # --- refusals ---------------------------------------------------------------------------------------------------------
 
 
-REFUSALS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]] = {
+REJECTIONS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]] = {
     "add a removed one": (lambda machine: machine.change(Change.ADD, 5, NINE), MemberRemoved),
     "add a known one": (lambda machine: machine.change(Change.ADD, 8, NINE), MemberExists),
     "add a learner as a voter": (lambda machine: machine.change(Change.ADD, 6, NINE), MemberExists),
@@ -187,9 +187,9 @@ REFUSALS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]] 
 """With voters 7 and 8, learner 6, and 5 removed."""
 
 
-@pytest.mark.parametrize(("request_", "refusal"), REFUSALS.values(), ids=REFUSALS.keys())
-def test_refused_change_changes_nothing(
-    machine: Machine, request_: Callable[[Machine], Applied], refusal: type[MembershipError]
+@pytest.mark.parametrize(("request_", "rejection"), REJECTIONS.values(), ids=REJECTIONS.keys())
+def test_rejected_change_changes_nothing(
+    machine: Machine, request_: Callable[[Machine], Applied], rejection: type[MembershipError]
 ) -> None:
     """RF-62, RF-52: neither the members nor the configuration. Raft is not told about it."""
     machine.change(Change.ADD, 8, EIGHT)
@@ -202,7 +202,7 @@ def test_refused_change_changes_nothing(
 
     applied = request_(machine)
 
-    assert [type(each) for each in applied.results] == [refusal]
+    assert [type(each) for each in applied.results] == [rejection]
     assert applied.change is None
     assert list(machine.members) == members
     assert machine.applier.conf_state == conf_state
@@ -325,7 +325,7 @@ def test_raft_change_of_each_operation(operation: Change.Operation.ValueType, si
 
 
 @given(st.binary(max_size=60))
-def test_random_bytes_are_a_change_or_refused(data: bytes) -> None:
+def test_random_bytes_are_a_change_or_rejected(data: bytes) -> None:
     try:
         change, request = decode_member_change(data)
     except MalformedEntry:

@@ -18,7 +18,7 @@ from raftkv.state.apply import (
 from raftkv.state.apply import applier as applier_module
 from raftkv.state.apply.read_only_txn import TooManyRanges
 from raftkv.state.apply.responder import UNLIMITED
-from raftkv.state.apply.txn import SLICE_KEYS
+from raftkv.state.apply.txn import KEYS_PER_STEP
 from raftkv.state.mvcc import FutureRevisionError, Writer
 from raftkv.steps import run_to_end
 from tests.unit.state.apply.support import MEMBER_ID, TERM, Machine, delete, put, txn
@@ -151,7 +151,7 @@ def test_many_short_scans_do_not_run_in_one_step(member, short_scan):
     data = encode_batch(MEMBER_ID, 1, [txn(ops(*[short_scan] * scans))], LOCAL_RESPONSES)
     progress = machine.applier.apply([Entry(TERM, machine.applier.index + 1, data=data)], machine.policy)
     steps = 1 + len(list(progress.long_entry))
-    assert steps >= scans * len(KEYS) // SLICE_KEYS
+    assert steps >= scans * len(KEYS) // KEYS_PER_STEP
 
 
 def test_the_new_format_is_used_only_while_all_members_read_it(member):

@@ -84,7 +84,7 @@ def test_every_effect_changes_the_hash() -> None:
     assert [hash_of(*each) for each in MIXED] == hashes
 
 
-def test_text_of_a_refusal_does_not_change_the_hash() -> None:
+def test_text_of_a_rejection_does_not_change_the_hash() -> None:
     """It may contain something local. The class name does count."""
     assert hash_of(1, 5, 3, 9, [], [LeaseNotFound("one")]) == hash_of(1, 5, 3, 9, [], [LeaseNotFound("another")])
 
@@ -314,14 +314,14 @@ COMPARE_VALUE = rpc_pb2.Compare(key=b"k", target=rpc_pb2.Compare.VALUE, value=b"
     ],
     ids=["previous value", "deleted value", "value read", "value kept", "value compared"],
 )
-def test_damaged_value_changes_the_hash_when_it_is_used(request_: Request) -> None:
+def test_corrupt_value_changes_the_hash_when_it_is_used(request_: Request) -> None:
     twins = Twins(put(b"k", b"right"), put(b"other"))
     twins.change_value(b"k", b"right", b"wrong")
     assert twins.parted_by(entry(2, [put(b"other"), request_]))
     twins.close()
 
 
-def test_damaged_value_that_is_not_used_does_not_change_the_hash() -> None:
+def test_corrupt_value_that_is_not_used_does_not_change_the_hash() -> None:
     """The hash covers what entries did, not what is stored. HashKV does that."""
     twins = Twins(put(b"k", b"right"))
     twins.change_value(b"k", b"right", b"wrong")

@@ -193,9 +193,9 @@ def test_read_only_transaction_in_steps_reads_one_state(
         machine.close()
         return
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(scan_module, "SLICE_KEYS", slice_keys)
+        patch.setattr(scan_module, "KEYS_PER_STEP", slice_keys)
         patch.setattr(module, "MAX_WALKS", max_walks)
-        patch.setattr(txn_module, "SLICE_KEYS", slice_keys)
+        patch.setattr(txn_module, "KEYS_PER_STEP", slice_keys)
         scan = begin_reading(machine, request)
         steps = scan.steps()
         next(steps, None)

@@ -27,9 +27,9 @@ class Model:
         """Returns (revision for the top header, response without it), or the refusal, which changes nothing."""
         before = self.past[self.revision]
         plan = _plan(before, request)
-        refusal = self._refusal(before, plan)
-        if refusal is not None:
-            return refusal
+        rejection = self._rejection(before, plan)
+        if rejection is not None:
+            return rejection
         run = _Run(self, dict(before))
         response = run.txn(plan)
         if run.changed:
@@ -37,7 +37,7 @@ class Model:
             self.past[self.revision] = run.now
         return self.revision, response
 
-    def _refusal(self, before: State, plan: _Plan) -> type[Exception] | None:
+    def _rejection(self, before: State, plan: _Plan) -> type[Exception] | None:
         """TXN-42 to TXN-44. TXN-43: operations of a branch that is not chosen do not matter."""
         left = set(before)
         for name, op in plan.path():

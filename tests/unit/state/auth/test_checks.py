@@ -40,8 +40,8 @@ def auth(disk: Disk) -> AuthStore:
 def verdict(check: Check, auth: AuthStore, identity: Identity) -> type[AuthError] | None:
     try:
         check(auth, identity)
-    except AuthError as refusal:
-        return type(refusal)
+    except AuthError as rejection:
+        return type(rejection)
     return None
 
 

@@ -39,9 +39,9 @@ def refused(disk: Disk, expected: type[AuthError], change: Callable[..., None], 
     """Checks the exact error, and that nothing has changed on disk or in memory."""
     auth = disk.auth
     before = disk.content(), auth.revision, auth.enabled, auth.user_names(), auth.role_names()
-    with pytest.raises(AuthError) as refusal:
+    with pytest.raises(AuthError) as rejection:
         disk.change(change, *arguments)
-    assert type(refusal.value) is expected
+    assert type(rejection.value) is expected
     assert (disk.content(), auth.revision, auth.enabled, auth.user_names(), auth.role_names()) == before
 
 
@@ -323,14 +323,14 @@ def test_login_without_a_nonce_returns_no_token(disk: Disk) -> None:
     assert len(disk.auth.tokens) == 0
 
 
-def test_login_is_refused_while_disabled(disk: Disk) -> None:
+def test_login_is_rejected_while_disabled(disk: Disk) -> None:
     """AU-40."""
     disk.add_user("alice")
     with pytest.raises(AuthNotEnabled):
         disk.auth.authenticated("alice", disk.auth.revision, "abc", 17)
 
 
-def test_login_is_refused_if_a_user_or_role_has_changed_since_the_check(disk: Disk) -> None:
+def test_login_is_rejected_if_a_user_or_role_has_changed_since_the_check(disk: Disk) -> None:
     """AU-41."""
     disk.enable()
     checked_at = disk.auth.revision
@@ -387,7 +387,7 @@ def test_load_replaces_everything(disk: Disk) -> None:
         ("meta", Meta.AUTH_REVISION, b"\x01"),
     ],
 )
-def test_damaged_records_are_refused(disk: Disk, table: str, key: bytes, value: bytes) -> None:
+def test_corrupt_records_are_rejected(disk: Disk, table: str, key: bytes, value: bytes) -> None:
     disk.write(table, key, value)
     with pytest.raises(SchemaError):
         disk.load()

@@ -20,13 +20,13 @@ def test_a_meta_page_has_the_bytes_that_etcd_writes() -> None:
 
 
 @pytest.mark.parametrize("at", range(META_BYTES))
-def test_a_meta_page_with_a_changed_byte_is_refused(at: int) -> None:
+def test_a_meta_page_with_a_changed_byte_is_rejected(at: int) -> None:
     changed = bytearray(OF_ETCD)
     changed[at] ^= 0x10
     with pytest.raises(BboltError):
         unpack_meta(bytes(changed))
 
 
-def test_a_meta_page_that_ends_early_is_refused() -> None:
+def test_a_meta_page_that_ends_early_is_rejected() -> None:
     with pytest.raises(BboltError, match="ends after 63 of 64 bytes"):
         unpack_meta(OF_ETCD[:-1])

@@ -220,7 +220,7 @@ def copy_a_page(raw: bytearray, random: Random) -> None:
 
 
 @pytest.mark.parametrize("damage", [flip, flip_in_a_header, cut, swap_pages, copy_a_page])
-def test_a_damaged_file_is_refused_or_read_to_its_end(
+def test_a_corrupt_file_is_rejected_or_read_to_its_end(
     damage: Callable[[bytearray, Random], None], of_etcd: Path, tmp_path: Path
 ) -> None:
     """Nothing but BboltError, and always an end. A changed value cannot be noticed here."""

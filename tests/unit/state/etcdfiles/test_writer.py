@@ -15,7 +15,7 @@ from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.bbolt.writer import LEAF_BYTES, FileWriter, Item, SmallBucket, file_start
 from tests.support.etcd_tools import ToolMissingError, program_of
 
-MOST_CHILDREN = 113
+MAX_CHILDREN = 113
 """In a branch of one page, with keys of 20 bytes."""
 
 
@@ -66,7 +66,7 @@ SHAPES: dict[str, list[writer.Bucket]] = {
     "values of 1 MB among small ones": [Generated(b"key", 30, lambda n: bytes(1 << 20 if n % 5 == 0 else n))],
     "leaves that are exactly full": [Generated(b"key", 9, lambda _: bytes((LEAF_BYTES - 16) // 4 - 36))],
     "sizes that were guessed too high": [Generated(b"key", 3000, lambda n: bytes(n % 90), guess_bytes=7)],
-    "two levels of branches": [Generated(b"key", MOST_CHILDREN * 2 + 1, lambda _: bytes(LEAF_BYTES - 60))],
+    "two levels of branches": [Generated(b"key", MAX_CHILDREN * 2 + 1, lambda _: bytes(LEAF_BYTES - 60))],
     "very long keys": [SmallBucket(b"key", [(b"%03d" % n + b"k" * 30000, b"v") for n in range(40)])],
     "several trees": [Generated(b"%d" % n, 400 * n, lambda n: bytes(n % 300)) for n in range(4)],
 }
@@ -90,9 +90,7 @@ def test_bbolt_finds_no_fault(shape: str, bbolt: Path, tmp_path: Path) -> None:
     assert (checked.returncode, checked.stdout.strip()) == (0, "OK"), checked.stderr
 
 
-@pytest.mark.parametrize(
-    "leaves", [1, 2, MOST_CHILDREN, MOST_CHILDREN + 1, 2 * MOST_CHILDREN + 1, MOST_CHILDREN**2 + 1]
-)
+@pytest.mark.parametrize("leaves", [1, 2, MAX_CHILDREN, MAX_CHILDREN + 1, 2 * MAX_CHILDREN + 1, MAX_CHILDREN**2 + 1])
 def test_every_branch_has_two_children_or_more(leaves: int) -> None:
     """bbolt stops its process when it merges a node that has no sibling."""
     plan = writer.TreePlan()
@@ -102,10 +100,10 @@ def test_every_branch_has_two_children_or_more(leaves: int) -> None:
     for level in plan.levels:
         shares = [level.share(node) for node in range(level.nodes)]
         assert sum(shares) == level.children
-        assert 2 <= min(shares) <= max(shares) <= MOST_CHILDREN
+        assert 2 <= min(shares) <= max(shares) <= MAX_CHILDREN
 
 
-def test_items_that_grew_after_the_first_pass_are_refused() -> None:
+def test_items_that_grew_after_the_first_pass_are_rejected() -> None:
     class Growing(Generated):
         def sizes(self) -> Iterator[Sequence[int]]:
             yield [2000]
@@ -116,7 +114,7 @@ def test_items_that_grew_after_the_first_pass_are_refused() -> None:
         list(file_writer.pages())
 
 
-def test_items_that_went_missing_after_the_first_pass_are_refused() -> None:
+def test_items_that_went_missing_after_the_first_pass_are_rejected() -> None:
     class Shrinking(Generated):
         def sizes(self) -> Iterator[Sequence[int]]:
             yield [2000] * 5

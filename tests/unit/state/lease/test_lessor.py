@@ -78,7 +78,7 @@ def test_short_ttl_is_raised_without_an_error() -> None:
     assert [granted_ttl_s(ttl_s, 2) for ttl_s in (-5, 0, 1, 2, 3, MAX_TTL_S)] == [2, 2, 2, 2, 3, MAX_TTL_S]
 
 
-def test_refused_grant_changes_nothing(disk: Disk, lessor: Lessor) -> None:
+def test_rejected_grant_changes_nothing(disk: Disk, lessor: Lessor) -> None:
     """L-02, L-03."""
     assert lessor.grant(disk.txn, 7, MAX_TTL_S) == MAX_TTL_S
     with pytest.raises(LeaseExists):
@@ -122,8 +122,8 @@ def test_keys_are_listed_in_slices(disk: Disk, lessor: Lessor, monkeypatch: pyte
     lessor.grant(disk.txn, 7, 10)
     for key in (b"a", b"b", b"c", b"d", b"e"):
         lessor.attach(disk.txn, key, 7)
-    assert list(lessor.keys_in_slices(disk.txn, 7)) == [[b"a", b"b"], [b"c", b"d"], [b"e"]]
-    assert list(lessor.keys_in_slices(disk.txn, 8)) == []
+    assert list(lessor.keys_in_steps(disk.txn, 7)) == [[b"a", b"b"], [b"c", b"d"], [b"e"]]
+    assert list(lessor.keys_in_steps(disk.txn, 8)) == []
 
 
 def test_revoke_keeps_keys_that_have_moved_to_another_lease(disk: Disk, lessor: Lessor) -> None:
@@ -157,7 +157,7 @@ def test_every_method_reports_an_unknown_lease(disk: Disk, lessor: Lessor) -> No
             call()
 
 
-def test_damaged_tables_raise_schema_error(disk: Disk, lessor: Lessor) -> None:
+def test_corrupt_tables_raise_schema_error(disk: Disk, lessor: Lessor) -> None:
     disk.txn.put(b"short", b"", db=disk.tables.leases)
     with pytest.raises(SchemaError):
         lessor.load(disk.txn)
@@ -326,7 +326,7 @@ def test_a_new_leader_starts_the_times_of_many_leases_in_slices(
     disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Starting all at once would hold up its heartbeats. Clients see the same times as if all had started."""
-    monkeypatch.setattr(expiry, "SLICE_LEASES", 1)
+    monkeypatch.setattr(expiry, "LEASES_PER_STEP", 1)
     for lease_id, ttl_s in ((1, 400), (2, 20), (3, 30), (4, 40), (5, 10)):
         lessor.grant(disk.txn, lease_id, ttl_s)
     lessor.promote(0.0, 1.0)
@@ -350,7 +350,7 @@ def test_expiries_after_a_change_of_leader_are_spread_over_time(ttls: list[int],
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(expiry, "REVOKE_RATE", rate)
         leases = [expiry.Lease(number, ttl_s) for number, ttl_s in enumerate(ttls, start=1)]
-        patch.setattr(expiry, "SLICE_LEASES", 7)
+        patch.setattr(expiry, "LEASES_PER_STEP", 7)
         clock = expiry.ExpiryClock(leases, 100.0, 1.0, 300.0)
         for _ in range(10):
             assert clock.expired(100.0, 1) == []

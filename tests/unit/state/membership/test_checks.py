@@ -30,7 +30,7 @@ from raftkv.state.membership import (
     check_remove,
 )
 
-Refusal = type[Exception] | None
+Rejection = type[Exception] | None
 
 LONG, NOW, NEVER = "long", "now", "never"
 STRANGER = 99
@@ -100,7 +100,7 @@ def quorum(count: int) -> int:
     return min(majority for majority in range(count + 2) if 2 * majority > count)
 
 
-def refusal(check: Callable[..., None], *arguments: Any, **options: Any) -> Refusal:
+def rejection(check: Callable[..., None], *arguments: Any, **options: Any) -> Rejection:
     try:
         check(*arguments, **options)
     except Exception as reason:
@@ -111,7 +111,7 @@ def refusal(check: Callable[..., None], *arguments: Any, **options: Any) -> Refu
 # --- the rules in their own words -------------------------------------------------------------------------------------
 
 
-def rule_add(scene: Scene, learner: bool, max_learners: int, strict: bool) -> Refusal:
+def rule_add(scene: Scene, learner: bool, max_learners: int, strict: bool) -> Rejection:
     voters = scene.voters.values()
     started = [sort for sort in voters if sort.started]
     if strict:
@@ -131,7 +131,7 @@ def rule_add(scene: Scene, learner: bool, max_learners: int, strict: bool) -> Re
     return None
 
 
-def rule_remove(scene: Scene, target: int, strict: bool) -> Refusal:
+def rule_remove(scene: Scene, target: int, strict: bool) -> Rejection:
     if not strict or (target in scene.sorts and target not in scene.voters):
         return None  # CL-31: "Removing a learner [...] is fine."
     # CL-31: "remaining started voters must be >= quorum of the remaining voters".
@@ -147,7 +147,7 @@ def rule_remove(scene: Scene, target: int, strict: bool) -> Refusal:
     return None
 
 
-def rule_promote(scene: Scene, target: int, match: int | None, leader_match: int, strict: bool) -> Refusal:
+def rule_promote(scene: Scene, target: int, match: int | None, leader_match: int, strict: bool) -> Rejection:
     if target not in scene.sorts:
         return MemberNotFound  # CL-41
     # CL-42: "its match index < 90 % of the leader's match index, or no progress known".
@@ -168,11 +168,11 @@ def rule_promote(scene: Scene, target: int, match: int | None, leader_match: int
 def test_additions(learner: bool, strict: bool) -> None:
     """CL-22, CL-24, CL-25."""
     newcomer = Member(STRANGER, ("http://new:2380",), is_learner=learner)
-    seen: set[Refusal] = set()
+    seen: set[Rejection] = set()
     for scene in ALL_SCENES:
         for max_learners in (1, 2):
             expected = rule_add(scene, learner, max_learners, strict)
-            found = refusal(check_add, scene.members, newcomer, scene.links, strict=strict, max_learners=max_learners)
+            found = rejection(check_add, scene.members, newcomer, scene.links, strict=strict, max_learners=max_learners)
             assert found is expected, scene.sorts
             seen.add(found)
     expected_kinds = {None} | ({UnhealthyCluster} if strict else set()) | ({TooManyLearners} if learner else set())
@@ -182,10 +182,10 @@ def test_additions(learner: bool, strict: bool) -> None:
 @pytest.mark.parametrize("strict", [True, False])
 def test_removals(strict: bool) -> None:
     """CL-31, CL-32. Removes each member, the checking member itself, and an unknown one."""
-    seen: set[Refusal] = set()
+    seen: set[Rejection] = set()
     for scene in ALL_SCENES:
         for target in (*scene.sorts, STRANGER):
-            found = refusal(check_remove, scene.members, target, scene.links, strict=strict)
+            found = rejection(check_remove, scene.members, target, scene.links, strict=strict)
             assert found is rule_remove(scene, target, strict), (scene.sorts, target)
             seen.add(found)
     assert seen == ({None, NotEnoughStarted, UnhealthyCluster} if strict else {None})
@@ -195,7 +195,7 @@ def test_removals(strict: bool) -> None:
 def test_promotions(strict: bool) -> None:
     """CL-41 to CL-43."""
     matches: list[int | None] = [None, 0, 89, 90, 91, 100]
-    seen: set[Refusal] = set()
+    seen: set[Rejection] = set()
     for scene in ALL_SCENES:
         if scene.own_id != 1:
             continue  # connections do not matter here
@@ -205,7 +205,7 @@ def test_promotions(strict: bool) -> None:
                 known.pop(target, None)
             else:
                 known[target] = match
-            found = refusal(check_promote, scene.members, target, known | {7: 100}, 7, strict=strict)
+            found = rejection(check_promote, scene.members, target, known | {7: 100}, 7, strict=strict)
             assert found is rule_promote(scene, target, match, 100, strict), (scene.sorts, target, match)
             seen.add(found)
     assert seen == {None, MemberNotFound, LearnerNotReady} | ({NotEnoughStarted} if strict else set())
@@ -219,7 +219,7 @@ def test_learner_needs_nine_tenths_of_the_log() -> None:
         pairs += [(match, leader) for match in range(leader * 9 // 10 - 3, leader * 9 // 10 + 4)]
     for match, leader in pairs:
         expected = LearnerNotReady if match / leader < 0.9 else None
-        assert refusal(check_promote, members, 2, {1: leader, 2: match}, 1, strict=True) is expected, (match, leader)
+        assert rejection(check_promote, members, 2, {1: leader, 2: match}, 1, strict=True) is expected, (match, leader)
 
 
 # --- examples with names ----------------------------------------------------------------------------------------------
@@ -238,31 +238,31 @@ def test_single_member_can_add_others_but_not_be_removed() -> None:
     """CL-24, CL-26, CL-33."""
     scene = scene_of(HEALTHY)
     newcomer = Member(STRANGER, ("http://new:2380",))
-    assert refusal(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
-    assert refusal(check_remove, scene.members, 1, scene.links, strict=True) is NotEnoughStarted
-    assert refusal(check_remove, scene.members, 1, scene.links, strict=False) is None
+    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
+    assert rejection(check_remove, scene.members, 1, scene.links, strict=True) is NotEnoughStarted
+    assert rejection(check_remove, scene.members, 1, scene.links, strict=False) is None
 
 
 def test_healthy_cluster_of_three_can_add_and_remove() -> None:
     scene = scene_of(HEALTHY, HEALTHY, HEALTHY)
     newcomer = Member(STRANGER, ("http://new:2380",))
-    assert refusal(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
-    assert refusal(check_remove, scene.members, 2, scene.links, strict=True) is None
+    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
+    assert rejection(check_remove, scene.members, 2, scene.links, strict=True) is None
 
 
 def test_with_one_of_three_disconnected_only_that_one_can_be_removed() -> None:
     """CL-32."""
     scene = scene_of(HEALTHY, HEALTHY, Sort(True, True, NEVER))
-    assert refusal(check_remove, scene.members, 3, scene.links, strict=True) is None
-    assert refusal(check_remove, scene.members, 2, scene.links, strict=True) is UnhealthyCluster
-    assert refusal(check_remove, scene.members, 1, scene.links, strict=True) is UnhealthyCluster
+    assert rejection(check_remove, scene.members, 3, scene.links, strict=True) is None
+    assert rejection(check_remove, scene.members, 2, scene.links, strict=True) is UnhealthyCluster
+    assert rejection(check_remove, scene.members, 1, scene.links, strict=True) is UnhealthyCluster
 
 
-def test_second_new_member_is_refused_until_the_first_has_started() -> None:
+def test_second_new_member_is_rejected_until_the_first_has_started() -> None:
     """CL-24: one of two voters is not a quorum of three."""
     scene = scene_of(HEALTHY, Sort(True, False, NEVER))
     newcomer = Member(STRANGER, ("http://new:2380",))
-    assert refusal(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is NotEnoughStarted
+    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is NotEnoughStarted
 
 
 @pytest.mark.parametrize(
@@ -274,8 +274,8 @@ def test_second_new_member_is_refused_until_the_first_has_started() -> None:
         (Member(2, ("http://new:2380",)), None),
     ],
 )
-def test_errors_of_applying_come_before_too_many_learners(newcomer: Member, expected: Refusal) -> None:
+def test_errors_of_applying_come_before_too_many_learners(newcomer: Member, expected: Rejection) -> None:
     """CL-21 before CL-22, in the same order as when the change is applied. Without too many learners, applying reports
     these errors."""
     scene = scene_of(HEALTHY, LEARNER)
-    assert refusal(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is expected
+    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is expected

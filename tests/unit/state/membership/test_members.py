@@ -104,18 +104,18 @@ def test_a_member_has_no_name_until_it_publishes_one(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize(
-    ("newcomer", "refusal"),
+    ("newcomer", "rejection"),
     [
         (Member(1, ("http://other:2380",)), MemberExists),
         (Member(2, ("http://new:2380", "http://one:2380")), PeerURLExists),
         (Member(66, ("http://new:2380",)), MemberRemoved),
     ],
 )
-def test_refused_addition_changes_nothing(disk: Disk, newcomer: Member, refusal: type[Exception]) -> None:
+def test_rejected_addition_changes_nothing(disk: Disk, newcomer: Member, rejection: type[Exception]) -> None:
     """CL-06, CL-21."""
     disk.put("members_removed", pack_u64(66), b"")
     disk.add(ONE)
-    with pytest.raises(refusal):
+    with pytest.raises(rejection):
         disk.add(newcomer)
     for members in (disk.members, disk.load()):
         assert list(members) == [ONE]
@@ -203,7 +203,7 @@ def test_update_changes_only_the_peer_urls(disk: Disk) -> None:
         )
 
 
-def test_peer_url_of_another_member_is_refused(disk: Disk) -> None:
+def test_peer_url_of_another_member_is_rejected(disk: Disk) -> None:
     """CL-40."""
     disk.add(ONE, TWO)
     with pytest.raises(PeerURLExists):
@@ -234,24 +234,24 @@ def test_checks_raise_the_same_errors_as_the_changes(
     disk.add(ONE, HUGE)
     disk.put("members_removed", pack_u64(66), b"")
     before = list(disk.members)
-    assert _refusal(getattr(disk.members, f"check_{change}"), argument) is outcome
+    assert _rejection(getattr(disk.members, f"check_{change}"), argument) is outcome
     assert list(disk.members) == before
-    assert _refusal(disk.change, getattr(disk.members, change), argument) is outcome
+    assert _rejection(disk.change, getattr(disk.members, change), argument) is outcome
     assert (list(disk.members) == before) is (outcome is not None)
 
 
-def _refusal(call: Callable[..., None], *arguments: Any) -> type[Exception] | None:
+def _rejection(call: Callable[..., None], *arguments: Any) -> type[Exception] | None:
     try:
         call(*arguments)
-    except Exception as refusal:
-        return type(refusal)
+    except Exception as rejection:
+        return type(rejection)
     return None
 
 
 # --- the data directory -----------------------------------------------------------------------------------------------
 
 
-def test_member_with_a_new_data_directory_is_refused(disk: Disk) -> None:
+def test_member_with_a_new_data_directory_is_rejected(disk: Disk) -> None:
     """RF-72: it has lost its votes. The data id 0 means that the member has not said which directory it has."""
     disk.add(ONE)
     disk.change(disk.members.publish, 1, "one", ["http://c:1"])
@@ -293,7 +293,7 @@ def test_record_has_the_same_fields_as_the_member_message() -> None:
         assert (twin.number, twin.type, twin.is_repeated) == (each.number, each.type, each.is_repeated)
 
 
-def test_error_for_a_damaged_record_names_the_table(disk: Disk) -> None:
+def test_error_for_a_corrupt_record_names_the_table(disk: Disk) -> None:
     with pytest.raises(SchemaError, match="members: a record of 2 bytes"):
         disk.put("members", pack_u64(1), b"\xff\xff")
 

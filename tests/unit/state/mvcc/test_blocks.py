@@ -101,7 +101,7 @@ def test_keys_that_share_their_first_chunk_stay_in_one_block(small_blocks: Disk)
 
 
 @pytest.mark.parametrize("raw", [b"", b"1234567", b"\x00\x00\x00\x02\x00\x00\x00\x01"])
-def test_damaged_counters_are_refused(disk: Disk, raw: bytes) -> None:
+def test_corrupt_counters_are_rejected(disk: Disk, raw: bytes) -> None:
     with disk.write() as txn:
         txn.put(b"a", raw, db=disk.tables.blocks)
     with pytest.raises(SchemaError):

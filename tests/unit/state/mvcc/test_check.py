@@ -97,7 +97,7 @@ def _move_the_compact_revision(txn: WriteTxn, tables: Tables) -> None:
         _move_the_compact_revision,
     ],
 )
-def test_damage_is_found(filled: Disk, damage: Callable[[WriteTxn, Tables], None]) -> None:
+def test_corruption_is_found(filled: Disk, damage: Callable[[WriteTxn, Tables], None]) -> None:
     with filled.write() as txn:
         damage(txn, filled.tables)
     assert filled.problems() != []

@@ -57,12 +57,12 @@ def test_live_change_tells_creation_from_overwrite() -> None:
 
 
 @pytest.mark.parametrize("damaged", [b"\x12\x7f\x0a", b"\xff\xff", b"\x12\x02\x0a\x05"])
-def test_damaged_events_are_refused(damaged: bytes) -> None:
+def test_corrupt_events_are_rejected(damaged: bytes) -> None:
     for read in (parse_event, event_key, live_change):
         with pytest.raises(SchemaError):
             read(damaged)
 
 
-def test_an_event_without_a_key_is_refused() -> None:
+def test_an_event_without_a_key_is_rejected() -> None:
     with pytest.raises(SchemaError):
         event_key(b"\x12\x00")

@@ -62,7 +62,7 @@ def test_the_head_of_a_put_ends_before_its_value_and_lease(value):
         assert frame[: put_head_bytes(frame, value, lease)].endswith(head)
 
 
-def test_every_damage_is_an_error_of_its_own() -> None:
+def test_every_corruption_is_an_error_of_its_own() -> None:
     """A flipped bit or a cut gives the same event, another event, or SchemaError, but no other error."""
     event, head = event_of(TEXT)
     packed = compression.pack(event, head)

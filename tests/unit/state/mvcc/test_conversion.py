@@ -56,7 +56,7 @@ def convert_step(disk: Disk) -> bool:
 
 @pytest.fixture
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(conversion, "SLICE_RECORDS", 7)
+    monkeypatch.setattr(conversion, "RECORDS_PER_STEP", 7)
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ def test_an_interval_is_its_keys(
                 for put in puts:
                     batch.put(*put)
                 with pytest.MonkeyPatch.context() as patch:
-                    patch.setattr(writer, "SLICE_KEYS", slice_keys)
+                    patch.setattr(writer, "KEYS_PER_STEP", slice_keys)
                     deleted = delete(batch, start, end)
                 batches.append((deleted, batch.end(), batch.events, batch.lease_moves, batch.deletes))
         assert disk.problems() == []

@@ -102,10 +102,10 @@ class StoreBesideHistory(RuleBasedStateMachine):
         max_best=st.sampled_from([0, 2, 10_000]),
     )
     def bounds(self, slice_keys: int, few_events: int, max_best: int) -> None:
-        self.patch.setattr(scan_module, "SLICE_KEYS", slice_keys)
+        self.patch.setattr(scan_module, "KEYS_PER_STEP", slice_keys)
         self.patch.setattr(scan_module, "FEW_EVENTS", few_events)
         self.patch.setattr(ordering_module, "MAX_BEST", max_best)
-        self.patch.setattr(hashkv_module, "SLICE_EVENTS", slice_keys)
+        self.patch.setattr(hashkv_module, "EVENTS_PER_STEP", slice_keys)
 
     def teardown(self) -> None:
         self.patch.undo()

@@ -52,7 +52,7 @@ def test_pieces_are_the_range_whatever_is_written_meanwhile(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, options: dict[str, int], seed: int
 ) -> None:
     """RNG-05, RNG-07, RNG-12: all pieces are of the first piece's revision, or of the requested one."""
-    monkeypatch.setattr(pages_module, "SLICE_KEYS", 4)
+    monkeypatch.setattr(pages_module, "KEYS_PER_STEP", 4)
     die = random.Random(seed)
     for _ in range(150):
         change_at_random(disk, die)
@@ -83,10 +83,10 @@ def test_a_piece_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest
         return sizes
 
     assert pieces() == [10]
-    monkeypatch.setattr(pages_module, "SLICE_BYTES", 300)
+    monkeypatch.setattr(pages_module, "BYTES_PER_STEP", 300)
     assert pieces() == [3, 3, 3, 1]
-    monkeypatch.setattr(pages_module, "SLICE_KEYS", 8)
-    disk.store.frame_cache.clear()
+    monkeypatch.setattr(pages_module, "KEYS_PER_STEP", 8)
+    disk.store.range_cache.clear()
     assert pieces() == [0, 0, 3, 3, 3, 1]
 
 
@@ -94,7 +94,7 @@ def test_old_values_count_although_only_keys_are_wanted(disk: Disk, monkeypatch:
     for number in range(6):
         revision = disk.put(b"k%02d" % number, bytes(100))
     disk.delete(b"k", b"l")
-    monkeypatch.setattr(pages_module, "SLICE_BYTES", 300)
+    monkeypatch.setattr(pages_module, "BYTES_PER_STEP", 300)
     pages = disk.store.pages(RangeQuery(b"k", b"l", revision=revision, keys_only=True))
     kvs = rpc_pb2.RangeResponse.FromString(piece(disk, pages)).kvs
     assert [(kv.key, kv.value) for kv in kvs] == [(b"k00", b""), (b"k01", b""), (b"k02", b"")]
@@ -112,7 +112,7 @@ def test_a_second_reader_takes_what_the_first_one_has_read(disk: Disk, monkeypat
 
 def test_a_compaction_may_overtake_the_reader(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """CMP-01: a compaction at the reader's own revision does not disturb it."""
-    monkeypatch.setattr(pages_module, "SLICE_KEYS", 2)
+    monkeypatch.setattr(pages_module, "KEYS_PER_STEP", 2)
     for number in range(9):
         disk.put(b"k%d" % number)
     pages = disk.store.pages(RangeQuery(b"k", b"l"))
@@ -125,7 +125,7 @@ def test_a_compaction_may_overtake_the_reader(disk: Disk, monkeypatch: pytest.Mo
         piece(disk, pages)
 
 
-def test_what_cannot_be_read_is_refused_at_once(disk: Disk) -> None:
+def test_what_cannot_be_read_is_rejected_at_once(disk: Disk) -> None:
     """RNG-04."""
     disk.put(b"k")
     disk.put(b"k")

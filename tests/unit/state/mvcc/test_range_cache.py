@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.state.mvcc import RangeQuery, range_cache, scan
 from raftkv.state.mvcc.codec import frame
-from raftkv.state.mvcc.range_cache import FrameCache
+from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.steps import run_to_end
 from tests.unit.state.mvcc.support import Disk, response
 
@@ -19,11 +19,11 @@ def frames_of(*keys: bytes, value: bytes = b"v") -> list[bytes]:
 
 
 @pytest.fixture
-def cache() -> FrameCache:
-    return FrameCache(1000)
+def cache() -> RangeCache:
+    return RangeCache(1000)
 
 
-def test_a_write_ends_the_run_that_it_falls_into(cache: FrameCache) -> None:
+def test_a_write_ends_the_run_that_it_falls_into(cache: RangeCache) -> None:
     cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
     cache.add(b"c", None, frames_of(b"c", b"x"), bytes(8))
     assert cache.find(b"") == (None, b"a")
@@ -36,7 +36,7 @@ def test_a_write_ends_the_run_that_it_falls_into(cache: FrameCache) -> None:
     assert cache.held_bytes == len(cache) == 0
 
 
-def test_a_whole_run_is_not_copied(cache: FrameCache) -> None:
+def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
     """A list of large objects would copy all of them."""
     frames = frames_of(b"a", b"b", b"c")
     cache.add(b"a", None, frames, bytes(8))
@@ -46,7 +46,7 @@ def test_a_whole_run_is_not_copied(cache: FrameCache) -> None:
     assert [run.slice(0, 2), run.slice(1, 3)] == [b"".join(frames[:2]), b"".join(frames[1:])]
 
 
-def test_large_objects_share_a_run(cache: FrameCache, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_objects_share_a_run(cache: RangeCache, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "RUN_FRAMES", 3)
     frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
     cache.add(b"a", None, frames, bytes(8))
@@ -55,7 +55,7 @@ def test_large_objects_share_a_run(cache: FrameCache, monkeypatch: pytest.Monkey
     assert cache.find(b"a") == (None, b"d")
 
 
-def test_memory_is_given_back_when_there_are_no_more_lists(cache: FrameCache) -> None:
+def test_memory_is_given_back_when_there_are_no_more_lists(cache: RangeCache) -> None:
     cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
     cache.clear_unused()
     assert cache.find(b"a")[0] is not None  # that list may have been the first of many
@@ -65,7 +65,7 @@ def test_memory_is_given_back_when_there_are_no_more_lists(cache: FrameCache) ->
     assert cache.held_bytes == len(cache) == 0
 
 
-def test_many_writes_end_all_runs_between_them(cache: FrameCache) -> None:
+def test_many_writes_end_all_runs_between_them(cache: RangeCache) -> None:
     for key in (b"a", b"c", b"e", b"g"):
         cache.add(key, key + b"x", frames_of(key), bytes(8))
     cache.forget_all(b"b", b"bb")
@@ -76,7 +76,7 @@ def test_many_writes_end_all_runs_between_them(cache: FrameCache) -> None:
 
 def test_all_runs_of_a_large_cache_end_quickly() -> None:
     """The event loop waits for it. One by one they would take 2 s."""
-    cache = FrameCache(1 << 30)
+    cache = RangeCache(1 << 30)
     for number in range(100_000):
         key = b"%06d" % number
         cache.add(key, key + b"x", frames_of(key), bytes(8))
@@ -86,7 +86,7 @@ def test_all_runs_of_a_large_cache_end_quickly() -> None:
     assert cache.held_bytes == len(cache) == 0
 
 
-def test_runs_never_overlap(cache: FrameCache) -> None:
+def test_runs_never_overlap(cache: RangeCache) -> None:
     cache.add(b"c", b"e", frames_of(b"c", b"d"), bytes(8))
     cache.add(b"a", b"d", frames_of(b"a", b"c"), bytes(8))
     cache.add(b"d", None, frames_of(b"d"), bytes(8))
@@ -94,7 +94,7 @@ def test_runs_never_overlap(cache: FrameCache) -> None:
     assert len(cache) == 1
 
 
-def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cache: FrameCache) -> None:
+def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cache: RangeCache) -> None:
     for number in range(100):
         key = b"%03d" % number
         cache.add(key, key + b"\x00", frames_of(key, value=bytes(80)), bytes(8))
@@ -108,7 +108,7 @@ def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cach
 
 def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "ADMITTED", 1)
-    cache = FrameCache(0)
+    cache = RangeCache(0)
     cache.add(b"a", None, frames_of(b"a"), bytes(8))
     assert len(cache) == 0
 
@@ -116,7 +116,7 @@ def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> No
 def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
     """Random writes between random lists, with limits, and at revisions of the past."""
     rng = random.Random(1)
-    disk.store.frame_cache = FrameCache(20_000)
+    disk.store.range_cache = RangeCache(20_000)
     hits = 0
     for _ in range(1500):
         key = b"%03d" % rng.randrange(200)
@@ -125,7 +125,7 @@ def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
         elif rng.random() < 0.2:
             disk.put(key, bytes(rng.randrange(50)))
         start = b"%03d" % rng.randrange(200)
-        hits += disk.store.frame_cache.find(start)[0] is not None
+        hits += disk.store.range_cache.find(start)[0] is not None
         newest = disk.store.current_revision
         query = RangeQuery(
             start,
@@ -135,9 +135,9 @@ def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
         )
         with disk.read() as txn:
             cached = disk.store.range(txn, query)
-            whole, disk.store.frame_cache = disk.store.frame_cache, FrameCache(0)
+            whole, disk.store.range_cache = disk.store.range_cache, RangeCache(0)
             assert cached == disk.store.range(txn, query)
-            disk.store.frame_cache = whole
+            disk.store.range_cache = whole
     assert hits > 500
 
 
@@ -149,14 +149,14 @@ def test_a_list_that_a_write_has_overtaken_leaves_nothing(disk: Disk) -> None:
         disk.put(b"005", b"new")
         for _ in scan.steps():
             pass
-    assert len(disk.store.frame_cache) == 0
+    assert len(disk.store.range_cache) == 0
     assert disk.range(b"005").kvs[0].value == b"new"
 
 
 def test_a_long_list_keeps_keys_that_a_compaction_has_removed(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without their tombstones, a run in the cache does not show that it has changed since the list began."""
-    monkeypatch.setattr(scan, "SLICE_KEYS", 1)
-    disk.store.frame_cache = FrameCache(10_000)
+    monkeypatch.setattr(scan, "KEYS_PER_STEP", 1)
+    disk.store.range_cache = RangeCache(10_000)
     for key in (b"a", b"b", b"c"):
         disk.put(key)
     with disk.read() as snapshot:

@@ -32,7 +32,7 @@ def steps(disk: Disk, query: RangeQuery) -> int:
 
 def test_a_slice_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 100)
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     for options in ({}, {"keys_only": True}, {"sort_target": 3, "sort_order": 2}, {"count_only": True}):
         assert steps(disk, RangeQuery(b"k", b"l", **options)) >= 10  # type: ignore[arg-type]
 
@@ -40,7 +40,7 @@ def test_a_slice_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.sources
 def test_a_slice_is_bounded_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 20, b"v" * 1000)
-    monkeypatch.setattr(scan_module, "SLICE_BYTES", 5000)
+    monkeypatch.setattr(scan_module, "BYTES_PER_STEP", 5000)
     assert 4 <= steps(disk, RangeQuery(b"k", b"l")) <= 6
 
 
@@ -63,7 +63,7 @@ def test_values_that_are_read_and_not_returned_count_too(
     revision = disk.store.current_revision
     for _ in range(3):
         fill(disk, 20)
-    monkeypatch.setattr(scan_module, "SLICE_BYTES", 5000)
+    monkeypatch.setattr(scan_module, "BYTES_PER_STEP", 5000)
     monkeypatch.setattr(scan_module, "FEW_EVENTS", 0)
     assert 4 <= steps(disk, RangeQuery(b"k", b"l", revision=revision, **options)) <= 6
 
@@ -71,7 +71,7 @@ def test_values_that_are_read_and_not_returned_count_too(
 def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 100)
     revision = disk.delete(b"k", b"l")
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     assert steps(disk, RangeQuery(b"k", b"l")) >= 10
     assert steps(disk, RangeQuery(b"k", b"l", revision=revision - 1)) >= 10
 
@@ -90,14 +90,14 @@ def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch:
 
     userkeys_walk = scan_module.walk
     for module in (scan_module, pages):
-        monkeypatch.setattr(module, "SLICE_KEYS", 10)
+        monkeypatch.setattr(module, "KEYS_PER_STEP", 10)
         monkeypatch.setattr(module, "walk", walk)
     fill(disk, 300)
     for number in range(0, 300, 15):
         disk.delete(b"k%04d" % number, b"k%04d" % (number + 14))
     query = RangeQuery(b"k", b"l")
     assert steps(disk, query) == 31
-    assert len(disk.store.frame_cache) == 20
+    assert len(disk.store.range_cache) == 20
     passed = 0
     taken = steps(disk, query)
     assert 0 < passed <= 10 * taken
@@ -114,7 +114,7 @@ def test_a_scan_goes_on_in_another_transaction_of_the_same_snapshot(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(disk, 30)
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 10)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     first = disk.read()
     scan = disk.store.scan(first, RangeQuery(b"k", b"l"))
     scanning = scan.steps()

@@ -79,7 +79,7 @@ def test_what_was_handed_out_is_let_go() -> None:
 def test_pieces_of_a_sorted_range_are_bounded(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, options: dict[str, int], limit: int
 ) -> None:
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 8)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 8)
     for number in range(100):
         disk.put(b"k%02d" % (number * 37 % 100), b"%d" % (number * 53 % 100))
     query = RangeQuery(b"k", b"l", limit=limit, **options)  # type: ignore[arg-type]
@@ -97,7 +97,7 @@ def test_pieces_of_a_sorted_range_are_bounded(
 
 def test_a_small_limit_keeps_little(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """The estimate is small too, so such a range does not wait for memory (docs/reference/limits.md)."""
-    monkeypatch.setattr(scan_module, "SLICE_KEYS", 8)
+    monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 8)
     for number in range(200):
         disk.put(b"k%03d" % number, bytes(1000))
     for options in ({"sort_target": 2, "sort_order": 1}, {"sort_order": 2}):

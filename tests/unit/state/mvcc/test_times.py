@@ -84,7 +84,7 @@ def test_after_a_week_one_record_a_minute_is_left(clock: Clock) -> None:
     for second in range(600):
         clock.write(NOON_S + second)
     later_s = NOON_S + times.WEEK_S + 600
-    for second in range(600 // (times.MOST_THINNED - 1) + 1):
+    for second in range(600 // (times.MAX_THINNED - 1) + 1):
         clock.write(later_s + second)
     old = [second for _, second in clock.records() if second < later_s]
     assert old == [NOON_S + 60 * minute for minute in range(10)]

@@ -80,7 +80,7 @@ def test_deleting_what_is_not_there_changes_nothing(disk: Disk) -> None:
     assert disk.problems() == []
 
 
-def test_a_damaged_branch_is_refused(disk: Disk) -> None:
+def test_a_corrupt_branch_is_rejected(disk: Disk) -> None:
     with disk.write() as txn:
         txn.put(b"c" * KEY_CHUNK + LONGER, b"not a node id", db=disk.tables.current)
         with pytest.raises(SchemaError):

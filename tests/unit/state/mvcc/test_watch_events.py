@@ -50,7 +50,7 @@ def test_key_and_creation_are_found_in_stored_bytes(key: bytes, create: int, mod
 
 
 @given(st.binary(max_size=40))
-def test_damaged_event_is_a_typed_error(raw: bytes) -> None:
+def test_corrupt_event_is_a_typed_error(raw: bytes) -> None:
     try:
         begin, end = locate_key(raw)
         is_creation(raw, end)

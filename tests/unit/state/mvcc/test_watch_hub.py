@@ -72,7 +72,7 @@ def test_start_in_the_future_waits_for_it_w11(history: WatchedHistory, hub: Watc
     assert sink.seen(watcher) == [(4, PUT, b"k", b"4")]
 
 
-def test_refused_requests_register_nothing_w20_w22(hub: WatchHub) -> None:
+def test_rejected_requests_register_nothing_w20_w22(hub: WatchHub) -> None:
     with pytest.raises(WatchRangeEmptyError):
         hub.watch(RecordingSink(), 0, b"b", b"a")
     with pytest.raises(WatchStartError):
@@ -124,7 +124,7 @@ def test_live_delivery_is_one_response_per_revision_w55_w56(history: WatchedHist
 def test_catch_up_never_cuts_a_revision_and_says_the_newest_w55_w57(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_REVISIONS", 2)
+    monkeypatch.setattr(catchup, "REVISIONS_PER_STEP", 2)
     for value in (b"1", b"2", b"3"):
         write(history, hub, (b"a", value), (b"b", value))
     sink = RecordingSink()
@@ -140,7 +140,7 @@ def test_catch_up_never_cuts_a_revision_and_says_the_newest_w55_w57(
 def test_large_values_end_a_slice_early_but_a_revision_comes_whole_w92(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_BYTES", 1000)
+    monkeypatch.setattr(catchup, "BYTES_PER_STEP", 1000)
     write(history, hub, (b"a", b"x" * 2000), (b"b", b"x" * 2000))
     write(history, hub, (b"a", b"y"))
     sink = RecordingSink()
@@ -201,7 +201,7 @@ def test_slow_sink_loses_nothing_and_holds_nobody_up_w91(history: WatchedHistory
         write(history, hub, (b"k", b"%d" % number))
     assert len(quick.seen(quick_watcher)) == 5
     assert len(slow.seen(slow_watcher)) == 1
-    assert slow.refusals == 1, "a full sink is not asked again before it says it is ready"
+    assert slow.rejections == 1, "a full sink is not asked again before it says it is ready"
     assert hub.statistics().slow == 1
     assert catch_up(history, hub) is False, "a watcher that cannot be served is no work"
     slow.room = None
@@ -312,7 +312,7 @@ def test_watchers_of_what_a_long_transaction_changed_catch_up_and_no_others(
 def test_a_walk_from_the_beginning_does_not_hold_up_one_near_the_end(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_REVISIONS", 10)
+    monkeypatch.setattr(catchup, "REVISIONS_PER_STEP", 10)
     for number in range(200):
         write(history, hub, (b"k", b"%d" % number))
     sink = RecordingSink()
@@ -328,7 +328,7 @@ def test_a_walk_from_the_beginning_does_not_hold_up_one_near_the_end(
 def test_walks_that_are_close_become_one(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_REVISIONS", 10)
+    monkeypatch.setattr(catchup, "REVISIONS_PER_STEP", 10)
     for number in range(200):
         write(history, hub, (b"k", b"%d" % number))
     sink = RecordingSink()
@@ -342,7 +342,7 @@ def test_walks_that_are_close_become_one(
 def test_more_far_apart_watchers_than_walks_are_all_served(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_REVISIONS", 2)
+    monkeypatch.setattr(catchup, "REVISIONS_PER_STEP", 2)
     monkeypatch.setattr(catchup, "MAX_WALKS", 2)
     for number in range(60):
         write(history, hub, (b"k", b"%d" % number))
@@ -438,7 +438,7 @@ def test_a_cancelled_stream_that_was_full_stays_full_until_it_is_ready(history: 
     hub.cancel(first)
     second = hub.watch(sink, 0, b"k", b"")
     write(history, hub, (b"k", b"2"))
-    assert sink.refusals == 1
+    assert sink.rejections == 1
     sink.room = None
     hub.sink_ready(sink)
     catch_up(history, hub)
@@ -528,7 +528,7 @@ def test_installed_snapshot_that_is_compacted_cancels_w41_w60(history: WatchedHi
 def test_every_event_of_a_large_revocation_comes_in_one_piece_w59(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(catchup, "SLICE_BYTES", 10)
+    monkeypatch.setattr(catchup, "BYTES_PER_STEP", 10)
     keys = [b"%04d" % number for number in range(300)]
     write(history, hub, *[(key, b"v") for key in keys])
     write(history, hub, *[(key, None) for key in keys])
@@ -545,7 +545,7 @@ def test_a_short_delete_of_large_values_is_read_in_slices_w53(
 ) -> None:
     """At once, the previous values would hold up the event loop for seconds."""
     monkeypatch.setattr(hub_module, "LIVE_PREV_BYTES", 5000)
-    monkeypatch.setattr(catchup, "SLICE_BYTES", 5000)
+    monkeypatch.setattr(catchup, "BYTES_PER_STEP", 5000)
     keys = [b"%04d" % number for number in range(30)]
     write(history, hub, *[(key, bytes(1000)) for key in keys])
     sink = RecordingSink()

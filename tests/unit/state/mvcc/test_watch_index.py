@@ -44,7 +44,7 @@ def test_range_of_a_request_w03_w04(key: bytes, range_end: bytes, interval: Inte
 
 
 @pytest.mark.parametrize(("key", "range_end"), [(b"k", b"k"), (b"m", b"k"), (b"k\x00", b"k")])
-def test_range_without_keys_is_refused_w20(key: bytes, range_end: bytes) -> None:
+def test_range_without_keys_is_rejected_w20(key: bytes, range_end: bytes) -> None:
     with pytest.raises(WatchRangeEmptyError):
         watch_interval(key, range_end)
 

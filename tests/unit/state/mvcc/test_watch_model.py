@@ -114,8 +114,8 @@ class HubBesideHistory(RuleBasedStateMachine):
     )
     def bounds(self, revisions: int, size_bytes: int, walks: int, long_revision: int, live_prev_bytes: int) -> None:
         self.slice_revisions = revisions
-        self.patch.setattr(catchup, "SLICE_REVISIONS", revisions)
-        self.patch.setattr(catchup, "SLICE_BYTES", size_bytes)
+        self.patch.setattr(catchup, "REVISIONS_PER_STEP", revisions)
+        self.patch.setattr(catchup, "BYTES_PER_STEP", size_bytes)
         self.patch.setattr(catchup, "MAX_WALKS", walks)
         self.patch.setattr(catchup, "LONG_REVISION", long_revision)
         self.patch.setattr(hub, "LIVE_PREV_BYTES", live_prev_bytes)

@@ -129,13 +129,13 @@ class RecordingSink:
 
     def __init__(self, room: int | None = None) -> None:
         self.room = room
-        self.refusals = 0
+        self.rejections = 0
         self.taken: list[tuple[Watcher, EventBatch]] = []
         self.lost: list[tuple[Watcher, int]] = []
 
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
         if self.room == 0:
-            self.refusals += 1
+            self.rejections += 1
             return False
         if self.room is not None:
             self.room -= 1

@@ -7,7 +7,7 @@ import os
 import signal
 from pathlib import Path
 
-from raftkv.storage.backend import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
 
 
 def die(*_arguments: str) -> None:
@@ -17,7 +17,7 @@ def die(*_arguments: str) -> None:
 def fail(kind: str) -> None:
     raise {
         "full": NoSpaceError("no room"),
-        "damaged": DamagedError(Path("/a/file"), "torn", "mend it"),
+        "damaged": CorruptionError(Path("/a/file"), "torn", "mend it"),
         "refused": PermissionError(errno.EACCES, "Permission denied", "/a/file"),
         "memory": MemoryError(),
         "bug": ValueError("a mistake\nof two lines"),

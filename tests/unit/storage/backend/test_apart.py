@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import BackendError, DamagedError, NoSpaceError
+from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
 from tests.unit.storage.backend import apart_support
 
@@ -23,7 +23,7 @@ def _importable(monkeypatch: pytest.MonkeyPatch) -> None:
     ("kind", "expected", "text"),
     [
         ("full", NoSpaceError, "^no room$"),
-        ("damaged", DamagedError, "^/a/file: torn; mend it$"),
+        ("damaged", CorruptionError, "^/a/file: torn; mend it$"),
         ("refused", PermissionError, "Permission denied: '/a/file'"),
         ("bug", BackendError, "the process for a test failed: of two lines"),
         ("other", BackendError, "^something else$"),
@@ -35,7 +35,7 @@ def test_errors_come_back_as_what_they_were(kind: str, expected: type[Exception]
     assert type(raised.value) is expected
 
 
-def test_too_little_memory_is_no_damage() -> None:
+def test_too_little_memory_is_no_corruption() -> None:
     with pytest.raises(OSError, match="Cannot allocate memory") as raised:
         run_in_child("a test", apart_support.fail, "memory")
     assert raised.value.errno == errno.ENOMEM

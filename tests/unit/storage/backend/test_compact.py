@@ -140,7 +140,7 @@ def test_a_copy_can_be_given_up(tmp_path: Path, stores: Stores, monkeypatch: pyt
     backend.abandon_defragment(job)
 
 
-def test_a_full_disk_refuses_the_copy(small_disk: Path, stores: Stores) -> None:
+def test_a_full_disk_rejects_the_copy(small_disk: Path, stores: Stores) -> None:
     backend = stores.open(small_disk)
     fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(6000)})
     names = set(small_disk.iterdir())

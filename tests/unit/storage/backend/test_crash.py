@@ -243,7 +243,7 @@ def _fill_the_disk(mount: Path, mode: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_full_disk_refuses_writes_and_keeps_the_rest(small_disk: Path) -> None:
+def test_a_full_disk_rejects_writes_and_keeps_the_rest(small_disk: Path) -> None:
     """PY-30: no SIGBUS, everything reserved works, everything written is readable."""
     done = _fill_the_disk(small_disk, "reserve")
     assert (done.returncode, done.stderr) == (0, "")
@@ -261,7 +261,7 @@ def _leave_room(disk: Path, left_bytes: int) -> None:
     (disk / "others").write_bytes(bytes(counts.f_bavail * counts.f_frsize - left_bytes))
 
 
-def test_a_full_disk_refuses_a_new_store(small_disk: Path) -> None:
+def test_a_full_disk_rejects_a_new_store(small_disk: Path) -> None:
     """Wherever it becomes full."""
     for pages in range(0, 40, 2):
         snap = small_disk / str(pages)
@@ -278,14 +278,14 @@ def test_a_full_disk_refuses_a_new_store(small_disk: Path) -> None:
 
 
 @pytest.mark.parametrize("pages", range(4))
-def test_a_full_disk_refuses_a_store_to_be_filled(small_disk: Path, pages: int) -> None:
+def test_a_full_disk_rejects_a_store_to_be_filled(small_disk: Path, pages: int) -> None:
     _leave_room(small_disk, pages * 4096)
     with pytest.raises(NoSpaceError):
         NewStore(small_disk / "new", 1 << 20)
     assert not (small_disk / "new").exists()
 
 
-def test_a_full_disk_refuses_to_add_tables_to_an_old_store(small_disk: Path, stores: Stores) -> None:
+def test_a_full_disk_rejects_to_add_tables_to_an_old_store(small_disk: Path, stores: Stores) -> None:
     """Once there is room, it opens."""
     snap = small_disk / "snap"
     backend = stores.open(snap)

@@ -19,7 +19,7 @@ from raftkv.storage.backend import (
     ReceivedStore,
     TooManyPinsError,
     settle_received,
-    store_facts,
+    store_info,
 )
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
@@ -143,7 +143,7 @@ def test_new_pins_can_be_held_off(scene: Scene) -> None:
     """Otherwise the wait for the open ones might never end. Everything else still works."""
     backend = scene.backend
     pin = backend.pin()
-    backend.refuse_pins = True
+    backend.reject_pins = True
     for ask in (backend.pin, backend.begin_copy):
         with pytest.raises(TooManyPinsError, match="about to be replaced"):
             ask()
@@ -154,7 +154,7 @@ def test_new_pins_can_be_held_off(scene: Scene) -> None:
     backend.install(scene.received)
     with pytest.raises(TooManyPinsError):
         backend.pin()
-    backend.refuse_pins = False
+    backend.reject_pins = False
     backend.pin().close()
 
 
@@ -258,7 +258,7 @@ def test_a_larger_store_of_a_peer_with_another_map(
     source = sender(stores, tmp_path / "sender", big, their_map_bytes)
     backend = behind(stores, tmp_path / "ours", our_map_bytes)
     received = receive(tmp_path / "ours", copied(source))
-    facts = store_facts(received.path)
+    facts = store_info(received.path)
     backend.install(received)
     assert backend._env.info()["map_size"] == our_map_bytes
     assert backend.size_bytes >= facts.size_bytes > 6 << 20
@@ -291,7 +291,7 @@ def test_a_store_that_fills_our_map_can_be_read(tmp_path: Path, stores: Stores) 
 # --- what must not be, and what goes wrong -----------------------------------------------------------------------
 
 
-def test_mistakes_are_refused(tmp_path: Path, stores: Stores, scene: Scene) -> None:
+def test_mistakes_are_rejected(tmp_path: Path, stores: Stores, scene: Scene) -> None:
     half = ReceivedStore(tmp_path / "elsewhere", len(scene.data))
     with pytest.raises(AssertionError, match="not complete"):
         scene.backend.install(half)

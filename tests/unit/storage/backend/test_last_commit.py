@@ -110,7 +110,7 @@ def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_damage_never_claims_more_than_was_true(tmp_path: Path, stores: Stores, seed: int) -> None:
+def test_corruption_never_claims_more_than_was_true(tmp_path: Path, stores: Stores, seed: int) -> None:
     rng = random.Random(seed)
     backend = stores.open(tmp_path / "store")
     for index in range(1, 12):

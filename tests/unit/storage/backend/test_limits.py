@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, DamagedError, LimitError
+from raftkv.storage.backend import Backend, CorruptionError, LimitError
 from raftkv.storage.backend.snapshot.saved_store import check_by_reading
 from raftkv.storage.backend.space.map_size import MAX_BYTES, USUAL_BYTES, choose_map_size
 from tests.unit.storage.backend.support import Stores, content, fill, in_child
@@ -57,7 +57,7 @@ def test_a_limit_of_address_space_makes_the_map_smaller(tmp_path: Path) -> None:
     with_address_space(28 * GIB, work)
 
 
-def test_a_quota_that_no_address_space_is_left_for_is_refused(tmp_path: Path) -> None:
+def test_a_quota_that_no_address_space_is_left_for_is_rejected(tmp_path: Path) -> None:
     def work() -> None:
         with pytest.raises(LimitError, match=r"cannot reserve 51 GiB of address space .* raise `ulimit -v`"):
             Backend.open(tmp_path, quota_bytes=40 * GIB)
@@ -113,7 +113,7 @@ def test_more_than_a_process_can_map_is_not_tried(tmp_path: Path) -> None:
         choose_map_size(tmp_path, MAX_BYTES, 0)
 
 
-def test_refused_address_space_is_no_damage(tmp_path: Path) -> None:
+def test_rejected_address_space_is_no_corruption(tmp_path: Path) -> None:
     def work() -> None:
         with pytest.raises(OSError, match="Cannot allocate memory") as raised:
             Backend.open(tmp_path, map_size_bytes=64 * GIB)
@@ -123,7 +123,7 @@ def test_refused_address_space_is_no_damage(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("spare", range(12))
-def test_too_many_open_files_are_no_damage(tmp_path: Path, stores: Stores, spare: int) -> None:
+def test_too_many_open_files_are_no_corruption(tmp_path: Path, stores: Stores, spare: int) -> None:
     """At whatever step of the open the limit is reached."""
     stores.close(stores.open(tmp_path))
 
@@ -141,7 +141,7 @@ def test_too_many_open_files_are_no_damage(tmp_path: Path, stores: Stores, spare
     assert in_child(work) == 0
 
 
-def test_a_reader_without_memory_is_no_damage(tmp_path: Path, stores: Stores) -> None:
+def test_a_reader_without_memory_is_no_corruption(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     fill(backend, {b"%d" % n: bytes(1_000_000) for n in range(10)})
     stores.close(backend)
@@ -149,7 +149,7 @@ def test_a_reader_without_memory_is_no_damage(tmp_path: Path, stores: Stores) ->
     def work() -> None:
         try:
             check_by_reading(tmp_path / "data.mdb")
-        except DamagedError as error:
+        except CorruptionError as error:
             raise AssertionError from error
         except Exception:
             return

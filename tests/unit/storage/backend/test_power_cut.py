@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, DamagedError, Meta, install
+from raftkv.storage.backend import Backend, BackendError, CorruptionError, Meta, install
 from raftkv.storage.backend.durability import checkpoint_file as checkpoint_module
 from raftkv.storage.backend.durability import checkpoints as durability_module
 from raftkv.storage.backend.durability import datadir as datadir_module
@@ -299,19 +299,19 @@ def closed(tmp_path: Path, stores: Stores) -> Path:
 
 
 def refused(stores: Stores, directory: Path, name: str) -> str:
-    with pytest.raises(DamagedError) as caught:
+    with pytest.raises(CorruptionError) as caught:
         stores.open(directory)
     assert caught.value.path == directory / name
     assert caught.value.remedy
     return caught.value.found
 
 
-def test_every_damaged_byte_of_the_checkpoint_is_seen(closed: Path, stores: Stores) -> None:
+def test_every_corrupt_byte_of_the_checkpoint_is_seen(closed: Path, stores: Stores) -> None:
     path = closed / CHECKPOINT_NAME
     whole = path.read_bytes()
     for at in [*range(90), *range(90, len(whole), 97), len(whole) - 1]:
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x40]) + whole[at + 1 :])
-        with pytest.raises(DamagedError):
+        with pytest.raises(CorruptionError):
             read_checkpoint(path)
     for size in (0, 10, len(whole) - 1):
         path.write_bytes(whole[:size])
@@ -320,7 +320,7 @@ def test_every_damaged_byte_of_the_checkpoint_is_seen(closed: Path, stores: Stor
     stores.open(closed)
 
 
-def test_a_missing_half_is_refused(closed: Path, stores: Stores, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_a_missing_half_is_rejected(closed: Path, stores: Stores, tmp_path_factory: pytest.TempPathFactory) -> None:
     for name in (CHECKPOINT_NAME, DATA):
         half = tmp_path_factory.mktemp("half")
         shutil.copytree(closed, half, dirs_exist_ok=True)
@@ -328,7 +328,7 @@ def test_a_missing_half_is_refused(closed: Path, stores: Stores, tmp_path_factor
         assert "missing" in refused(stores, half, name)
 
 
-def test_a_cut_data_file_is_refused(closed: Path, stores: Stores) -> None:
+def test_a_cut_data_file_is_rejected(closed: Path, stores: Stores) -> None:
     os.truncate(closed / DATA, 100 * PAGE_BYTES)
     assert "cut to" in refused(stores, closed, DATA)
 
@@ -344,7 +344,7 @@ def test_a_data_file_cut_behind_its_checkpoint_is_whole(tmp_path: Path, stores: 
 
 
 @pytest.mark.parametrize("at", [16, 20, PAGE_BYTES + 16, 10])
-def test_a_foreign_data_file_is_refused(closed: Path, stores: Stores, at: int) -> None:
+def test_a_foreign_data_file_is_rejected(closed: Path, stores: Stores, at: int) -> None:
     """Wrong magic, wrong version, wrong kind of page."""
     with (closed / DATA).open("r+b") as file:
         file.seek(at)
@@ -352,7 +352,7 @@ def test_a_foreign_data_file_is_refused(closed: Path, stores: Stores, at: int) -
     assert "not an LMDB" in refused(stores, closed, DATA)
 
 
-def test_files_of_different_stores_are_refused(closed: Path, stores: Stores, tmp_path: Path) -> None:
+def test_files_of_different_stores_are_rejected(closed: Path, stores: Stores, tmp_path: Path) -> None:
     other = stores.open(tmp_path / "other")
     for n in range(5):
         fill(other, {b"a": b"%d" % n})
@@ -363,7 +363,7 @@ def test_files_of_different_stores_are_refused(closed: Path, stores: Stores, tmp
     assert "checkpoint" in found
 
 
-def test_another_schema_version_is_refused(tmp_path: Path, stores: Stores) -> None:
+def test_another_schema_version_is_rejected(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     txn = backend.begin_write()
     txn.put(Meta.SCHEMA_VERSION, (99).to_bytes(8, "big"), db=backend.tables.meta)
@@ -372,7 +372,7 @@ def test_another_schema_version_is_refused(tmp_path: Path, stores: Stores) -> No
     assert "schema version 99" in refused(stores, tmp_path, DATA)
 
 
-def test_an_unreadable_consistent_index_is_refused(tmp_path: Path, stores: Stores) -> None:
+def test_an_unreadable_consistent_index_is_rejected(tmp_path: Path, stores: Stores) -> None:
     """RF-50: without it, it is unknown which entries are applied already."""
     backend = stores.open(tmp_path)
     txn = backend.begin_write()
@@ -380,11 +380,11 @@ def test_an_unreadable_consistent_index_is_refused(tmp_path: Path, stores: Store
     backend.commit()
     stores.drop(backend)
     install(tmp_path / "other", tmp_path / DATA)
-    with pytest.raises(DamagedError, match="consistent index"):
+    with pytest.raises(CorruptionError, match="consistent index"):
         stores.open(tmp_path / "other")
 
 
-def test_another_checkpoint_format_is_refused(closed: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_checkpoint_format_is_rejected(closed: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     record = read_checkpoint(closed / CHECKPOINT_NAME)
     assert record is not None
     monkeypatch.setattr(checkpoint_module, "_FORMAT", 2)

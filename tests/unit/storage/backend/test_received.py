@@ -16,15 +16,15 @@ import pytest
 
 from raftkv.storage.backend import (
     BackendError,
-    DamagedError,
+    CorruptionError,
     Expected,
     LockedError,
     Meta,
     NoSpaceError,
     ReceivedStore,
-    StoreFacts,
+    StoreInfo,
     settle_received,
-    store_facts,
+    store_info,
 )
 from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
 from raftkv.storage.backend.snapshot import received as received_module
@@ -67,8 +67,8 @@ def test_a_whole_copy_becomes_a_named_store_of_ours(tmp_path: Path, data: bytes)
     assert (received.consistent_index, received.term) == POSITION
     assert received.path == tmp_path / "snap" / NAME
     assert names(tmp_path / "snap") == {NAME}
-    facts = store_facts(received.path)
-    assert facts == StoreFacts(facts.size_bytes, *POSITION, CLUSTER_ID, OUR_ID, CONF_STATE)
+    facts = store_info(received.path)
+    assert facts == StoreInfo(facts.size_bytes, *POSITION, CLUSTER_ID, OUR_ID, CONF_STATE)
     assert facts.size_bytes >= len(data)
 
 
@@ -86,7 +86,7 @@ def test_pieces_come_in_any_order_and_again_and_at_once(tmp_path: Path, data: by
         thread.join()
     assert received.received_bytes == len(data)
     received.finish(EXPECTED)
-    assert store_facts(received.path).member_id == OUR_ID
+    assert store_info(received.path).member_id == OUR_ID
 
 
 def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
@@ -96,16 +96,16 @@ def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
         received.write(0, data[:missing])
         received.write(missing + 1, data[missing + 1 :])
         assert received.received_bytes == len(data) - 1
-        with pytest.raises(DamagedError, match=f"{len(data) - 1} bytes of {len(data)}"):
+        with pytest.raises(CorruptionError, match=f"{len(data) - 1} bytes of {len(data)}"):
             received.finish(EXPECTED)
         received.discard()
         assert names(tmp_path) == {"sender"}
 
 
 @pytest.mark.parametrize("offset", [-1, 1, 1 << 62])
-def test_a_piece_outside_of_the_store_is_refused(tmp_path: Path, data: bytes, offset: int) -> None:
+def test_a_piece_outside_of_the_store_is_rejected(tmp_path: Path, data: bytes, offset: int) -> None:
     received = ReceivedStore(tmp_path, len(data))
-    with pytest.raises(DamagedError, match="got bytes"):
+    with pytest.raises(CorruptionError, match="got bytes"):
         received.write(offset, data)
     received.write(0, data)
     received.finish(EXPECTED)
@@ -113,7 +113,7 @@ def test_a_piece_outside_of_the_store_is_refused(tmp_path: Path, data: bytes, of
 
 @pytest.mark.parametrize("size_bytes", [-4096, 0, 1, 4095])
 def test_no_store_has_such_a_size(tmp_path: Path, size_bytes: int) -> None:
-    with pytest.raises(DamagedError, match=f"no store has a size of {size_bytes} bytes"):
+    with pytest.raises(CorruptionError, match=f"no store has a size of {size_bytes} bytes"):
         ReceivedStore(tmp_path / "snap", size_bytes)
     assert not (tmp_path / "snap").exists()
 
@@ -128,38 +128,38 @@ def test_no_store_has_such_a_size(tmp_path: Path, size_bytes: int) -> None:
         ({"term": 9, "cluster_id": 1}, "its term is 7, not 9; its cluster id is c1, not 1"),
     ],
 )
-def test_another_store_than_announced_is_refused(
+def test_another_store_than_announced_is_rejected(
     tmp_path: Path, data: bytes, changed: dict[str, int | bytes], found: str
 ) -> None:
-    with pytest.raises(DamagedError) as caught:
+    with pytest.raises(CorruptionError) as caught:
         receive(tmp_path / "snap", data, Expected(**{**EXPECTED._asdict(), **changed}))
     assert caught.value.found == found
     assert "fetch" in caught.value.remedy
     assert names(tmp_path / "snap") == {"incoming.tmp"}
 
 
-def test_a_longer_or_shorter_store_than_announced_is_refused(tmp_path: Path, data: bytes) -> None:
-    with pytest.raises(DamagedError, match=f"its size_bytes is {len(data)}, not {len(data) + 4096}"):
+def test_a_longer_or_shorter_store_than_announced_is_rejected(tmp_path: Path, data: bytes) -> None:
+    with pytest.raises(CorruptionError, match=f"its size_bytes is {len(data)}, not {len(data) + 4096}"):
         receive(tmp_path / "longer", data + bytes(4096))
-    with pytest.raises(DamagedError, match=f"{len(data) - 4096} bytes of {len(data)}"):
+    with pytest.raises(CorruptionError, match=f"{len(data) - 4096} bytes of {len(data)}"):
         receive(tmp_path / "shorter", data[:-4096])
 
 
-def test_what_is_no_store_is_refused(tmp_path: Path, stores: Stores) -> None:
-    with pytest.raises(DamagedError, match="not an LMDB"):
+def test_what_is_no_store_is_rejected(tmp_path: Path, stores: Stores) -> None:
+    with pytest.raises(CorruptionError, match="not an LMDB"):
         receive(tmp_path / "garbage", random.Random(3).randbytes(8192))
     env = lmdb.open(str(tmp_path / "foreign"), lib_version=0)
     with env.begin(write=True) as txn:
         txn.put(b"a", b"b")
     env.close()
-    with pytest.raises(DamagedError, match="not a raftkv store"):
+    with pytest.raises(CorruptionError, match="not a raftkv store"):
         receive(tmp_path / "snap", (tmp_path / "foreign" / "data.mdb").read_bytes())
     newer = sender(stores, tmp_path / "newer")
     newer.begin_write().put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION + 1), db=newer.tables.meta)
-    with pytest.raises(DamagedError, match=f"schema version {SCHEMA_VERSION + 1}"):
+    with pytest.raises(CorruptionError, match=f"schema version {SCHEMA_VERSION + 1}"):
         receive(tmp_path / "snap", copied(newer))
     nameless = stores.open(tmp_path / "nameless")
-    with pytest.raises(DamagedError, match="its cluster id is missing, not c1; its conf_state is missing"):
+    with pytest.raises(CorruptionError, match="its cluster id is missing, not c1; its conf_state is missing"):
         receive(tmp_path / "snap", copied(nameless))
 
 
@@ -245,7 +245,7 @@ def test_what_an_earlier_copy_left_is_removed(tmp_path: Path, stores: Stores, da
     assert names(snap) == {NAME, "incoming.tmp"}
     stores.open(snap)
     assert names(snap) == {NAME, "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock"}
-    assert store_facts(received.path).consistent_index == POSITION[0]
+    assert store_info(received.path).consistent_index == POSITION[0]
 
 
 def test_receiving_disturbs_no_open_store(tmp_path: Path, stores: Stores, data: bytes) -> None:
@@ -314,28 +314,28 @@ def test_facts_of_any_data_file(tmp_path: Path, stores: Stores) -> None:
     size_bytes = backend.size_bytes
     stores.close(backend)
     before = names(tmp_path / "snap")
-    facts = store_facts(tmp_path / "snap" / "data.mdb")
-    assert facts == StoreFacts(size_bytes, *POSITION, CLUSTER_ID, SENDER_ID, CONF_STATE)
+    facts = store_info(tmp_path / "snap" / "data.mdb")
+    assert facts == StoreInfo(size_bytes, *POSITION, CLUSTER_ID, SENDER_ID, CONF_STATE)
     assert names(tmp_path / "snap") == before
     empty = stores.open(tmp_path / "empty")
     size_bytes = empty.size_bytes
     stores.close(empty)
-    assert store_facts(tmp_path / "empty" / "data.mdb") == StoreFacts(size_bytes, 0, 0, None, None, None)
+    assert store_info(tmp_path / "empty" / "data.mdb") == StoreInfo(size_bytes, 0, 0, None, None, None)
 
 
-def test_facts_refuse_what_cannot_be_read(tmp_path: Path, stores: Stores, data: bytes) -> None:
+def test_facts_reject_what_cannot_be_read(tmp_path: Path, stores: Stores, data: bytes) -> None:
     with pytest.raises(FileNotFoundError):
-        store_facts(tmp_path / "nothing")
+        store_info(tmp_path / "nothing")
     (tmp_path / "cut").write_bytes(data[:-4096])
-    with pytest.raises(DamagedError, match=f"{len(data) - 4096} bytes of {len(data)}"):
-        store_facts(tmp_path / "cut")
+    with pytest.raises(CorruptionError, match=f"{len(data) - 4096} bytes of {len(data)}"):
+        store_info(tmp_path / "cut")
     for key, found in ((Meta.MEMBER_ID, "an id in it"), (Meta.CONSISTENT_INDEX, "consistent index: expected")):
         odd = sender(stores, tmp_path / found)
         odd.begin_write().put(key, b"odd", db=odd.tables.meta)
         odd.commit()
         shutil.copy(tmp_path / found / "data.mdb", tmp_path / "copy")
-        with pytest.raises(DamagedError, match=found):
-            store_facts(tmp_path / "copy")
+        with pytest.raises(CorruptionError, match=found):
+            store_info(tmp_path / "copy")
 
 
 # --- what becomes of it at the next start -----------------------------------------------------------------------

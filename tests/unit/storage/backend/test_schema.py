@@ -141,6 +141,6 @@ NONSENSE: list[Callable[[], object]] = [
 
 
 @pytest.mark.parametrize("call", NONSENSE)
-def test_nonsense_is_refused(call: Callable[[], object]) -> None:
+def test_nonsense_is_rejected(call: Callable[[], object]) -> None:
     with pytest.raises(SchemaError):
         call()

@@ -15,7 +15,7 @@ import lmdb
 import pytest
 import zstandard
 
-from raftkv.storage.backend import Backend, DamagedError
+from raftkv.storage.backend import Backend, CorruptionError
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
 from raftkv.storage.backend.snapshot.snapshot_file import (
     SnapshotFile,
@@ -102,7 +102,7 @@ def test_every_flipped_byte_is_found(snapshot: Path) -> None:
         flipped = bytearray(content)
         flipped[place] ^= 0x40
         bad.write_bytes(flipped)
-        with pytest.raises(DamagedError):
+        with pytest.raises(CorruptionError):
             verify_snapshot(open_snapshot(bad))
 
 
@@ -114,7 +114,7 @@ def test_every_cut_is_found(snapshot: Path) -> None:
     lengths += [len(content) - less for less in (1, 31, 33, 512, 4096)]
     for length in lengths:
         cut.write_bytes(content[:length])
-        with pytest.raises(DamagedError):
+        with pytest.raises(CorruptionError):
             verify_snapshot(open_snapshot(cut))
     cut.write_bytes(content[:-DIGEST_BYTES])
     assert open_snapshot(cut) == (cut, len(content) - DIGEST_BYTES, None)
@@ -148,7 +148,7 @@ def test_what_is_no_snapshot(make: Callable[[bytes], bytes], text: str, snapshot
     """CT-20: the reader is told what it is instead, and what to do."""
     other = snapshot.with_name("other")
     other.write_bytes(make(snapshot.read_bytes()))
-    with pytest.raises(DamagedError, match=text):
+    with pytest.raises(CorruptionError, match=text):
         open_snapshot(other)
 
 
@@ -156,17 +156,17 @@ def test_an_lmdb_file_of_another_program(tmp_path: Path) -> None:
     path = tmp_path / "other.mdb"
     with lmdb.open(str(path), subdir=False, lock=False, lib_version=0) as env, env.begin(write=True) as txn:
         txn.put(b"k", b"v")
-    with pytest.raises(DamagedError, match="not a raftkv store"):
+    with pytest.raises(CorruptionError, match="not a raftkv store"):
         SavedStore(path)
 
 
-def test_reading_damage_does_not_end_the_reader(snapshot: Path) -> None:
+def test_reading_corruption_does_not_end_the_reader(snapshot: Path) -> None:
     """Without a checksum, LMDB reads the damaged pages, and it trusts them."""
     content = bytearray(snapshot.read_bytes()[:-DIGEST_BYTES])
     bad = snapshot.with_name("bad.db")
     content[2 * 4096 :] = os.urandom(len(content) - 2 * 4096)
     bad.write_bytes(content)
-    with pytest.raises(DamagedError, match="damaged: reading it"):
+    with pytest.raises(CorruptionError, match="damaged: reading it"):
         check_by_reading(bad)
 
 
@@ -189,7 +189,7 @@ def test_what_came_wrong_gets_no_name(written: bytes, text: str, tmp_path: Path)
     path.write_bytes(b"older")
     writer = SnapshotWriter(path)
     writer.write(written)
-    with pytest.raises(DamagedError, match=text):
+    with pytest.raises(CorruptionError, match=text):
         writer.finish()
     writer.discard()
     writer.discard()

@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.storage.backend import (
     Backend,
-    DamagedError,
+    CorruptionError,
     LockedError,
     Meta,
     NoSpaceError,
@@ -57,7 +57,7 @@ def test_the_path_may_have_any_bytes(tmp_path: Path, stores: Stores) -> None:
     assert content(stores.open(directory)) == {b"k": b"v"}
 
 
-def test_second_open_is_refused(tmp_path: Path, stores: Stores) -> None:
+def test_second_open_is_rejected(tmp_path: Path, stores: Stores) -> None:
     """F-75, PY-36."""
     backend = stores.open(tmp_path)
     with pytest.raises(LockedError):
@@ -71,7 +71,7 @@ def test_second_open_is_refused(tmp_path: Path, stores: Stores) -> None:
 def test_a_failed_open_lets_go_of_the_lock(tmp_path: Path, stores: Stores) -> None:
     (tmp_path / "data.mdb").write_bytes(b"not a store")
     for _ in range(2):
-        with pytest.raises(DamagedError):
+        with pytest.raises(CorruptionError):
             stores.open(tmp_path)
 
 
@@ -171,7 +171,7 @@ def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
 
 
 @pytest.mark.parametrize("size", [16, 64, 4096])
-def test_a_damaged_list_of_free_pages_is_reported(tmp_path: Path, stores: Stores, size: int) -> None:
+def test_a_corrupt_list_of_free_pages_is_reported(tmp_path: Path, stores: Stores, size: int) -> None:
     """A disk that lost pages may leave anything there: the size in use was a negative number of twenty digits."""
     backend = stores.open(tmp_path)
     for turn in range(20):
@@ -189,7 +189,7 @@ def test_a_damaged_list_of_free_pages_is_reported(tmp_path: Path, stores: Stores
         os.pwrite(fd, rng.randbytes(size), at + rng.randrange(0, meta.page_size - size + 1))
         try:
             count = count_free_pages(fd, meta, path)
-        except DamagedError:
+        except CorruptionError:
             damaged += 1
         else:
             assert 0 <= count <= meta.last_page
@@ -206,7 +206,7 @@ def test_a_list_of_free_pages_that_leaves_the_file_is_reported(tmp_path: Path, s
     leaf = struct.pack("<10xHH2xH", 0, 18, at).ljust(at, b"\0") + struct.pack("<4xHHQQ", 0, 8, 1, 20)
     os.pwrite(fd, leaf.ljust(meta.page_size, b"\0"), meta.last_page * meta.page_size)
     os.ftruncate(fd, (meta.last_page + 1) * meta.page_size)
-    with pytest.raises(DamagedError):
+    with pytest.raises(CorruptionError):
         list(free_pages(fd, meta._replace(free_root=meta.last_page, last_page=meta.last_page + 30), path))
     os.close(fd)
 
@@ -307,13 +307,13 @@ def test_install_replaces_an_older_store(tmp_path: Path, stores: Stores) -> None
     assert content(again) == {b"a": b"1"}
 
 
-def test_install_refuses_half_a_copy(tmp_path: Path, stores: Stores) -> None:
+def test_install_rejects_half_a_copy(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "a")
     fill(backend, {b"%d" % n: b"v" * 2000 for n in range(20)})
     copy = backend.begin_copy()
     for size in (0, 100, copy.size_bytes - 1):
         (tmp_path / "half").write_bytes((copy.read(0, 8192) + copy.read(8192, copy.size_bytes))[:size])
-        with pytest.raises(DamagedError):
+        with pytest.raises(CorruptionError):
             install(tmp_path / "b", tmp_path / "half")
     copy.close()
     assert stores.open(tmp_path / "b").recovered.created
@@ -386,7 +386,7 @@ def test_reserve_keeps_blocks_ahead(tmp_path: Path, stores: Stores) -> None:
         assert backend.size_bytes <= backend._room.reserved_bytes <= blocks
 
 
-def test_no_space_is_refused_and_changes_nothing(
+def test_no_space_is_rejected_and_changes_nothing(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backend = stores.open(tmp_path)

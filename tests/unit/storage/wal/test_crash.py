@@ -278,7 +278,7 @@ def _flip_each(directory: Path, file: Path, stop: int) -> Iterator[tuple[int, Wa
         flip(file, offset, mask)
 
 
-def test_flipped_bit_after_a_crash_is_refused_or_torn(directory: Path) -> None:
+def test_flipped_bit_after_a_crash_is_rejected_or_torn(directory: Path) -> None:
     """RF-47. Before the last record, it is refused with file and offset. In the last record, it is a torn tail."""
     wal = create(directory)
     save(wal, *entries(1, 2), state=HardState(1, 1, 1))
@@ -301,7 +301,7 @@ def test_flipped_bit_after_a_crash_is_refused_or_torn(directory: Path) -> None:
             assert outcome.hard_state == HardState(1, 1, 3)
 
 
-def test_flipped_bit_after_a_clean_close_is_refused(directory: Path) -> None:
+def test_flipped_bit_after_a_clean_close_is_rejected(directory: Path) -> None:
     """The SEAL proves that all records were on disk. Only the SEAL itself can be torn."""
     wal = create(directory)
     save(wal, *entries(1, 2))
@@ -318,7 +318,7 @@ def test_flipped_bit_after_a_clean_close_is_refused(directory: Path) -> None:
             assert outcome.entries == entries(1, 4)
 
 
-def test_flipped_bit_in_an_earlier_segment_is_refused(directory: Path) -> None:
+def test_flipped_bit_in_an_earlier_segment_is_rejected(directory: Path) -> None:
     wal = create(directory)
     for index in range(1, 10):
         save(wal, entry(index, data=bytes(700)))
@@ -330,7 +330,7 @@ def test_flipped_bit_in_an_earlier_segment_is_refused(directory: Path) -> None:
         assert outcome.file == first.file
 
 
-def test_lost_sector_before_durable_records_is_refused(directory: Path) -> None:
+def test_lost_sector_before_durable_records_is_rejected(directory: Path) -> None:
     """Zeros look like the end of the log, but the records after them prove that it is not."""
     wal = create(directory)
     save(wal, entry(1))
@@ -379,7 +379,7 @@ def test_value_that_looks_like_a_record_proves_nothing(directory: Path) -> None:
     assert contents.torn is not None
 
 
-def test_damage_leaves_the_directory_untouched(directory: Path) -> None:
+def test_corruption_leaves_the_directory_untouched(directory: Path) -> None:
     wal = create(directory)
     save(wal, entry(1))
     end = wal._offset

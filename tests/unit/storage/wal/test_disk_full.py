@@ -60,7 +60,7 @@ def test_full_disk_is_noticed_while_the_current_segment_has_space(
         assert not wal.maintain()
     assert not wal.maintain()
     assert wal.preallocate_failed
-    assert wal.disk_has_room(), "a limit of its own is nothing that the file system knows"
+    assert wal.disk_has_space(), "a limit of its own is nothing that the file system knows"
     wal.retry_preallocation()
     assert wal.preallocate_failed, "until a try has shown otherwise"
     wal.maintain()
@@ -100,7 +100,7 @@ def test_disk_has_room_needs_space_for_a_whole_segment(
 ) -> None:
     wal = create(directory)
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=SEGMENT_BYTES))
-    assert wal.disk_has_room() is has_room
+    assert wal.disk_has_space() is has_room
     wal.close()
 
 

@@ -97,7 +97,7 @@ def test_begin_flush_and_end_flush_work_like_flush(tmp_path: Path) -> None:
     assert [entry.data for entry in Wal.open(tmp_path / "wal")[1].entries] == [b"one", b"two"]
 
 
-def test_begin_flush_refuses_large_flushes_and_those_that_need_a_new_segment(tmp_path: Path) -> None:
+def test_begin_flush_rejects_large_flushes_and_those_that_need_a_new_segment(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"", segment_bytes=1 << 16)
     _entries(wal, bytes(1 << 16))
     assert wal.begin_flush() is None

@@ -248,7 +248,7 @@ def test_log_may_begin_after_a_snapshot(directory: Path) -> None:
     assert (contents.base, contents.first_index) == (LogPosition(41, 3), 42)
 
 
-def test_commit_index_after_the_end_of_the_log_is_damage(directory: Path) -> None:
+def test_commit_index_after_the_end_of_the_log_is_corruption(directory: Path) -> None:
     wal = create(directory)
     save(wal, entry(1), state=HardState(1, 1, 9))
     wal.close()
@@ -386,7 +386,7 @@ def test_a_log_whose_directory_cannot_be_listed_is_not_missing(
     assert len(segments(directory)) == 1
 
 
-def test_log_of_another_member_is_refused(directory: Path) -> None:
+def test_log_of_another_member_is_rejected(directory: Path) -> None:
     create(directory).close()
     with pytest.raises(WalMetadataError):
         Wal.open(directory, metadata=b"node 2 of cluster 2")
@@ -410,7 +410,7 @@ def test_error_names_the_missing_segment(directory: Path) -> None:
     assert caught.value.file == files[2]
 
 
-def test_renamed_segment_is_refused(directory: Path) -> None:
+def test_renamed_segment_is_rejected(directory: Path) -> None:
     files = _three_segments(directory)
     wrong = files[2].with_name("0000000000000002-00000000000000ff.wal")
     files[2].rename(wrong)
@@ -419,7 +419,7 @@ def test_renamed_segment_is_refused(directory: Path) -> None:
     assert caught.value.file == wrong
 
 
-def test_invalid_segment_name_is_refused_and_other_files_are_ignored(directory: Path) -> None:
+def test_invalid_segment_name_is_rejected_and_other_files_are_ignored(directory: Path) -> None:
     _three_segments(directory)
     (directory / "notes.txt").write_text("mine")
     read(directory)
@@ -429,7 +429,7 @@ def test_invalid_segment_name_is_refused_and_other_files_are_ignored(directory: 
         reopen(directory)
 
 
-def test_segment_of_another_log_is_refused(directory: Path, tmp_path: Path) -> None:
+def test_segment_of_another_log_is_rejected(directory: Path, tmp_path: Path) -> None:
     files = _three_segments(directory)
     other = _three_segments(tmp_path / "other")
     files[1].write_bytes(other[1].read_bytes())

@@ -36,7 +36,7 @@ def test_segment_header_round_trip(header: r.SegmentHeader) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_random_payload_is_decoded_or_refused(payload: bytes) -> None:
+def test_random_payload_is_decoded_or_rejected(payload: bytes) -> None:
     try:
         list(r.decode_records(payload))
     except r.MalformedRecord:
