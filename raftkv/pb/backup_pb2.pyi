@@ -79,7 +79,7 @@ class LogPiece(_message.Message):
     """The position before the entries."""
     term: _builtins.int
     entries: _builtins.bytes
-    """As raftkv.wire encodes them. Empty: there are no new ones, which a quorum has just confirmed."""
+    """As raftkv.raft.codec encodes them. Empty: there are no new ones, which a quorum has just confirmed."""
     state_hash: _builtins.int
     """After the last entry. 0: not known."""
     revision: _builtins.int
