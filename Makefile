@@ -59,8 +59,8 @@ bytecode: setup
 compatibility: setup ## Test every rule of the etcd API; write docs/reference/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \
 	 mkdir -p build; \
-	 $(BIN)/python -m tests.support.compatibility_page evidence $(RULES) > build/compatibility.md || exit 1; \
-	 $(BIN)/python -m tests.support.compatibility_page page $(RULES) > $(RULES).md || exit 1; \
+	 $(BIN)/python -m tests.tooling.rules.compatibility_page evidence $(RULES) > build/compatibility.md || exit 1; \
+	 $(BIN)/python -m tests.tooling.rules.compatibility_page page $(RULES) > $(RULES).md || exit 1; \
 	 mv $(RULES).md docs/reference/compatibility.md; exit $$status
 
 lint: setup     ## Check style, types and imports

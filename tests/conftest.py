@@ -16,7 +16,7 @@ from raftkv.system.compiled import IS_COMPILED
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
     from tests.support.processes import Program, Server
 
-pytest_plugins = ["tests.support.left_stores", "tests.support.rule_report", "tests.support.slow_tests"]
+pytest_plugins = ["tests.support.lmdb_cleanup", "tests.tooling.rules.rule_report", "tests.support.slow_tests"]
 
 
 # A run in the background of a shell, or under nohup: what tests start would inherit that, and could not be interrupted.
@@ -78,7 +78,7 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
 @pytest.fixture(scope="session")
 def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
     """The first release of raftkv, where the repository's history is at hand."""
-    from tests.support.first_release import HistoryMissingError, first_release
+    from tests.support.old_releases import HistoryMissingError, first_release
 
     if subject_program.kind != "raftkv":
         pytest.skip("about releases of raftkv")

@@ -13,7 +13,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from tests.support.auth_calls import AuthCalls, ChannelWithMetadata
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls
-from tests.support.member_client import TIMEOUT_S, Code, MemberClient, WatchStream, outcome, refused, rejection_of
+from tests.support.member_client import TIMEOUT_S, Code, MemberClient, WatchStream, outcome, rejected, rejection_of
 from tests.support.waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -126,11 +126,11 @@ def test_a_change_of_rights_holds_at_every_member(guarded: GuardedCluster) -> No
         other.txn(txn)
         root.forbid("keys", b"x")
         if number % 2:
-            with refused(DENIED):
+            with rejected(DENIED):
                 _as_go_does(lambda other=other: other.put(b"x"))  # type: ignore[misc]
-        with refused(DENIED):
+        with rejected(DENIED):
             one.range(b"x")
-        with refused(DENIED):
+        with rejected(DENIED):
             other.txn(txn)
 
 
@@ -153,9 +153,9 @@ def test_auth_is_turned_on_and_off_on_all_members(guarded: GuardedCluster) -> No
         other.client.put(b"free")
         assert another.client.value(b"free") == b"v"
         AuthCalls(other.client.calls).enable()
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             another.client.put(b"free")
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             one.client.range(b"free")
 
 
@@ -179,7 +179,7 @@ def test_a_password_that_was_changed_elsewhere_is_wrong_here(guarded: GuardedClu
     for number in range(15):
         one, other = members[number % 3], members[(number + 1) % 3]
         guarded.root(one).change_password("alice", f"pass{number}")
-        with refused(AUTH_FAILED):
+        with rejected(AUTH_FAILED):
             AuthCalls(other.client.calls).token("alice", "pass" if not number else f"pass{number - 1}")
         AuthCalls(other.client.calls).token("alice", f"pass{number}")
 
@@ -198,7 +198,7 @@ def test_a_follower_checks_requests_before_it_forwards_them(guarded: GuardedClus
     assert list(alice.time_to_live(mine, keys=True).keys) == [b"k"]
     assert alice.time_to_live(foreign).grantedTTL == 1000
     for attempt in (lambda: alice.keep_alive(foreign), lambda: alice.time_to_live(foreign, keys=True)):
-        with refused(DENIED):
+        with rejected(DENIED):
             attempt()
     for attempt, client in (
         (lambda client: client.promote_member(12345), alice),
@@ -206,15 +206,15 @@ def test_a_follower_checks_requests_before_it_forwards_them(guarded: GuardedClus
         (lambda client: client.add_member("http://127.0.0.1:1"), alice),
         (lambda client: client.move_leader(follower.id), alice),
     ):
-        with refused(DENIED):
+        with rejected(DENIED):
             attempt(client)
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             attempt(follower.client)
     for attempt in (lambda: follower.client.keep_alive(mine), lambda: follower.client.time_to_live(mine)):
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             attempt()
     there = guarded.client(follower, guarded.token(follower, "root", "secret"))
-    with refused(MEMBER_NOT_FOUND):
+    with rejected(MEMBER_NOT_FOUND):
         there.promote_member(12345)
     assert there.keep_alive(foreign).TTL == 1000
 
@@ -243,15 +243,15 @@ def test_a_restart_forgets_tokens_at_that_member(guarded: GuardedCluster) -> Non
         guarded.client(each, token).put(b"k")
     member.spawn()
     member.wait_serving()
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         guarded.client(member, token).range(b"k")
     for each in others:
         guarded.client(each, token).range(b"k")
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         member.client.put(b"k")
     for client in guarded.everywhere(guarded.token(member, "alice")):
         client.put(b"k")
-        with refused(DENIED):
+        with rejected(DENIED):
             client.put(b"x")
     assert guarded.root(member).permissions("keys") == [(BOTH, b"k", b"l")]
 
@@ -266,7 +266,7 @@ def test_tokens_outlive_the_leader_that_made_them(guarded: GuardedCluster) -> No
     leader.kill9()
     for client in guarded.everywhere(token):
         wait_until("a write is taken", lambda client=client: client.put(b"k"))  # type: ignore[misc]
-        with refused(DENIED):
+        with rejected(DENIED):
             client.put(b"x")
 
 
@@ -281,12 +281,12 @@ def test_auth_outlives_the_whole_cluster(guarded: GuardedCluster) -> None:
     for member in cluster.members:
         member.wait_serving()
     for member in cluster.members:
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             wait_until("a leader is there", lambda member=member: _put_or_rejection(member))  # type: ignore[misc]
             member.client.put(b"k")
         alice = guarded.client(member, guarded.token(member, "alice"))
         alice.put(b"k")
-        with refused(DENIED):
+        with rejected(DENIED):
             alice.put(b"x")
         assert guarded.root(member).revision() == before
         assert guarded.root(member).users() == ["alice", "root"]
@@ -329,9 +329,9 @@ def _check_changed(guarded: GuardedCluster, member: Member) -> None:
     carol = guarded.client(member, guarded.token(member, "carol"))
     assert carol.range(b"k/00399", serializable=True).count == 1
     carol.range(b"y", serializable=True)
-    with refused(DENIED):
+    with rejected(DENIED):
         carol.range(b"x", serializable=True)
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         AuthCalls(member.client.calls).token("alice", "pass")
     root = guarded.root(member)
     assert root.users() == ["carol", "root"]
@@ -372,7 +372,7 @@ def test_a_snapshot_ends_the_tokens_of_deleted_users(short_logs: GuardedCluster)
         # It was allowed when it began, and sees it all (W-25, W-60).
         revision = guarded.client(others[0], guarded.token(others[0], "carol")).range(b"k/01499").kvs[0].mod_revision
         assert len(watch.events_until(revision)) == 1500
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         alice.range(b"k", serializable=True)
     _check_changed(guarded, away)
 
@@ -393,15 +393,15 @@ def test_a_learner_checks_the_right_to_read(guarded: GuardedCluster) -> None:
     alice = guarded.client(member, token)
     guarded.client(via, token).put(b"k")
     wait_until("the learner has the key", lambda: alice.value(b"k", serializable=True) == b"v")
-    with refused(DENIED):
+    with rejected(DENIED):
         alice.range(b"x", serializable=True)
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         member.client.range(b"k", serializable=True)
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         member.client.status()
     assert alice.status().isLearner
     not_for_learners = (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
-    with refused(not_for_learners, (Code.UNAVAILABLE, not_for_learners[1])):
+    with rejected(not_for_learners, (Code.UNAVAILABLE, not_for_learners[1])):
         AuthCalls(member.client.calls).token("alice", "pass")
 
 
@@ -428,6 +428,6 @@ def test_signed_tokens_of_one_member_are_good_at_the_others(
     guarded.client(members[1], token).put(b"k")
     guarded.root(members[2]).add_role("any change")
     for client in guarded.everywhere(token):
-        with refused(OLD_REVISION):
+        with rejected(OLD_REVISION):
             client.range(b"k", timeout_s=TIMEOUT_S)
     guarded.client(members[2], guarded.token(members[0], "alice")).put(b"k")

@@ -11,8 +11,8 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.storage.wal import SegmentReport, verify
+from tests.cluster.load import History, Load, check_nothing_lost, check_watch_replays_history
 from tests.support.grpc_calls import Calls, connect
-from tests.support.load import History, Load, check_nothing_lost, check_watch_tells_the_history
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = [pytest.mark.crash, pytest.mark.slow]
@@ -79,7 +79,7 @@ def test_torn_tail_is_cut_and_reported(raftkv_server: Server, tear: Callable[[Pa
     raftkv_server.kill9()
     raftkv_server.start()
     check_nothing_lost(raftkv_server.endpoint, history)
-    check_watch_tells_the_history(raftkv_server.endpoint, history)
+    check_watch_replays_history(raftkv_server.endpoint, history)
 
 
 @pytest.mark.parametrize("part", [0.1, 0.5, 0.9])

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster, Member
-from tests.support.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 
 pytestmark = [
     pytest.mark.crash,

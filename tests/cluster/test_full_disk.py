@@ -14,8 +14,8 @@ from random import Random
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.load import value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.load import value_of
 from tests.support.member_client import NO_SPACE, outcome
 from tests.support.small_disk import small_file_system
 from tests.support.waiting import wait_until

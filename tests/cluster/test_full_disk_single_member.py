@@ -14,8 +14,8 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.load import value_of
 from tests.support.grpc_calls import Calls, connect
-from tests.support.load import value_of
 from tests.support.member_client import NO_SPACE, outcome, rejection_of
 from tests.support.processes import Program, Server
 from tests.support.small_disk import small_file_system

@@ -1,7 +1,7 @@
 """Members come and go while the cluster is written to: no acknowledged write is lost, no read is stale."""
 
+from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster, Member, when_in_sync
-from tests.support.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.waiting import wait_until
 
 _ENOUGH = 50

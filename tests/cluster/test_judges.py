@@ -9,9 +9,9 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, FreshReads
 from tests.support import waiting
 from tests.support.cluster import Cluster, Member, when_healthy
-from tests.support.cluster_load import ClusterLoad, FreshReads
 from tests.support.member_client import UNHEALTHY, Code, MemberClient
 from tests.support.processes import RAFTKV, Program, Server, ServerNotServingError
 from tests.support.waiting import WaitTimeoutError, stays_true, wait_until

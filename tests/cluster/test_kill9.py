@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.support.load import History, Load, check_nothing_lost, check_watch_tells_the_history
+from tests.cluster.load import History, Load, check_nothing_lost, check_watch_replays_history
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = [pytest.mark.crash, pytest.mark.slow]
@@ -44,7 +44,7 @@ def test_kill9_under_load_loses_no_acknowledged_put(raftkv_server: Server) -> No
             check_nothing_lost(server.endpoint, history)
     print(f"{len(history.acknowledged)} acknowledged puts, {len(history.unknown)} without an answer")
     check_nothing_lost(server.endpoint, history)
-    check_watch_tells_the_history(server.endpoint, history)
+    check_watch_replays_history(server.endpoint, history)
 
 
 def test_kill9_loses_no_put_of_a_client_that_is_alone(raftkv_server: Server) -> None:
@@ -63,7 +63,7 @@ def test_kill9_loses_no_put_of_a_client_that_is_alone(raftkv_server: Server) -> 
         server.start()
         check_nothing_lost(server.endpoint, history)
     print(f"{len(history.acknowledged)} acknowledged puts, {len(history.unknown)} without an answer")
-    check_watch_tells_the_history(server.endpoint, history)
+    check_watch_replays_history(server.endpoint, history)
 
 
 def test_sigterm_under_load_is_a_clean_stop(raftkv_server: Server, subject_program: Program) -> None:
@@ -76,7 +76,7 @@ def test_sigterm_under_load_is_a_clean_stop(raftkv_server: Server, subject_progr
     assert exit_code == _CLEAN_EXIT[subject_program.kind], server.log_tail()
     server.start()
     check_nothing_lost(server.endpoint, history)
-    check_watch_tells_the_history(server.endpoint, history)
+    check_watch_replays_history(server.endpoint, history)
 
 
 def _kill_while_it_starts(server: Server, rng: random.Random) -> None:

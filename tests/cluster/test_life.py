@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster, Member
-from tests.support.cluster_load import ClusterLoad, FreshReads, check_all_members_have
-from tests.support.member_client import COMPACTED, FUTURE, WatchStream, refused
+from tests.support.member_client import COMPACTED, FUTURE, WatchStream, rejected
 from tests.support.waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -118,7 +118,7 @@ def test_every_member_rejects_a_transaction_that_reads_what_cannot_be_read(share
             read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k", revision=revision))
             nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=[read]))
             for success in ([put, read], [put, nested]):
-                with refused(rejection):
+                with rejected(rejection):
                     member.client.txn(rpc_pb2.TxnRequest(success=success))
     assert [member.client.value(b"half done") for member in cluster.members] == [None] * 3
     assert leader.revision() == compacted

@@ -22,7 +22,7 @@ from tests.support.member_client import (
     Stream,
     WatchStream,
     outcome,
-    refused,
+    rejected,
 )
 from tests.support.processes import Program, free_port
 from tests.support.waiting import stays_true, wait_until
@@ -107,9 +107,9 @@ def test_a_lone_member_grows_to_three(new_cluster: NewCluster) -> None:
     second, _answer = cluster.add("m1", first)
     rejection = outcome(lambda: first.client.put(b"no quorum", timeout_s=1.5))
     assert rejection[0] in {Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE}, rejection
-    with refused(_not_enough_started(cluster.program)):  # started voters 1, quorum of three 2
+    with rejected(_not_enough_started(cluster.program)):  # started voters 1, quorum of three 2
         first.client.add_member(_free_url())
-    with refused(_not_enough_started(cluster.program)):  # what remained would be a voter that never ran
+    with rejected(_not_enough_started(cluster.program)):  # what remained would be a voter that never ran
         first.client.remove_member(first.id)
     second.spawn()
     second.wait_serving()
@@ -136,21 +136,21 @@ def test_what_member_add_rejects(cluster: Cluster) -> None:
             ["nonsense"],
             [_free_url(), "nonsense"],
         ):
-            with refused(BAD_URLS):
+            with rejected(BAD_URLS):
                 client.add_member(*urls)
         taken = cluster.followers()[1].peer_url
-        with refused(PEER_URL_EXISTS):
+        with rejected(PEER_URL_EXISTS):
             when_healthy(lambda client=client, taken=taken: client.add_member(taken))  # type: ignore[misc]
-        with refused(PEER_URL_EXISTS):
+        with rejected(PEER_URL_EXISTS):
             client.add_member(_free_url(), taken, learner=True)
     assert cluster.wait_same_members() == members
     cluster.leader().client.add_member(_free_url(), learner=True)
     for member in (cluster.leader(), cluster.followers()[0]):
-        with refused(TOO_MANY_LEARNERS):
+        with rejected(TOO_MANY_LEARNERS):
             member.client.add_member(_free_url(), learner=True)
     cluster.kill9(cluster.followers()[1])
     for member in cluster.serving():
-        with refused(UNHEALTHY):  # three of four would have to be connected
+        with rejected(UNHEALTHY):  # three of four would have to be connected
             member.client.add_member(_free_url())
     assert len(cluster.leader().client.members().members) == 4
 
@@ -186,7 +186,7 @@ def _check_serves_as_a_learner_only(learner: Member, lease: int) -> None:
         lambda client: client.move_leader(_UNKNOWN_ID),
     )
     for call in unary:
-        with refused(no):
+        with rejected(no):
             call(client)
     with WatchStream(client, b"k") as watch:
         assert watch.wait_end() == no
@@ -202,17 +202,17 @@ def test_the_life_of_a_learner(cluster: Cluster) -> None:
     learner, response = cluster.add("m3", follower, learner=True)
     assert (response.member.isLearner, response.member.name) == (True, "")
     for via in (leader, follower):
-        with refused(NOT_IN_SYNC):  # it was never started
+        with rejected(NOT_IN_SYNC):  # it was never started
             via.client.promote_member(response.member.ID)
-        with refused(NOT_A_LEARNER):
+        with rejected(NOT_A_LEARNER):
             via.client.promote_member(leader.id)
-        with refused(MEMBER_NOT_FOUND):
+        with rejected(MEMBER_NOT_FOUND):
             via.client.promote_member(_UNKNOWN_ID)
     learner.spawn()
     learner.wait_serving()
     wait_until("it has what was put before", lambda: learner.client.value(b"k", serializable=True))
     _check_serves_as_a_learner_only(learner, lease)
-    with refused(BAD_TRANSFEREE):
+    with rejected(BAD_TRANSFEREE):
         leader.client.move_leader(learner.id)
     promoted = when_in_sync(lambda: follower.client.promote_member(learner.id))
     assert (promoted.header.member_id, promoted.header.revision) == (follower.id, 0)
@@ -223,7 +223,7 @@ def test_the_life_of_a_learner(cluster: Cluster) -> None:
     with WatchStream(learner.client, b"k", start_revision=2) as watch:
         watch.wait_created()
         watch.events_until(2)
-    with refused(NOT_A_LEARNER):
+    with rejected(NOT_A_LEARNER):
         leader.client.promote_member(learner.id)
     cluster.wait_same_members()
     cluster.wait_same_hash()
@@ -258,10 +258,10 @@ def test_what_member_update_rejects(shared_cluster: Cluster) -> None:
     cluster = shared_cluster
     members = cluster.wait_same_members()
     for member in (cluster.leader(), cluster.followers()[0]):
-        with refused(MEMBER_NOT_FOUND):
+        with rejected(MEMBER_NOT_FOUND):
             member.client.update_member(_UNKNOWN_ID, _free_url())
         other = cluster.others(member)[0]
-        with refused(PEER_URL_EXISTS):
+        with rejected(PEER_URL_EXISTS):
             member.client.update_member(member.id, other.peer_url)
         response = member.client.update_member(member.id, member.peer_url)  # its own URL is no one else's
         assert list(response.members) == members
@@ -276,7 +276,7 @@ def test_member_update_checks_the_urls(shared_cluster: Cluster) -> None:
     members = cluster.wait_same_members()
     for member in cluster.members:
         for urls in ([], ["nonsense"], ["http://127.0.0.1"], [_free_url(), "ftp://127.0.0.1:1"]):
-            with refused(BAD_URLS):
+            with rejected(BAD_URLS):
                 member.client.update_member(member.id, *urls)
     assert cluster.wait_same_members() == members
 
@@ -329,9 +329,9 @@ def test_a_removed_follower_stops_and_never_comes_back(cluster: Cluster) -> None
     _check_exits_as_removed(victim)
     assert list(leader.client.members().members) == list(response.members)
     for member in cluster.members:
-        with refused(MEMBER_NOT_FOUND):
+        with rejected(MEMBER_NOT_FOUND):
             member.client.remove_member(victim_id)
-        with refused(MEMBER_NOT_FOUND):
+        with rejected(MEMBER_NOT_FOUND):
             member.client.update_member(victim_id, _free_url())
     # Its old data does not make it a member again: it is told so, and stops.
     victim.spawn()
@@ -382,7 +382,7 @@ def test_the_leader_is_removed(cluster: Cluster, itself: bool) -> None:
 def test_what_member_remove_rejects(cluster: Cluster) -> None:
     """CL-30, CL-32: with one of three away, neither of the other two may go; the one that is away may."""
     for member in (cluster.leader(), cluster.followers()[0]):
-        with refused(MEMBER_NOT_FOUND):
+        with rejected(MEMBER_NOT_FOUND):
             member.client.remove_member(_UNKNOWN_ID)
     away = cluster.followers()[0]
     away_id = away.id
@@ -390,7 +390,7 @@ def test_what_member_remove_rejects(cluster: Cluster) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     for member in (leader, follower):
         for target in (leader, follower):
-            with refused(UNHEALTHY):
+            with rejected(UNHEALTHY):
                 member.client.remove_member(target.id)
     assert [each.ID for each in follower.client.remove_member(away_id).members] == sorted([leader.id, follower.id])
 

@@ -27,7 +27,7 @@ from tests.support.member_client import (
     Stream,
     WatchStream,
     outcome,
-    refused,
+    rejected,
 )
 from tests.support.waiting import wait_until
 
@@ -179,11 +179,11 @@ def test_what_needs_no_quorum_goes_on(cluster: Cluster, leads: bool) -> None:
         assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
         with WatchStream(client, b"old/", b"old0", start_revision=revisions[0]) as old:
             assert [event.revision for event in old.events_until(revisions[-1])] == revisions
-        with refused(NOT_LEADER):
+        with rejected(NOT_LEADER):
             client.move_leader(cluster.members[0].id if leads else survivor.id)
-        with refused(UNHEALTHY):
+        with rejected(UNHEALTHY):
             client.add_member("http://127.0.0.1:1")
-        with refused(UNHEALTHY):
+        with rejected(UNHEALTHY):
             client.remove_member(survivor.id)
 
         answered = _unary_calls_that_are_answered_in_spite_of_hasleader(client, lease)

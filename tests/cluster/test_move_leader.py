@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster
-from tests.support.cluster_load import ClusterLoad, FreshReads, check_all_members_have
-from tests.support.member_client import BAD_TRANSFEREE, NOT_LEADER, Code, refused
+from tests.support.member_client import BAD_TRANSFEREE, NOT_LEADER, Code, rejected
 from tests.support.waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -27,10 +27,10 @@ def test_what_move_leader_rejects(shared_cluster: Cluster) -> None:
     leader, (one, other) = cluster.leader(), cluster.followers()
     term = leader.client.status().raftTerm
     for target in (leader.id, one.id, other.id, _UNKNOWN_ID, 0):
-        with refused(NOT_LEADER):
+        with rejected(NOT_LEADER):
             one.client.move_leader(target)
     for target in (_UNKNOWN_ID, 0):
-        with refused(BAD_TRANSFEREE):
+        with rejected(BAD_TRANSFEREE):
             leader.client.move_leader(target)
     leader.client.move_leader(leader.id)
     assert cluster.leader() is leader

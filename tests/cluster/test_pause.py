@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import ELECTION_S, Cluster, Member
-from tests.support.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.member_client import outcome
 from tests.support.waiting import stays_true, wait_until
 

@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.support.first_release import SECOND_COMMIT, HistoryMissingError, first_release
+from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 

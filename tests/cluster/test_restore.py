@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad
+from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.cluster_load import ClusterLoad
-from tests.support.load import History, value_of
-from tests.support.member_client import COMPACTED, PUT, Event, WatchStream, refused
+from tests.support.member_client import COMPACTED, PUT, Event, WatchStream, rejected
 from tests.support.processes import clean_environment
 from tests.support.waiting import wait_until
 
@@ -159,7 +159,7 @@ def test_bumped_and_marked(cluster: Cluster, new_cluster: NewCluster, tmp_path: 
             with WatchStream(member.client, b"k", b"l", start_revision=cached) as watch:
                 watch.wait("the watch is told of the compaction", watch.compacted)
                 assert watch.compacted() == bumped
-            with refused(COMPACTED):
+            with rejected(COMPACTED):
                 member.client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=cached))
         listed = member.client.range(b"k", b"l", revision=bumped)
         assert [kv.value for kv in listed.kvs] == [b"%d" % number for number in range(20, 30)]

@@ -10,10 +10,10 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
+from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.cluster_load import ClusterLoad, check_all_members_have
-from tests.support.load import History, value_of
-from tests.support.member_client import NO_SPACE, PUT, TIMEOUT_S, Event, WatchStream, refused
+from tests.support.member_client import NO_SPACE, PUT, TIMEOUT_S, Event, WatchStream, rejected
 from tests.support.processes import Program, ServerNotServingError
 from tests.support.waiting import wait_until
 
@@ -141,7 +141,7 @@ def test_leases_and_alarms_come_with_the_snapshot(short_logs: Cluster) -> None:
     wait_until("it has caught up", lambda: away.client.status().raftAppliedIndex >= index, _CATCH_UP_S)
     assert _came_by_snapshot(away), f"it was filled by the log: the test tests nothing\n{away.tail()}"
     assert any("NOSPACE" in error for error in away.client.status().errors)
-    with refused(NO_SPACE):
+    with rejected(NO_SPACE):
         away.client.put(b"k")
     assert away.client.leases() == {lease}
     assert away.client.time_to_live(lease, keys=True).keys == [b"leased"]

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
+from tests.cluster.load import check_nothing_lost
 from tests.support.certificates import Authority, Pair, write
 from tests.support.cluster import Member
-from tests.support.cluster_load import ClusterLoad, check_all_members_have
-from tests.support.load import check_nothing_lost
 from tests.support.processes import Program, clean_environment
 from tests.support.secure import SecureCluster, SecureMember, reach
 from tests.support.waiting import stays_true, wait_until

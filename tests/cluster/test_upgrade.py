@@ -9,10 +9,10 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
+from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.cluster_load import ClusterLoad, check_all_members_have
 from tests.support.endpoints import client_of
-from tests.support.load import History, value_of
 from tests.support.processes import RAFTKV, START_S, Program, clean_environment
 from tests.support.waiting import wait_until
 

@@ -11,13 +11,13 @@ import pytest
 
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
-from tests.support.permissions import AS_ANYBODY
+from tests.support.permissions import UNPRIVILEGED
 from tests.support.processes import RAFTKV, Program, clean_environment
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-UNPRIVILEGED = Program("raftkv", (*AS_ANYBODY, *RAFTKV.command))
+UNPRIVILEGED = Program("raftkv", (*UNPRIVILEGED, *RAFTKV.command))
 OTHER_USER = 4711
 
 
@@ -43,7 +43,7 @@ def run_for(member: Member, *words: str | Path) -> None:
     """A restore by root would give the files to the owner of the volume; other users cannot do that."""
     directories = f"--data-dir={member.data_dir}", f"--wal-dir={member.data_dir.with_name('wal')}"
     no_chown = ("setpriv", "--bounding-set=-chown") if os.geteuid() == 0 and "restore" in words else ()
-    command = [*no_chown, *AS_ANYBODY, sys.executable, "-m", "raftkv", *words, *directories]
+    command = [*no_chown, *UNPRIVILEGED, sys.executable, "-m", "raftkv", *words, *directories]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, env=clean_environment())
     assert done.returncode == 0, done.stderr
 

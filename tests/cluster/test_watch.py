@@ -13,9 +13,9 @@ import pytest
 from raftkv.client import AsyncClient
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.limits import DEFAULT_LIMITS
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.support.async_waiting import until
 from tests.support.cluster import ELECTION_S, Cluster, Member
-from tests.support.cluster_load import ClusterLoad, check_all_members_have
 from tests.support.member_client import Event, WatchStream
 from tests.support.processes import RAFTKV
 from tests.support.waiting import stays_true, wait_until

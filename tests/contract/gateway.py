@@ -49,7 +49,7 @@ class Gateway:
         assert (status, fields["content-type"]) == (200, "application/json"), body
         return json.loads(body)
 
-    def refused(self, path: str, body: Any, **headers: str) -> tuple[int, int, str]:
+    def rejected(self, path: str, body: Any, **headers: str) -> tuple[int, int, str]:
         """HTTP status, gRPC code and text of a call that does not (H-30)."""
         text = body if isinstance(body, str | bytes) else json.dumps(body)
         status, fields, answer = self.ask(f"/v3/{path}", text, **headers)

@@ -43,7 +43,7 @@ CORRUPT: Final = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
 
 
 @contextmanager
-def refused(status: tuple[grpc.StatusCode, str]) -> Iterator[None]:
+def rejected(status: tuple[grpc.StatusCode, str]) -> Iterator[None]:
     """The call inside is refused with exactly this code and text (ER-01)."""
     with pytest.raises(grpc.RpcError) as raised:
         yield

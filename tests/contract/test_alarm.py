@@ -16,7 +16,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
     txn_op,
 )
 from tests.support.processes import Program, Server
@@ -99,7 +99,7 @@ def test_no_space_rejects_what_adds(
         lambda: client.grant(9_000_000_001),  # before L-03
     ]
     for call in calls:
-        with refused(NO_SPACE):
+        with rejected(NO_SPACE):
             call()
     assert client.revision() == before
     client.alarm(_DEACTIVATE, member_id or client.status().header.member_id, _NOSPACE_ALARM)
@@ -113,7 +113,7 @@ def test_no_space_rejects_nested_puts(client: Client, prefix: bytes, alarmed: Ca
     alarmed(_NOSPACE_ALARM)
     nested = txn_op([], [], [txn_op([], [put_op(prefix)])])
     for branches in ({"success": [delete_op(prefix + b"x"), nested]}, {"failure": [nested]}):
-        with refused(NO_SPACE):
+        with rejected(NO_SPACE):
             client.txn(**branches)  # type: ignore[arg-type]
 
 
@@ -156,7 +156,7 @@ def test_corrupt(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -
         lambda: client.revoke(lease),
     ]
     for call in calls:
-        with refused(CORRUPT):
+        with rejected(CORRUPT):
             call()
     assert client.range(prefix).count == 1
     assert client.txn(success=[range_op(prefix)]).responses[0].response_range.count == 1
@@ -178,7 +178,7 @@ def test_alarms_survive_a_restart(start_server: Callable[..., Server], connected
     server.start()
     client = connected(server)
     assert client.alarms() == [(7, _NOSPACE_ALARM)]
-    with refused(NO_SPACE):
+    with rejected(NO_SPACE):
         client.put(b"k")
     client.alarm(_DEACTIVATE, 7, _NOSPACE_ALARM)
     client.put(b"k")
@@ -232,7 +232,7 @@ def test_the_quota(
         lambda: client.txn(success=[put_op(b"small")]),
         lambda: client.grant(60),
     ):
-        with refused(NO_SPACE):
+        with rejected(NO_SPACE):
             call()
     assert client.revision() == revision
     assert client.delete(b"fill/", b"fill0").deleted == len(keys)
@@ -240,7 +240,7 @@ def test_the_quota(
     client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=20)
     assert client.status().dbSize < quota // 2
     # Making room does not lift the alarm (AL-27).
-    with refused(NO_SPACE):
+    with rejected(NO_SPACE):
         client.put(b"small")
     assert client.alarms() == [(own, _NOSPACE_ALARM)]
     client.alarm(_DEACTIVATE, own, _NOSPACE_ALARM)
@@ -271,7 +271,7 @@ def test_the_alarm_comes_back(start_server: Callable[..., Server], connected: Ca
     _wait_for_alarm(client)
     client.alarm(_DEACTIVATE, own, _NOSPACE_ALARM)
     assert client.alarms() == []
-    with refused(NO_SPACE):
+    with rejected(NO_SPACE):
         client.put(b"large", bytes(1 << 20))
     _wait_for_alarm(client)
     assert client.alarms() == [(own, _NOSPACE_ALARM)]

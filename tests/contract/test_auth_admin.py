@@ -35,7 +35,7 @@ from tests.contract.auth import (
     new_name,
     with_metadata,
 )
-from tests.contract.support import TIMEOUT_S, Client, Code, refused
+from tests.contract.support import TIMEOUT_S, Client, Code, rejected
 from tests.support.processes import Server
 
 StartServer = Callable[..., Server]
@@ -77,10 +77,10 @@ def test_users_and_roles_can_be_made_before_auth_is_on(admin: Admin) -> None:
 def test_what_cannot_be_done_with_a_user(admin: Admin) -> None:
     """AU-20 to AU-25."""
     user, role, unknown = new_name("user"), new_name("role"), new_name("unknown")
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         admin.add_user("", "p")
     admin.add_user(user, "p")
-    with refused(USER_EXISTS):
+    with rejected(USER_EXISTS):
         admin.add_user(user, "q")
     for attempt in (
         lambda: admin.user(unknown),
@@ -90,26 +90,26 @@ def test_what_cannot_be_done_with_a_user(admin: Admin) -> None:
         lambda: admin.revoke_role(unknown, role),
         lambda: admin.user(""),
     ):
-        with refused(USER_NOT_FOUND):
+        with rejected(USER_NOT_FOUND):
             attempt()
-    with refused(ROLE_NOT_FOUND):
+    with rejected(ROLE_NOT_FOUND):
         admin.grant_role(user, role)
-    with refused(ROLE_NOT_GRANTED):
+    with rejected(ROLE_NOT_GRANTED):
         admin.revoke_role(user, role)
     admin.grant_role(user, "root")  # needs no role object (AU-04, AU-23)
     assert list(admin.user(user).roles) == ["root"]
     admin.delete_user(user)
-    with refused(USER_NOT_FOUND):
+    with rejected(USER_NOT_FOUND):
         admin.user(user)
 
 
 def test_what_cannot_be_done_with_a_role(admin: Admin) -> None:
     """AU-30 to AU-34."""
     role, unknown = new_name("role"), new_name("unknown")
-    with refused(ROLE_EMPTY):
+    with rejected(ROLE_EMPTY):
         admin.add_role("")
     admin.add_role(role)
-    with refused(ROLE_EXISTS):
+    with rejected(ROLE_EXISTS):
         admin.add_role(role)
     for attempt in (
         lambda: admin.permissions(unknown),
@@ -118,15 +118,15 @@ def test_what_cannot_be_done_with_a_role(admin: Admin) -> None:
         lambda: admin.forbid(unknown, b"k"),
         lambda: admin.permissions(""),
     ):
-        with refused(ROLE_NOT_FOUND):
+        with rejected(ROLE_NOT_FOUND):
             attempt()
-    with refused(NOT_GIVEN):
+    with rejected(NOT_GIVEN):
         admin.client.calls.Auth.RoleGrantPermission(
             rpc_pb2.AuthRoleGrantPermissionRequest(name=role), timeout=TIMEOUT_S
         )
     admin.permit(role, READ, b"a", b"c")
     for key, range_end in ((b"a", b""), (b"a", b"b"), (b"b", b"c"), (b"", b"c")):
-        with refused(NOT_GRANTED):
+        with rejected(NOT_GRANTED):
             admin.forbid(role, key, range_end)
     admin.forbid(role, b"a", b"c")
     assert admin.permissions(role) == []
@@ -138,7 +138,7 @@ def test_intervals_that_hold_nothing_cannot_be_granted(admin: Admin) -> None:
     role = new_name("role")
     admin.add_role(role)
     for key, range_end in ((b"", b""), (b"", b"a"), (b"b", b"a"), (b"a", b"a")):
-        with refused(INVALID_MANAGEMENT):
+        with rejected(INVALID_MANAGEMENT):
             admin.permit(role, READ, key, range_end)
     assert admin.permissions(role) == []
 
@@ -186,7 +186,7 @@ def test_a_role_that_is_taken_away(admin: Admin) -> None:
     assert list(admin.user(user).roles) == [role]
     admin.revoke_role(user, role)
     assert list(admin.user(user).roles) == []
-    with refused(ROLE_NOT_GRANTED):
+    with rejected(ROLE_NOT_GRANTED):
         admin.revoke_role(user, role)
 
 
@@ -212,7 +212,7 @@ def test_the_revision_counts_changes_of_users_and_roles(admin: Admin) -> None:
         assert change().header.revision == store_revision
         assert admin.revision() == before + count
         before += count
-    with refused(USER_NOT_FOUND):
+    with rejected(USER_NOT_FOUND):
         admin.delete_user(user)
     assert admin.revision() == before
     assert admin.client.revision() == store_revision
@@ -242,7 +242,7 @@ def test_login_is_rejected_while_auth_is_off(admin: Admin) -> None:
     """AU-40, AU-11, AU-12: and turning it off again is no change."""
     user = _any_user(admin)
     for password in ("p", "wrong"):
-        with refused(NOT_ENABLED):
+        with rejected(NOT_ENABLED):
             admin.token(user, password)
     before = admin.revision()
     admin.disable()
@@ -268,16 +268,16 @@ def test_turning_auth_on_and_off(empty: Client) -> None:
     """AU-10, AU-11, AU-12, AU-03: it needs a root user, which can turn it off again."""
     admin = Admin(empty)
     assert (admin.status().enabled, admin.revision()) == (False, 1)
-    with refused(NO_ROOT_USER):
+    with rejected(NO_ROOT_USER):
         admin.enable()
     admin.add_user("root", "secret")
-    with refused(NO_ROOT_ROLE):
+    with rejected(NO_ROOT_ROLE):
         admin.enable()
     admin.grant_role("root", "root")
     before = admin.revision()
     admin.enable()
     for attempt in (admin.enable, admin.disable, lambda: empty.put(b"k")):
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             attempt()
     root = Admin(with_metadata(empty, ("token", admin.token("root", "secret"))))
     assert (root.status().enabled, root.revision()) == (True, before)
@@ -298,7 +298,7 @@ def test_turning_auth_off_forgets_all_tokens(empty: Client) -> None:
     user.put(b"z")
     Admin(empty).enable()
     for client in (user, guarded.root):
-        with refused((Code.UNAUTHENTICATED, "etcdserver: invalid auth token")):
+        with rejected((Code.UNAUTHENTICATED, "etcdserver: invalid auth token")):
             client.put(b"a")
 
 
@@ -341,9 +341,9 @@ def test_rights_to_see_and_change_users_and_roles(guarded: Guarded) -> None:
     )
     before = guarded.admin.revision()
     for attempt in attempts:
-        with refused(DENIED):
+        with rejected(DENIED):
             attempt(mine)
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             attempt(Admin(guarded.nobody))
     assert guarded.admin.revision() == before
 
@@ -352,14 +352,14 @@ def test_the_role_root_makes_a_user_root(guarded: Guarded) -> None:
     """AU-04, AU-75."""
     name = guarded.add_user()
     client = guarded.login(name)
-    with refused(DENIED):
+    with rejected(DENIED):
         Admin(client).users()
     guarded.admin.grant_role(name, "root")
     assert name in Admin(client).users()
     client.put(b"anything")
     client.compact(client.revision())
     guarded.admin.revoke_role(name, "root")
-    with refused(DENIED):
+    with rejected(DENIED):
         client.put(b"anything")
 
 
@@ -370,7 +370,7 @@ def test_root_and_its_role_cannot_be_removed(guarded: Guarded) -> None:
         lambda: guarded.admin.revoke_role("root", "root"),
         lambda: guarded.admin.delete_role("root"),
     ):
-        with refused(INVALID_MANAGEMENT):
+        with rejected(INVALID_MANAGEMENT):
             attempt()
     assert list(guarded.admin.user("root").roles) == ["root"]
 
@@ -379,7 +379,7 @@ def test_root_and_its_role_cannot_be_removed(guarded: Guarded) -> None:
 def test_the_role_root_as_it_is_shown(start_server: StartServer, connected: Connected) -> None:
     """AU-34: only where there is one to be shown (AU-04)."""
     admin = Admin(connected(start_server(CHEAP_HASHES)))
-    with refused(ROLE_NOT_FOUND):
+    with rejected(ROLE_NOT_FOUND):
         admin.permissions("root")
     admin.add_role("root")
     assert admin.permissions("root") == [(BOTH, b"", b"\0")]
@@ -394,15 +394,15 @@ def test_passwords(guarded: Guarded) -> None:
     guarded.admin.change_password(name, "two")
     guarded.login(name, "two")
     for password in ("one", "", "two "):
-        with refused(AUTH_FAILED):
+        with rejected(AUTH_FAILED):
             guarded.login(name, password)
     guarded.admin.change_password(name, "")
     for password in ("two", ""):
-        with refused(AUTH_FAILED):
+        with rejected(AUTH_FAILED):
             guarded.login(name, password)
     guarded.admin.change_password(name, "three")
     guarded.login(name, "three")
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         guarded.login(new_name("nobody"), "three")
 
 
@@ -411,7 +411,7 @@ def test_an_empty_password_is_a_password(guarded: Guarded) -> None:
     name = new_name("user")
     guarded.admin.add_user(name, "")
     guarded.login(name, "")
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         guarded.login(name, "x")
 
 
@@ -420,10 +420,10 @@ def test_a_user_without_a_password(guarded: Guarded) -> None:
     name = new_name("user")
     guarded.admin.add_user(name, options=auth_pb2.UserAddOptions(no_password=True))
     for password in ("", "x"):
-        with refused(NO_PASSWORD):
+        with rejected(NO_PASSWORD):
             guarded.login(name, password)
     guarded.admin.change_password(name, "x")
-    with refused(NO_PASSWORD):
+    with rejected(NO_PASSWORD):
         guarded.login(name, "x")
 
 
@@ -432,11 +432,11 @@ def test_a_password_that_is_too_long(guarded: Guarded) -> None:
     """AU-20."""
     name = new_name("user")
     too_long = (Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
-    with refused(too_long):
+    with rejected(too_long):
         guarded.admin.add_user(name, "x" * 73)
     guarded.admin.add_user(name, "x" * 72)
     guarded.login(name, "x" * 72)
-    with refused(too_long):
+    with rejected(too_long):
         guarded.admin.change_password(name, "ü" * 37)
     guarded.login(name, "x" * 72)
 
@@ -448,7 +448,7 @@ def test_a_hash_instead_of_a_password(guarded: Guarded) -> None:
     hashed = b64encode(bcrypt.hashpw(b"theirs", bcrypt.gensalt(4))).decode()
     guarded.admin.add_user(name, hashedPassword=hashed)
     guarded.login(name, "theirs")
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         guarded.login(name, "")
     guarded.admin.change_password(name, hashedPassword=b64encode(bcrypt.hashpw(b"new", bcrypt.gensalt(4))).decode())
     guarded.login(name, "new")

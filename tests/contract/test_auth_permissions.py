@@ -32,7 +32,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
     txn_op,
 )
 
@@ -46,7 +46,7 @@ def _rejected_for(attempt: Callable[[], Any], status: tuple[grpc.StatusCode, str
     if status is None:
         attempt()
         return
-    with refused(status):
+    with rejected(status):
         attempt()
 
 
@@ -96,7 +96,7 @@ def test_an_open_grant(guarded: Guarded, prefix: bytes) -> None:
         user.range(key, range_end)
         user.delete(key, range_end)
     for key, range_end in ((b"\xff", b"\0"), (b"\xff", b""), (b"\0", b"\0")):
-        with refused(DENIED):
+        with rejected(DENIED):
             user.range(key, range_end)
 
 
@@ -124,17 +124,17 @@ def test_rights_of_several_roles_join(guarded: Guarded, prefix: bytes) -> None:
     """AU-70, AU-76: each change holds for the next request."""
     name = guarded.add_user((READ, prefix + b"a", prefix + b"c"))
     user = guarded.login(name)
-    with refused(DENIED):
+    with rejected(DENIED):
         user.range(prefix + b"a", prefix + b"e")
     other = guarded.add_user((READ, prefix + b"c", prefix + b"e"))
     guarded.admin.grant_role(name, other)
     user.range(prefix + b"a", prefix + b"e")
     guarded.admin.forbid(other, prefix + b"c", prefix + b"e")
-    with refused(DENIED):
+    with rejected(DENIED):
         user.range(prefix + b"a", prefix + b"e")
     user.range(prefix + b"a", prefix + b"c")
     guarded.admin.delete_role(name)
-    with refused(DENIED):
+    with rejected(DENIED):
         user.range(prefix + b"a")
 
 
@@ -147,9 +147,9 @@ Txn = tuple[list[rpc_pb2.Compare], list[rpc_pb2.RequestOp], list[rpc_pb2.Request
 def _check_denied(guarded: Guarded, user: Client, txns: tuple[Txn, ...]) -> None:
     before = guarded.root.revision()
     for txn in txns:
-        with refused(DENIED):
+        with rejected(DENIED):
             user.txn(*txn)
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             guarded.nobody.txn(*txn)
     assert guarded.root.revision() == before
 
@@ -219,9 +219,9 @@ def test_attaching_a_key_needs_write_access_to_the_keys_of_the_lease(
     user, empty, mine, mixed = leases
     user.put(prefix + b"a1", lease=empty)
     user.put(prefix + b"a2", lease=mine)
-    with refused(DENIED):
+    with rejected(DENIED):
         user.put(prefix + b"a3", lease=mixed)
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         user.put(prefix + b"a3", lease=12345)
     guarded.root.put(prefix + b"a3", lease=mixed)
 
@@ -231,7 +231,7 @@ def test_a_transaction_puts_a_key_on_a_lease(leases: tuple[Client, int, int, int
     """AU-73."""
     user, _, mine, mixed = leases
     user.txn([], [put_op(prefix + b"a3", lease=mine)], [])
-    with refused(DENIED):
+    with rejected(DENIED):
         user.txn([], [put_op(prefix + b"a3", lease=mixed)], [])
 
 
@@ -242,9 +242,9 @@ def test_revoking_a_lease_needs_write_access_to_its_keys(
     user, empty, mine, mixed = leases
     user.revoke(empty)
     user.revoke(mine)
-    with refused(DENIED):
+    with rejected(DENIED):
         user.revoke(mixed)
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         user.revoke(12345)
     assert [kv.key for kv in guarded.root.range(prefix, prefix_end(prefix)).kvs] == [prefix + b"b", prefix + b"z"]
     guarded.root.revoke(mixed)
@@ -258,11 +258,11 @@ def test_renewing_a_lease_needs_write_access_to_its_keys(
     """L-28: without the right, the stream ends without an answer."""
     user, empty, mine, mixed = leases
     assert [_renewed(user, each) for each in (empty, mine, 12345)] == [1000, 1000, 0]
-    with refused(DENIED):
+    with rejected(DENIED):
         _renewed(user, mixed)
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         _renewed(guarded.nobody, empty)
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         _renewed(with_metadata(guarded.nobody, ("token", "x.1")), empty)
     assert _renewed(guarded.root, mixed) == 1000
 
@@ -274,9 +274,9 @@ def test_rights_to_see_leases(guarded: Guarded, leases: tuple[Client, int, int, 
     assert user.time_to_live(mine, keys=True).keys == [prefix + b"a"]
     assert user.time_to_live(mixed).grantedTTL == 1000
     assert user.time_to_live(12345, keys=True).TTL == -1
-    with refused(DENIED):
+    with rejected(DENIED):
         user.time_to_live(mixed, keys=True)
-    with refused(DENIED):
+    with rejected(DENIED):
         user.leases()
     assert {empty, mine, mixed} <= set(guarded.root.leases())
     user.revoke(user.grant(100).ID)
@@ -287,7 +287,7 @@ def test_rights_to_see_leases(guarded: Guarded, leases: tuple[Client, int, int, 
         lambda: guarded.nobody.time_to_live(empty, keys=True),
         lambda: guarded.nobody.leases(),
     ):
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             attempt()
 
 
@@ -426,12 +426,12 @@ def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
     """CMP-10, AL-14, MT-26, MT-33, MT-45, CL-50."""
     ask, response = FOR_ROOT[method]
     user = guarded.new_user((BOTH, b"\0", b"\0"))
-    with refused(DENIED):
+    with rejected(DENIED):
         ask(user)
     if method != "Compact":  # which begins by asking for the revision
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             ask(guarded.nobody)
-        with refused(INVALID_TOKEN):
+        with rejected(INVALID_TOKEN):
             ask(with_metadata(guarded.nobody, ("token", "of nobody.1")))
     _rejected_for(lambda: ask(guarded.root), response)
 
@@ -449,9 +449,9 @@ def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
 def test_what_every_user_may_do(guarded: Guarded, ask: Callable[[Client], Any]) -> None:
     """Contract section 6.8, CL-12, MT-02, AL-14."""
     ask(guarded.new_user())
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         ask(guarded.nobody)
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         ask(with_metadata(guarded.nobody, ("token", "of nobody.1")))
 
 
@@ -477,7 +477,7 @@ def test_a_request_is_checked_before_its_user(
 ) -> None:
     """LIM-02, KV-20, TXN-20, CL-20."""
     for client in (guarded.nobody, guarded.new_user(), with_metadata(guarded.nobody, ("token", "of nobody.1"))):
-        with refused(status):
+        with rejected(status):
             ask(client)
 
 
@@ -486,7 +486,7 @@ def test_an_election_call_needs_a_leader_key_from_every_user(guarded: Guarded, m
     """EL-04, EL-07."""
     request = election_pb2.ProclaimRequest() if method == "Proclaim" else election_pb2.ResignRequest()
     for client in (guarded.nobody, with_metadata(guarded.nobody, ("token", "of nobody.1"))):
-        with refused((Code.UNKNOWN, '"leader" field must be provided')):
+        with rejected((Code.UNKNOWN, '"leader" field must be provided')):
             getattr(client.calls.Election, method)(request, timeout=TIMEOUT_S)
 
 
@@ -537,8 +537,8 @@ def test_a_user_that_is_deleted_can_do_nothing(guarded: Guarded, prefix: bytes) 
     user.put(prefix)
     guarded.admin.delete_user(name)
     for attempt in (lambda: user.put(prefix), lambda: user.range(prefix), lambda: Admin(user).user(name)):
-        with refused(INVALID_TOKEN):
+        with rejected(INVALID_TOKEN):
             attempt()
     guarded.admin.add_user(name, "pass")
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         user.put(prefix)

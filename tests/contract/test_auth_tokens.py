@@ -27,7 +27,7 @@ from tests.contract.auth import (
     Guarded,
     with_metadata,
 )
-from tests.contract.support import Client, Code, refused
+from tests.contract.support import Client, Code, rejected
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -90,7 +90,7 @@ def test_where_the_token_is(guarded: Guarded, prefix: bytes, metadata: Any, stat
         if status is None:
             attempt()
         else:
-            with refused(status):
+            with rejected(status):
                 attempt()
 
 
@@ -98,7 +98,7 @@ def test_where_the_token_is(guarded: Guarded, prefix: bytes, metadata: Any, stat
 def test_what_is_no_token(guarded: Guarded, prefix: bytes, token: str) -> None:
     """AU-47: refused, and not waited for like a token of the future."""
     client = with_metadata(guarded.nobody, ("token", token))
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         client.put(prefix)
 
 
@@ -139,7 +139,7 @@ def test_a_changed_password_ends_the_tokens(guarded: Guarded, prefix: bytes) -> 
     user = guarded.login(name)
     user.put(prefix)
     guarded.admin.change_password(name, "other")
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         user.put(prefix)
     other.put(prefix)
     guarded.login(name, "other").put(prefix)
@@ -167,11 +167,11 @@ def test_a_token_ends_when_it_is_not_used(start_server: StartServer, connected: 
     while time.monotonic() - started < 3 * TTL_S:
         user.put(b"k")
         time.sleep(TTL_S / 8)
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         idle.put(b"k")
     user.put(b"k")
     time.sleep(TTL_S + 2)
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         user.put(b"k")
 
 
@@ -189,9 +189,9 @@ def test_a_restart_forgets_tokens_and_nothing_else(start_server: StartServer, co
         user.put(b"k")
     server.terminate()
     server.start()
-    with refused(USER_EMPTY):
+    with rejected(USER_EMPTY):
         client.put(b"k")
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         user.put(b"k")
     user, root = guarded.login(name), Admin(guarded.login("root", "secret"))
     user.put(b"k")
@@ -200,7 +200,7 @@ def test_a_restart_forgets_tokens_and_nothing_else(start_server: StartServer, co
     assert root.users() == sorted([name, "root"])
     server.kill9()
     server.start()
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         guarded.login(name, "wrong")
     guarded.login(name).put(b"k")
 
@@ -251,7 +251,7 @@ def test_signed_tokens(
     assert claims["revision"] == root.revision()
     root.add_role("any change")
     for attempt in (lambda: user.put(b"k"), lambda: user.range(b"k"), lambda: user.range(b"k", serializable=True)):
-        with refused(OLD_REVISION):
+        with rejected(OLD_REVISION):
             attempt()
     current = root_revision = Admin(guarded.login("root", "secret")).revision()
 
@@ -261,11 +261,11 @@ def test_signed_tokens(
 
     signed().put(b"k")
     assert root_revision == claims["revision"] + 1
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         signed(exp=time.time() - 60).put(b"k")
     other = tmp_path / "other"
     other.mkdir()
-    with refused(INVALID_TOKEN):
+    with rejected(INVALID_TOKEN):
         signed(key=_write_keys(other, method)[0] if method != "HS256" else _odd_secret(other)).put(b"k")
 
 
@@ -297,7 +297,7 @@ def test_a_member_without_the_private_key_issues_no_tokens(
     admin.add_user("root", "secret")
     admin.grant_role("root", "root")
     admin.enable()
-    with refused(AUTH_FAILED):
+    with rejected(AUTH_FAILED):
         admin.token("root", "wrong")
     with pytest.raises(grpc.RpcError) as raised:
         admin.token("root", "secret")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, prefix_end, refused
+from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, prefix_end, rejected
 
 
 @pytest.mark.parametrize("physical", [False, True])
@@ -14,13 +14,13 @@ def test_history_before_the_revision_goes(client: Client, prefix: bytes, physica
     assert response.header.revision == revisions[3] + 1
     assert client.only(prefix, revision=revisions[2]).value == b"2"
     assert client.only(prefix, revision=revisions[3]).value == b"3"
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.range(prefix, revision=revisions[1])
     for revision in (revisions[2], revisions[1], 0, -1):
-        with refused(COMPACTED):
+        with rejected(COMPACTED):
             client.compact(revision, physical)
     now = client.revision()
-    with refused(FUTURE):
+    with rejected(FUTURE):
         client.compact(now + 1, physical)
     assert client.compact(now, physical).header.revision == now
     assert client.range(prefix, revision=now).count == 0
@@ -30,10 +30,10 @@ def test_the_floor_of_a_new_store(fresh: Client) -> None:
     """CMP-03, MT-24."""
     fresh.put(b"a")
     assert fresh.hash_kv().compact_revision == -1
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         fresh.compact(-1)
     fresh.compact(0)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         fresh.compact(0)
     assert fresh.range(b"a", revision=1).count == 0
 
@@ -65,10 +65,10 @@ def test_hash_kv_rejects_what_it_cannot_see(client: Client, prefix: bytes) -> No
     """MT-20."""
     client.put(prefix)
     now = client.put(prefix).header.revision
-    with refused(FUTURE):
+    with rejected(FUTURE):
         client.hash_kv(now + 1)
     client.compact(now)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.hash_kv(now - 1)
     response = client.hash_kv()
     assert (response.compact_revision, response.header.revision) == (now, now)

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.pb import election_pb2
 from tests.contract.claims import Locks, as_here, claim_keys, claim_of, claims
-from tests.contract.support import EMPTY_KEY, LEASE_NOT_FOUND, Client, Code, delete_op, new_prefix, put_op, refused
+from tests.contract.support import EMPTY_KEY, LEASE_NOT_FOUND, Client, Code, delete_op, new_prefix, put_op, rejected
 from tests.support.processes import Server
 
 _NOT_LEADER = (Code.UNKNOWN, "election: not leader")
@@ -90,7 +90,7 @@ def test_campaigning_again_while_waiting(client: Client, election: Locks) -> Non
 
 def test_a_lease_that_is_not_there(client: Client, election: Locks) -> None:
     """EL-01, LK-10."""
-    with refused(as_here(LEASE_NOT_FOUND)):
+    with rejected(as_here(LEASE_NOT_FOUND)):
         election.campaign(987_654_321)
     assert not claims(client, election.name)
 
@@ -116,7 +116,7 @@ def test_a_candidate_leaves_with_its_lease(client: Client, election: Locks) -> N
     waiting = election.begin_campaign(lease)
     client.revoke(lease)
     election.resign(leader)
-    with refused(_NOT_LEADER):
+    with rejected(_NOT_LEADER):
         waiting.result()
 
 
@@ -158,11 +158,11 @@ def test_proclaiming_what_is_rejected(client: Client, election: Locks) -> None:
         (Leader(key=leader.key + b"0", rev=leader.rev, lease=leader.lease), _NOT_LEADER),
         (Leader(key=leader.key, rev=leader.rev, lease=987_654_321), as_here(LEASE_NOT_FOUND)),
     ):
-        with refused(status):
+        with rejected(status):
             election.proclaim(wrong, b"two")
     assert client.revision() == before
     election.resign(leader)
-    with refused(_NOT_LEADER):
+    with rejected(_NOT_LEADER):
         election.proclaim(leader, b"two")
 
 
@@ -178,7 +178,7 @@ def test_proclaiming_without_a_lease(client: Client, election: Locks) -> None:
 
 def test_the_leader_of_an_election(client: Client, election: Locks) -> None:
     """EL-05: the oldest, whatever its key."""
-    with refused(_NO_LEADER):
+    with rejected(_NO_LEADER):
         election.leader()
     client.put(election.name + b"/z", b"oldest")
     client.put(election.name + b"/a", b"younger")
@@ -199,9 +199,9 @@ def test_resigning(client: Client, election: Locks) -> None:
     again = election.campaign(leader.lease).leader
     assert election.resign(leader), "of an earlier leadership: nothing happens"
     assert claim_keys(client, election.name) == [again.key]
-    with refused(_NO_KEY):
+    with rejected(_NO_KEY):
         election.resign(None)
-    with refused(as_here(EMPTY_KEY)):
+    with rejected(as_here(EMPTY_KEY)):
         election.resign(Leader())
 
 

@@ -11,8 +11,8 @@ import grpc
 import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
-from tests.contract.support import TIMEOUT_S, Client, Code, put_op, refused
-from tests.support import raw_h2
+from tests.contract import raw_h2
+from tests.contract.support import TIMEOUT_S, Client, Code, put_op, rejected
 from tests.support.cluster import EXISTING, Member
 from tests.support.error_rows import BY_CALL, BY_NAME, ROWS
 from tests.support.grpc_calls import connect
@@ -360,7 +360,7 @@ def test_row(scene: Scene, subject_program: Program, request: pytest.FixtureRequ
     if name == "ErrGRPCInvalidClientAPIVersion" and "grpcio" in request.node.name:
         pytest.skip("grpcio's server reads bytes that are not UTF-8 as Latin-1 and so hides them")
     code = CODES_OF_ETCD.get(name, row.code) if subject_program.kind == "etcd" else row.code
-    with refused((code, row.text)):
+    with rejected((code, row.text)):
         MADE[name](scene)
 
 
@@ -406,5 +406,5 @@ def _password_of_none(scene: Scene) -> None:
 )
 def test_an_error_without_a_row(scene: Scene, unmapped: Unmapped) -> None:
     """G-57."""
-    with refused((Code.UNKNOWN, unmapped.text)):
+    with rejected((Code.UNKNOWN, unmapped.text)):
         unmapped.make(scene)

@@ -132,7 +132,7 @@ def test_leases(gateway: Gateway) -> None:
         assert (left["ID"], left["grantedTTL"]) == (lease, "100")
         assert {"ID": lease} in gateway(f"{prefix}/leases")["leases"]
     assert set(gateway("kv/lease/revoke", {"ID": lease})) == {"header"}
-    assert gateway.refused("lease/revoke", {"ID": lease}) == (404, 5, "etcdserver: requested lease not found")
+    assert gateway.rejected("lease/revoke", {"ID": lease}) == (404, 5, "etcdserver: requested lease not found")
 
 
 def test_the_cluster_and_its_member(gateway: Gateway) -> None:
@@ -145,10 +145,10 @@ def test_the_cluster_and_its_member(gateway: Gateway) -> None:
     assert {"dbSize", "raftIndex", "raftTerm", "version"} <= set(status)
     assert isinstance(gateway("maintenance/hash")["hash"], int)
     assert set(gateway("maintenance/alarm", {"action": "GET"})) == {"header"}
-    status_code, code, _ = gateway.refused("maintenance/transfer-leadership", {"targetID": "5"})
+    status_code, code, _ = gateway.rejected("maintenance/transfer-leadership", {"targetID": "5"})
     assert (status_code, code) == (400, 9)
     assert gateway.ask("/v3/maintenance/defragment", "{}")[2].strip() == b"{}"
-    assert gateway.refused("cluster/member/remove", {"ID": "5"}) == (404, 5, "etcdserver: member not found")
+    assert gateway.rejected("cluster/member/remove", {"ID": "5"}) == (404, 5, "etcdserver: member not found")
 
 
 @pytest.mark.beyond_etcd("3.5.1 has no such path")
@@ -165,7 +165,7 @@ def test_members_are_added_and_removed(start_server: StartServer) -> None:
     assert member["isLearner"] is True
     assert len(added["members"]) == 2
     own("cluster/member/update", {"ID": member["ID"], "peerURLs": ["http://127.0.0.1:2"]})
-    status, code, text = own.refused("cluster/member/promote", {"ID": member["ID"]})
+    status, code, text = own.rejected("cluster/member/promote", {"ID": member["ID"]})
     assert (status, code) == (400, 9), text
     assert len(own("cluster/member/remove", {"ID": member["ID"]})["members"]) == 1
 
@@ -190,14 +190,14 @@ def test_users_and_roles(start_server: StartServer) -> None:
     assert own("auth/role/list")["roles"] == ["apps", "root"]
     own("auth/enable")
     put = {"key": b64(b"app/1"), "value": b64(b"v")}
-    assert own.refused("kv/put", put) == (400, 3, "etcdserver: user name is empty")
-    assert own.refused("kv/put", put, authorization="none")[:2] == (401, 16)
-    assert own.refused("auth/authenticate", {"name": "alice", "password": "?"})[:2] == (400, 3)
+    assert own.rejected("kv/put", put) == (400, 3, "etcdserver: user name is empty")
+    assert own.rejected("kv/put", put, authorization="none")[:2] == (401, 16)
+    assert own.rejected("auth/authenticate", {"name": "alice", "password": "?"})[:2] == (400, 3)
     token = own("auth/authenticate", {"name": "alice", "password": "alicepw"})["token"]
     for headers in ({"authorization": token}, {"authorization": f"Bearer {token}"}, {"grpc_metadata_token": token}):
         own("kv/put", put, **headers)
     other = {"key": b64(b"other")}
-    assert own.refused("kv/put", other, authorization=token) == (403, 7, "etcdserver: permission denied")
+    assert own.rejected("kv/put", other, authorization=token) == (403, 7, "etcdserver: permission denied")
     with closing(own.stream("watch", json.dumps({"create_request": other}), authorization=token)) as lines:
         assert "permission denied" in lines.result()["cancel_reason"]
     root = own("auth/authenticate", {"name": "root", "password": "rootpw"})["token"]
@@ -221,7 +221,7 @@ def test_locks_and_elections(gateway: Gateway, opened: Opened) -> None:
     assert raw(lines.result()["kv"]["value"]) == b"two"
     assert raw(gateway("election/leader", {"name": name})["kv"]["value"]) == b"two"
     gateway("election/resign", {"leader": won})
-    assert gateway.refused("election/leader", {"name": name}) == (500, 2, "election: no leader")
+    assert gateway.rejected("election/leader", {"name": name}) == (500, 2, "election: no leader")
 
 
 # --- what is refused ----------------------------------------------------------------------------------------------
@@ -239,13 +239,13 @@ def test_locks_and_elections(gateway: Gateway, opened: Opened) -> None:
 )  # fmt: skip
 def test_errors(gateway: Gateway, path: str, request_: Any, expected: tuple[int, int, str]) -> None:
     """H-30."""
-    assert gateway.refused(path, request_) == expected
+    assert gateway.rejected(path, request_) == expected
 
 
 @pytest.mark.parametrize("body", ["", " "])
 def test_an_empty_body_is_an_empty_object(gateway: Gateway, body: str) -> None:
     """H-21."""
-    assert gateway.refused("kv/put", body) == (400, 3, "etcdserver: key is not provided")
+    assert gateway.rejected("kv/put", body) == (400, 3, "etcdserver: key is not provided")
 
 
 @pytest.mark.parametrize(
@@ -265,7 +265,7 @@ def test_an_empty_body_is_an_empty_object(gateway: Gateway, body: str) -> None:
 )
 def test_malformed_bodies(gateway: Gateway, body: str) -> None:
     """H-31."""
-    assert gateway.refused("kv/put", body)[:2] == (400, 3)
+    assert gateway.rejected("kv/put", body)[:2] == (400, 3)
 
 
 @pytest.mark.beyond_etcd(_OLD_JSON)
@@ -275,20 +275,20 @@ def test_malformed_bodies(gateway: Gateway, body: str) -> None:
 )
 def test_malformed_bodies_of_later_releases(gateway: Gateway, body: str | bytes) -> None:
     """H-31, H-24."""
-    assert gateway.refused("kv/put", body)[:2] == (400, 3)
+    assert gateway.rejected("kv/put", body)[:2] == (400, 3)
 
 
 @pytest.mark.beyond_etcd(_OLD_JSON)
 def test_a_oneof_has_one_member(gateway: Gateway) -> None:
     """H-25."""
     operation = {"requestPut": {"key": "Zm9v"}, "requestRange": {"key": "Zm9v"}}
-    assert gateway.refused("kv/txn", {"success": [operation]})[:2] == (400, 3)
+    assert gateway.rejected("kv/txn", {"success": [operation]})[:2] == (400, 3)
 
 
 @pytest.mark.beyond_etcd(_OLD_ERRORS)
 def test_paths_and_methods(gateway: Gateway) -> None:
     """H-21, H-22."""
-    assert gateway.refused("kv/nothing", "{}") == (404, 5, "Not Found")
+    assert gateway.rejected("kv/nothing", "{}") == (404, 5, "Not Found")
     for method in ("GET", "PUT", "DELETE"):
         status, _, body = gateway.ask("/v3/kv/put", "{}", method)
         assert (status, json.loads(body)["code"]) == (501, 12)
@@ -301,8 +301,8 @@ def test_large_requests(gateway: Gateway, key: bytes) -> None:
         return json.dumps({"key": b64(key), "value": b64(bytes(size_bytes))})
 
     gateway("kv/put", json.loads(put_of(1_500_000)))
-    assert gateway.refused("kv/put", put_of(1_600_000)) == (400, 3, "etcdserver: request is too large")
-    status, code, text = gateway.refused("kv/put", put_of(2_200_000))
+    assert gateway.rejected("kv/put", put_of(1_600_000)) == (400, 3, "etcdserver: request is too large")
+    status, code, text = gateway.rejected("kv/put", put_of(2_200_000))
     assert (status, code) == (429, 8)
     assert text.startswith("grpc: received message larger than max")
 

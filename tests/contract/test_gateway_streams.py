@@ -100,7 +100,7 @@ def test_snapshot(gateway: Gateway, key: bytes, opened: Opened) -> None:
 @pytest.mark.parametrize("path", ["watch", "lease/keepalive", "maintenance/snapshot", "election/observe"])
 def test_a_stream_with_a_malformed_body(gateway: Gateway, path: str) -> None:
     """H-31."""
-    assert gateway.refused(path, "{")[:2] == (400, 3)
+    assert gateway.rejected(path, "{")[:2] == (400, 3)
 
 
 @pytest.mark.beyond_etcd(_SILENT)
@@ -156,7 +156,7 @@ def test_many_requests_on_one_connection(gateway: Gateway, key: bytes) -> None:
 
 @pytest.mark.beyond_etcd("the gateway of etcd may see first that its call was reset")
 def test_a_deadline(gateway: Gateway, opened: Opened) -> None:
-    assert gateway.refused("kv/range", {"key": "Zm9v"}, grpc_timeout="soon")[:2] == (400, 3)
+    assert gateway.rejected("kv/range", {"key": "Zm9v"}, grpc_timeout="soon")[:2] == (400, 3)
     lines = opened(gateway.stream("watch", '{"create_request":{"key":"Zm9v"}}', grpc_timeout="500m"))
     assert lines.result()["created"] is True
     [last] = lines.rest()

@@ -30,8 +30,8 @@ class Text:
     def __call__(self, path: str, request: Any) -> Any:
         return self.gateway(f"{path}?bytes=utf-8", request)
 
-    def refused(self, path: str, request: Any) -> tuple[int, int, str]:
-        return self.gateway.refused(f"{path}?bytes=utf-8", request)
+    def rejected(self, path: str, request: Any) -> tuple[int, int, str]:
+        return self.gateway.rejected(f"{path}?bytes=utf-8", request)
 
 
 @pytest.fixture
@@ -141,13 +141,13 @@ def test_a_value_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name:
         text("kv/put", {"key": f"{name}{number}", "value": "t" * min(size, 1_000_000)})
     gateway.put(f"{name}3".encode(), BINARY * min(size, 500_000))
     request = {"key": name, "range_end": name[:-1] + "0"}
-    assert text.refused("kv/range", request) == (400, 9, not_text(f"{name}3"))
+    assert text.rejected("kv/range", request) == (400, 9, not_text(f"{name}3"))
     assert len(text("kv/range", {**request, "limit": 3})["kvs"]) == 3
 
 
 def test_a_key_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode() + BINARY)
-    rejection = text.refused("kv/range", {"key": name, "range_end": name[:-1] + "0"})
+    rejection = text.rejected("kv/range", {"key": name, "range_end": name[:-1] + "0"})
     assert rejection == (400, 9, f'key "{name}\\xff\0" is not UTF-8: ask without bytes=utf-8 to get base64')
 
 
@@ -167,12 +167,12 @@ def test_a_write_that_is_done_is_not_rejected_for_its_answer(text: Text, gateway
     ],
 )
 def test_a_request_that_is_no_text(text: Text, body: Any, message: str) -> None:
-    assert text.refused("kv/put", body) == (400, 3, message)
+    assert text.rejected("kv/put", body) == (400, 3, message)
 
 
 @pytest.mark.parametrize("given", ["latin-1", ""])
 def test_another_encoding(gateway: Gateway, name: str, given: str) -> None:
-    rejection = gateway.refused(f"kv/put?bytes={given}", {"key": name, "value": "x"})
+    rejection = gateway.rejected(f"kv/put?bytes={given}", {"key": name, "value": "x"})
     assert rejection == (400, 3, f'bytes is "{given}" in the query, and can be base64 or utf-8')
     assert "kvs" not in gateway("kv/range", {"key": b64(name.encode())})
 

@@ -17,7 +17,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
     txn_op,
 )
 
@@ -170,7 +170,7 @@ def test_open_ended_intervals(client: Client) -> None:
 def test_an_empty_key_is_rejected(client: Client, call: Callable[[Client], Any]) -> None:
     """KV-20."""
     before = client.revision()
-    with refused(EMPTY_KEY):
+    with rejected(EMPTY_KEY):
         call(client)
     assert client.revision() == before
 
@@ -194,7 +194,7 @@ def test_rejected_puts(
     client: Client, prefix: bytes, fields: dict[str, Any], status: tuple[Code, str], in_txn: bool
 ) -> None:
     before = client.revision()
-    with refused(status):
+    with rejected(status):
         if in_txn:
             client.txn(success=[put_op(prefix, **fields)])
         else:
@@ -206,7 +206,7 @@ def test_rejected_puts(
 def test_the_order_of_reasons_to_reject_a_put(client: Client, prefix: bytes) -> None:
     """PUT-02 before PUT-03."""
     fields: dict[str, Any] = {"value": b"", "ignore_value": True, "lease": 4711}
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.put(prefix, **fields)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import DELETE, LEASE_NOT_FOUND, Client, Code, Stream, prefix_end, put_op, refused
+from tests.contract.support import DELETE, LEASE_NOT_FOUND, Client, Code, Stream, prefix_end, put_op, rejected
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -49,7 +49,7 @@ def test_the_granted_ttl(client: Client, asked: int, granted: int) -> None:
 @pytest.mark.parametrize("ttl", [_MAX_TTL_S + 1, 2**63 - 1])
 def test_a_ttl_that_is_too_large(client: Client, ttl: int) -> None:
     """L-03."""
-    with refused(_TOO_LARGE):
+    with rejected(_TOO_LARGE):
         client.grant(ttl, 815)
     assert 815 not in client.leases()
 
@@ -58,7 +58,7 @@ def test_a_ttl_that_is_too_large(client: Client, ttl: int) -> None:
 def test_a_chosen_id(client: Client, prefix: bytes, lease_id: int) -> None:
     """L-01, L-02: used as given, negative too, if it is free."""
     assert lease_id == client.grant(60, lease_id).ID
-    with refused(_EXISTS):
+    with rejected(_EXISTS):
         client.grant(60, lease_id)
     assert lease_id in client.leases()
     client.put(prefix, lease=lease_id)
@@ -108,9 +108,9 @@ def test_revoke_deletes_in_one_sorted_revision(client: Client, prefix: bytes) ->
         response = stream.next()
     assert [event.kv.key for event in response.events] == [prefix + tail for tail in sorted(tails)]
     assert {(event.type, event.kv.mod_revision) for event in response.events} == {(DELETE, before + 1)}
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.revoke(lease)
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.put(prefix, lease=lease)
     assert client.revoke(client.grant(60).ID).header.revision == before + 1
 

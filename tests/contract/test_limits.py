@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import TOO_LARGE, Client, Code, put_op, refused
+from tests.contract.support import TOO_LARGE, Client, Code, put_op, rejected
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -35,7 +35,7 @@ def test_a_request_at_the_limit(client: Client, prefix: bytes) -> None:
     _send(client, request)
     assert client.only(prefix).value == request.value
     client.delete(prefix)
-    with refused(TOO_LARGE):
+    with rejected(TOO_LARGE):
         _send(client, _put_of(prefix, _MAX_REQUEST_BYTES - _LOG_HEADER_BYTES + 1))
 
 
@@ -58,7 +58,7 @@ def _txn_of(size: int) -> rpc_pb2.TxnRequest:
 def test_a_request_above_the_limit(client: Client, send: Callable[[Client], Any]) -> None:
     """LIM-01, LIM-02."""
     before = client.revision()
-    with refused(TOO_LARGE):
+    with rejected(TOO_LARGE):
         send(client)
     assert client.revision() == before
 

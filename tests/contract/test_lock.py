@@ -25,7 +25,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
 )
 from tests.support.grpc_calls import connect
 from tests.support.processes import Server
@@ -118,20 +118,20 @@ def test_unlocking(client: Client, locks: Locks) -> None:
     assert locks.unlock(key).header.revision == before + 1
     assert not claims(client, locks.name)
     assert locks.unlock(key).header.revision == before + 1
-    with refused(as_here(EMPTY_KEY)):
+    with rejected(as_here(EMPTY_KEY)):
         locks.unlock(b"")
 
 
 def test_a_lease_that_is_not_there(client: Client, locks: Locks) -> None:
     """LK-10."""
-    with refused(as_here(LEASE_NOT_FOUND)):
+    with rejected(as_here(LEASE_NOT_FOUND)):
         locks.lock(987_654_321)
     assert not claims(client, locks.name)
 
 
 def test_a_name_that_is_too_long(client: Client) -> None:
     """LIM-01: the limits of a put are those of a claim."""
-    with refused(as_here(TOO_LARGE)):
+    with rejected(as_here(TOO_LARGE)):
         Locks(client, b"n" * _LIMIT_BYTES).lock()
 
 
@@ -180,7 +180,7 @@ def test_a_lease_that_ends_while_its_claim_waits(client: Client, locks: Locks) -
     waiting = locks.begin_lock(lease)
     client.revoke(lease)
     locks.unlock(key)
-    with refused(_EXPIRED):
+    with rejected(_EXPIRED):
         waiting.result()
     assert not claims(client, locks.name)
 
@@ -274,7 +274,7 @@ def test_an_owner_that_is_deleted_with_others(client: Client, locks: Locks) -> N
     assert not waiting[3].done()
     locks.unlock(claim_of(locks.name, leases[1]))
     assert waiting[3].result().key == claim_of(locks.name, leases[3])
-    with refused(_EXPIRED):
+    with rejected(_EXPIRED):
         waiting[2].result()
 
 
@@ -304,7 +304,7 @@ def test_waiting_locks_are_rejected_when_the_member_stops(
     locks.lock(holder)
     waiting = locks.begin_lock(locks.lease())
     assert server.terminate() == 0
-    with refused(_STOPPED):
+    with rejected(_STOPPED):
         waiting.result()
     server.start()
     wait_until("it serves again", lambda: locks.client.revision())
@@ -356,14 +356,14 @@ def test_a_claim_takes_the_rights_to_its_keys(guarded: Client) -> None:
     """AU-73: to read and write what is below the name; Unlock, to write the key."""
     calls = guarded.calls.Lock
     alice, bob = _as(guarded, "alice"), _as(guarded, "bob")
-    with refused(as_here(_USER_EMPTY)):
+    with rejected(as_here(_USER_EMPTY)):
         calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S)
-    with refused(as_here(_DENIED)):
+    with rejected(as_here(_DENIED)):
         calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S, metadata=bob)
-    with refused(as_here(_DENIED)):
+    with rejected(as_here(_DENIED)):
         calls.Lock(lock_pb2.LockRequest(name=b"other"), timeout=TIMEOUT_S, metadata=alice)
     key = calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S, metadata=alice).key
-    with refused(as_here(_DENIED)):
+    with rejected(as_here(_DENIED)):
         calls.Unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT_S, metadata=bob)
     calls.Unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT_S, metadata=alice)
 

@@ -11,7 +11,7 @@ from random import randbytes
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import FUTURE, TIMEOUT_S, Client, Code, put_op, refused
+from tests.contract.support import FUTURE, TIMEOUT_S, Client, Code, put_op, rejected
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -160,7 +160,7 @@ def test_hash_kv_now_and_then(fresh: Client) -> None:
     assert (now.header.revision, now.compact_revision) == (4, -1)
     assert fresh.hash_kv(4) == now
     assert len({fresh.hash_kv(revision).hash for revision in (2, 3, 4)}) == 3
-    with refused(FUTURE):
+    with rejected(FUTURE):
         fresh.hash_kv(5)
 
 
@@ -179,7 +179,7 @@ def test_hash_kv_of_what_is_compacted(fresh: Client) -> None:
     fresh.compact(3, physical=True)
     after = fresh.hash_kv()
     assert after.compact_revision == 3
-    with refused((Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")):
+    with rejected((Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")):
         fresh.hash_kv(2)
 
 
@@ -277,7 +277,7 @@ def test_the_leader_may_stay(client: Client, prefix: bytes) -> None:
 @pytest.mark.parametrize("target", [0, 0x7777], ids=["nobody", "a stranger"])
 def test_a_transferee_that_is_no_member(client: Client, target: int) -> None:
     """MT-41."""
-    with refused((Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")):
+    with rejected((Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")):
         move_leader(client, target)
 
 
@@ -291,7 +291,7 @@ INVALID_TARGET = (Code.INVALID_ARGUMENT, "etcdserver: invalid downgrade target v
 @pytest.mark.parametrize("version", ["", "3", "x.y", "v3.5", "3.5."])
 def test_a_target_that_is_no_version(client: Client, action: int, version: str) -> None:
     """MT-51."""
-    with refused(WRONG_FORMAT):
+    with rejected(WRONG_FORMAT):
         downgrade(client, action, version)
 
 
@@ -299,7 +299,7 @@ def test_a_target_that_is_no_version(client: Client, action: int, version: str) 
 @pytest.mark.parametrize("version", ["3.7", "3.8.0", "3.3", "2.9", "4.0"])
 def test_a_target_that_is_not_one_below(client: Client, action: int, version: str) -> None:
     """MT-52."""
-    with refused(INVALID_TARGET):
+    with rejected(INVALID_TARGET):
         downgrade(client, action, version)
 
 
@@ -307,7 +307,7 @@ def test_a_target_that_is_not_one_below(client: Client, action: int, version: st
 @pytest.mark.parametrize("action", [VALIDATE, ENABLE])
 def test_a_target_one_below_is_rejected(client: Client, action: int) -> None:
     """MT-58: and so no job is ever under way."""
-    with refused(INVALID_TARGET):
+    with rejected(INVALID_TARGET):
         downgrade(client, action, "3.6.0")
     assert not client.status().downgradeInfo.enabled
 
@@ -322,5 +322,5 @@ def test_cancelling_what_is_not_under_way(client: Client) -> None:
 
 def test_an_action_that_does_not_exist(client: Client) -> None:
     """MT-50."""
-    with refused((Code.UNKNOWN, "etcdserver: unknown method")):
+    with rejected((Code.UNKNOWN, "etcdserver: unknown method")):
         downgrade(client, 3, "3.5")

@@ -16,7 +16,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
 )
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
@@ -33,10 +33,10 @@ _Create = rpc_pb2.WatchCreateRequest
 def test_a_put_over_the_quota_is_rejected_before_it_is_read(start_server: StartServer, connected: Connected) -> None:
     """PUT-09, AL-22, AL-23: whatever else is wrong with it; what costs nothing still goes."""
     client = connected(start_server("--quota-backend-bytes=1000000"))
-    with refused(NO_SPACE):
+    with rejected(NO_SPACE):
         client.put(b"", bytes(1_000_000))
     wait_until("the alarm is raised", client.alarms)
-    with refused(EMPTY_KEY):
+    with rejected(EMPTY_KEY):
         client.delete(b"")
     client.delete(b"k")
     assert client.revision() == 1
@@ -83,7 +83,7 @@ def test_a_lease_is_a_write(client: Client, alarm: int) -> None:
     assert lease.header.revision == before.header.revision
     client.alarm(_ACTIVATE, own, alarm)
     try:
-        with refused(NO_SPACE if alarm == rpc_pb2.NOSPACE else CORRUPT):
+        with rejected(NO_SPACE if alarm == rpc_pb2.NOSPACE else CORRUPT):
             client.grant(60, lease.ID + 1)
     finally:
         client.alarm(_DEACTIVATE, own, alarm)

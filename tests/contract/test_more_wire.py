@@ -11,8 +11,8 @@ import pytest
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.grpcio.server import server_options
 from raftkv.rpc.limits import Limits
-from tests.contract.support import TIMEOUT_S, Client, Code, refused
-from tests.support import raw_h2
+from tests.contract import raw_h2
+from tests.contract.support import TIMEOUT_S, Client, Code, rejected
 from tests.support.processes import Server, free_port
 from tests.support.waiting import wait_until
 
@@ -64,7 +64,7 @@ def test_a_change_of_members_is_given_up(start_server: StartServer, connected: C
     answer = client.calls.Cluster.MemberAdd(second, timeout=TIMEOUT_S)
     wait_until("it knows that it does not lead any more", lambda: client.status().leader == 0)
     update = rpc_pb2.MemberUpdateRequest(ID=answer.member.ID, peerURLs=["http://127.0.0.1:1"])
-    with refused((Code.DEADLINE_EXCEEDED, "context deadline exceeded")):  # the member's words; the client has others
+    with rejected((Code.DEADLINE_EXCEEDED, "context deadline exceeded")):  # the member's words; the client has others
         client.calls.Cluster.MemberUpdate(update, timeout=3 * TIMEOUT_S)
 
 

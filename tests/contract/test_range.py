@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import COMPACTED, FUTURE, Client, Code, prefix_end, refused
+from tests.contract.support import COMPACTED, FUTURE, Client, Code, prefix_end, rejected
 
 _Range = rpc_pb2.RangeRequest
 _SORT_OPTION = (Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
@@ -150,13 +150,13 @@ def test_future_and_compacted_revisions(client: Client, prefix: bytes) -> None:
     for value in (b"1", b"2", b"3"):
         client.put(prefix, value)
     now = client.revision()
-    with refused(FUTURE):
+    with rejected(FUTURE):
         client.range(prefix, revision=now + 1)
     client.compact(now - 1)
     assert client.only(prefix, revision=now - 1).value == b"2"
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.range(prefix, revision=now - 2)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         _all(client, prefix, revision=1, count_only=True)
 
 
@@ -221,7 +221,7 @@ def test_serializable(client: Client, prefix: bytes) -> None:
 @pytest.mark.parametrize("fields", [{"sort_order": 3}, {"sort_order": -1}, {"sort_target": 5}])
 def test_unknown_sort_options(client: Client, prefix: bytes, fields: dict[str, Any]) -> None:
     """RNG-01."""
-    with refused(_SORT_OPTION):
+    with rejected(_SORT_OPTION):
         client.range(prefix, **fields)
 
 

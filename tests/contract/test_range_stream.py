@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import COMPACTED, EMPTY_KEY, FUTURE, TIMEOUT_S, Client, Code, prefix_end, refused
+from tests.contract.support import COMPACTED, EMPTY_KEY, FUTURE, TIMEOUT_S, Client, Code, prefix_end, rejected
 from tests.support.processes import Server
 
 pytestmark = [pytest.mark.all_rpc_servers, pytest.mark.beyond_etcd("RangeStream is new in 3.7")]
@@ -118,7 +118,7 @@ def test_a_compaction_may_overtake_it(
     stream = client.calls.KV.RangeStream(rpc_pb2.RangeRequest(key=b"0", range_end=b"1"), timeout=TIMEOUT_S)
     next(stream)
     client.compact(client.put(b"later").header.revision)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         list(stream)
 
 
@@ -143,7 +143,7 @@ def test_a_compaction_may_overtake_it(
 def test_what_is_rejected(client: Client, fields: dict[str, Any], status: tuple[Any, str]) -> None:
     """RNG-01, RNG-04, KV-20. UNIMPLEMENTED sends clients back to Range (K8-25)."""
     asked = {"key": b"a", "range_end": b"z"} | fields
-    with refused(status):
+    with rejected(status):
         pieces(client, **asked)
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from raftkv.pb import reflection_pb2
-from tests.contract.support import TIMEOUT_S, Client, Code, Stream, refused
+from tests.contract.support import TIMEOUT_S, Client, Code, Stream, rejected
 from tests.support import go_build
 from tests.support.processes import Program, Server
 
@@ -59,7 +59,7 @@ def _stream(client: Client, version: str = "v1") -> Stream:
 @pytest.mark.parametrize("version", _VERSIONS)
 def test_g_01_off_by_default(client: Client, version: str) -> None:
     unknown = (Code.UNIMPLEMENTED, f"unknown service grpc.reflection.{version}.ServerReflection")
-    with _stream(client, version) as stream, refused(unknown):
+    with _stream(client, version) as stream, rejected(unknown):
         stream.send(Request(list_services="*"))
         stream.next()
 
@@ -106,7 +106,7 @@ def test_every_kind_of_question(open_client: Client, version: str) -> None:
 def test_requests_that_ask_for_nothing(open_client: Client) -> None:
     with (
         _stream(open_client) as stream,
-        refused((Code.INVALID_ARGUMENT, "a reflection request must ask for something")),
+        rejected((Code.INVALID_ARGUMENT, "a reflection request must ask for something")),
     ):
         stream.send(Request())
         stream.next()
@@ -117,7 +117,7 @@ def test_er_03_streams_end_with_the_server(open_server: Server, open_client: Cli
         stream.send(Request(list_services="*"))
         stream.next()
         open_server.terminate()
-        with refused((Code.UNAVAILABLE, "etcdserver: server stopped")):
+        with rejected((Code.UNAVAILABLE, "etcdserver: server stopped")):
             stream.next()
     open_server.start()
 

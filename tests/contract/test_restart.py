@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import ALL, COMPACTED, Client, put_op, refused
+from tests.contract.support import ALL, COMPACTED, Client, put_op, rejected
 from tests.support.processes import Server
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -38,9 +38,9 @@ def test_the_revision_survives_a_compacted_tombstone(
     _restart(server, kill)
     client = connected(server)
     assert client.revision() == now
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.compact(now)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.range(b"k", revision=now - 1)
     assert client.put(b"k").header.revision == now + 1
     _restart(server, kill)
@@ -92,5 +92,5 @@ def test_everything_is_as_before(start_server: StartServer, connected: Connected
     client = connected(server)
     assert look(client) == before
     assert client.status().raftTerm > term
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         client.range(b"k1", revision=19)

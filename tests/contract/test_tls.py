@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.contract.auth import BOTH, DENIED, USER_EMPTY, USER_NOT_FOUND, Admin, with_metadata
-from tests.contract.support import Client, Code, refused
+from tests.contract.support import Client, Code, rejected
 from tests.support.certificates import Authority, Pair
 from tests.support.etcd_tools import ToolMissingError, etcdctl
 from tests.support.processes import Program, Server, ServerNotServingError, free_port
@@ -160,21 +160,21 @@ def test_au_60_the_common_name_is_the_user(kind: list[str], new_server: NewServe
         alice, stranger = callers.known_as("alice"), callers.known_as("mallory")
         root.put(b"elsewhere", b"1")
         alice.put(b"a1", b"1")
-        with refused(DENIED):
+        with rejected(DENIED):
             alice.put(b"elsewhere", b"2")
-        with refused(DENIED):
+        with rejected(DENIED):
             stranger.put(b"a1", b"2")
-        with refused(USER_NOT_FOUND), Callers(server) as others:
+        with rejected(USER_NOT_FOUND), Callers(server) as others:
             Admin(others.known_as("mallory")).add_role("theirs")
 
         token = Admin(alice).token("root", "secret")
         with_metadata(alice, ("token", token)).put(b"elsewhere", b"3")
         token = Admin(root).token("alice", "pass")
-        with refused(DENIED):
+        with rejected(DENIED):
             with_metadata(root, ("token", token)).put(b"elsewhere", b"4")
 
         # What comes through the JSON gateway has the gateway's certificate, if any (AU-62, G-25).
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             with_metadata(root, ("grpcgateway-accept", "application/json")).put(b"elsewhere", b"5")
         assert root.only(b"elsewhere").value == b"3"
 
@@ -188,7 +188,7 @@ def test_au_60_not_without_client_cert_auth(new_server: NewServer) -> None:
         admin.add_user("root", "secret")
         admin.grant_role("root", "root")
         admin.enable()
-        with refused(USER_EMPTY):
+        with rejected(USER_EMPTY):
             root.put(b"k")
 
 

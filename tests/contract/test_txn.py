@@ -20,7 +20,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
     range_op,
-    refused,
+    rejected,
     txn_op,
 )
 
@@ -50,7 +50,7 @@ def test_the_compares_choose_the_branch(client: Client, prefix: bytes) -> None:
 def test_an_operation_with_nothing_in_it(client: Client, prefix: bytes) -> None:
     """TXN-02."""
     for op in (rpc_pb2.RequestOp(), txn_op([], [rpc_pb2.RequestOp()])):
-        with refused(KEY_NOT_FOUND):
+        with rejected(KEY_NOT_FOUND):
             client.txn(success=[put_op(prefix), op])
     assert client.range(prefix).count == 0
 
@@ -78,7 +78,7 @@ def test_129_are_too_many(client: Client, prefix: bytes, place: str) -> None:
         "success": {"success": _puts(prefix, 129)},
         "failure": {"failure": [range_op(prefix)] * 129},
     }
-    with refused(TOO_MANY_OPS):
+    with rejected(TOO_MANY_OPS):
         client.txn(**lists[place])  # type: ignore[arg-type]
     assert client.range(prefix, prefix_end(prefix)).count == 0
 
@@ -102,7 +102,7 @@ def test_nested_transactions_get_what_is_left(
     if fits:
         assert client.txn(success=ops).succeeded
     else:
-        with refused(TOO_MANY_OPS):
+        with rejected(TOO_MANY_OPS):
             client.txn(success=ops)
 
 
@@ -111,7 +111,7 @@ def test_siblings_do_not_add_up(client: Client, prefix: bytes) -> None:
     ops = [txn_op([], _puts(prefix + name, 125)) for name in (b"a", b"b", b"c")]
     client.txn(success=ops)
     assert client.range(prefix, prefix_end(prefix)).count == 375
-    with refused(TOO_MANY_OPS):
+    with rejected(TOO_MANY_OPS):
         client.txn(success=[txn_op([], [txn_op([], _puts(prefix, 127))])])
 
 
@@ -188,7 +188,7 @@ def test_keys_written_twice(client: Client, prefix: bytes, ops: _Ops, fits: bool
         if fits:
             client.txn(**branches)  # type: ignore[arg-type]
         else:
-            with refused(DUPLICATE_KEY):
+            with rejected(DUPLICATE_KEY):
                 client.txn(**branches)  # type: ignore[arg-type]
 
 
@@ -230,7 +230,7 @@ def test_what_was_deleted_before_cannot_be_kept(client: Client, prefix: bytes, k
         [delete_op(prefix, b"\x00"), keep],
         [txn_op([], [delete_op(prefix, b"\x00")]), txn_op([], [keep])],
     ):
-        with refused(KEY_NOT_FOUND):
+        with rejected(KEY_NOT_FOUND):
             client.txn(success=ops)
     assert client.revision() == before
     assert client.txn(success=[keep, delete_op(prefix, b"\x00")]).header.revision == before + 1
@@ -244,9 +244,9 @@ def test_branches_are_checked_apart(client: Client, prefix: bytes) -> None:
 def test_fields_are_checked_before_overlap(client: Client, prefix: bytes) -> None:
     """TXN-27."""
     twice = [put_op(prefix), put_op(prefix)]
-    with refused(EMPTY_KEY):
+    with rejected(EMPTY_KEY):
         client.txn(success=twice, failure=[range_op(b"")])
-    with refused(TOO_MANY_OPS):
+    with rejected(TOO_MANY_OPS):
         client.txn(success=twice, failure=[range_op(prefix)] * 129)
 
 
@@ -431,7 +431,7 @@ def test_checks_on_the_chosen_path(
         "compacted": range_op(prefix, revision=before - 1),
     }[kind]
     op = txn_op([], [bad]) if nested else bad
-    with refused(status):
+    with rejected(status):
         client.txn(success=[put_op(prefix + b"a"), op])
     assert client.revision() == before
     assert client.range(prefix + b"a").count == 0
@@ -444,18 +444,18 @@ def test_checks_on_the_chosen_path(
 def test_the_first_that_fails_is_the_reason(client: Client, prefix: bytes) -> None:
     """TXN-42, in the order of the whole tree."""
     future, no_lease = range_op(prefix, revision=1 << 62), put_op(prefix, lease=4711)
-    with refused(FUTURE):
+    with rejected(FUTURE):
         client.txn(success=[future, txn_op([], [no_lease])])
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.txn(success=[txn_op([], [no_lease]), future])
 
 
 @pytest.mark.beyond_etcd("before 3.7 the key comes first")
 def test_the_lease_comes_before_the_key(client: Client, prefix: bytes) -> None:
     """TXN-42, as in a put of its own (PUT-02, PUT-03)."""
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.txn(success=[put_op(prefix, b"", lease=4711, ignore_value=True)])
-    with refused(LEASE_NOT_FOUND):
+    with rejected(LEASE_NOT_FOUND):
         client.put(prefix, b"", lease=4711, ignore_value=True)
 
 
@@ -475,7 +475,7 @@ def test_read_only(client: Client, prefix: bytes, serializable: bool) -> None:
     assert [step.response_range.kvs[0].value for step in answer.responses] == [b"2", b"1"]
     assert [_header(step).revision for step in answer.responses] == [before, before]
     assert client.status().raftIndex == index
-    with refused(FUTURE):
+    with rejected(FUTURE):
         client.txn(success=[range_op(prefix, serializable=serializable, revision=before + 1)])
 
 

@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from raftkv.pb import health_pb2, rpc_pb2
-from tests.contract.support import Client, Code, put_op, range_op, refused, txn_op
+from tests.contract.support import Client, Code, put_op, range_op, rejected, txn_op
 from tests.support.processes import Server
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -160,7 +160,7 @@ def test_metadata_that_changes_nothing(client: Client, prefix: bytes, metadata: 
 def test_what_is_not_served(client: Client, path: str, text: str | None) -> None:
     """ER-05, G-01."""
     text = text or f"unknown service {path.split('/')[1]}"
-    with refused((Code.UNIMPLEMENTED, text)):
+    with rejected((Code.UNIMPLEMENTED, text)):
         client.raw(path)
 
 
@@ -259,7 +259,7 @@ def _check(client: Client, service: str) -> int:
 def test_health(client: Client) -> None:
     """G-02."""
     assert _check(client, "") == _Health.SERVING
-    with refused((Code.NOT_FOUND, "unknown service")):
+    with rejected((Code.NOT_FOUND, "unknown service")):
         _check(client, "etcdserverpb.KV")
 
 

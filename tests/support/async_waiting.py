@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 
 Answer = TypeVar("Answer")
 
-PATIENCE_S: Final = 30.0
+WAIT_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.002
 
 
-async def until(condition: Callable[[], Answer | None], what: str = "", patience_s: float = PATIENCE_S) -> Answer:
+async def until(condition: Callable[[], Answer | None], what: str = "", patience_s: float = WAIT_TIMEOUT_S) -> Answer:
     """The first answer that is true."""
     loop = asyncio.get_running_loop()
     late_s = loop.time() + patience_s

@@ -16,7 +16,7 @@ import grpc
 from raftkv.pb import rpc_pb2
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
 from tests.support.processes import START_S, Program, Server
-from tests.support.waiting import PATIENCE_S, wait_until
+from tests.support.waiting import WAIT_TIMEOUT_S, wait_until
 
 T = TypeVar("T")
 
@@ -205,7 +205,7 @@ class Cluster:
         """The serving members except these."""
         return [member for member in self.serving() if member not in excluded]
 
-    def leader(self, timeout_s: float = PATIENCE_S) -> Member:
+    def leader(self, timeout_s: float = WAIT_TIMEOUT_S) -> Member:
         """Wait until all serving members agree on a leader, and return it."""
         return wait_until("all serving members agree on a leader", self.leader_now, timeout_s)
 
@@ -265,7 +265,7 @@ class Cluster:
 
     # what all must have in common
 
-    def wait_same_hash(self, timeout_s: float = PATIENCE_S) -> int:
+    def wait_same_hash(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
         """Wait until all serving members have the same hash at one revision (MT-21). Returns the revision."""
         members = self.serving()
         revision = wait_until("a linearizable read is answered", lambda: members[0].client.revision(), timeout_s)
@@ -287,7 +287,7 @@ class Cluster:
         assert len(set(hashes.values())) == 1, f"the members differ at revision {revision}: {hashes}"
         return revision
 
-    def wait_same_members(self, timeout_s: float = PATIENCE_S) -> list[rpc_pb2.Member]:
+    def wait_same_members(self, timeout_s: float = WAIT_TIMEOUT_S) -> list[rpc_pb2.Member]:
         """Wait until all serving members list the same members, all started (CL-02, CL-53). Returns the list."""
 
         def same() -> list[rpc_pb2.Member] | None:

@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.support.ctl_steps import Scenario, Side
-from tests.support.etcd_tools import Tool, spelled_for
+from tests.support.etcd_tools import Tool, flags_for
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import Program, Server
 
@@ -58,7 +58,7 @@ def running_pair(
     with ExitStack() as stack:
         servers = []
         for name, program in (("subject", subject), ("etcd", etcd)):
-            server = Server(program, directories.mktemp(name), spelled_for(program, flags))
+            server = Server(program, directories.mktemp(name), flags_for(program, flags))
             stack.callback(server.stop)
             server.spawn()
             servers.append(server)
@@ -82,7 +82,7 @@ def cases(scenarios: Iterable[Scenario]) -> list[Any]:
     ]
 
 
-def make_level(pair: Pair) -> None:
+def align_revisions(pair: Pair) -> None:
     """No keys, leases or alarms; the same current revision on both, which is also the compacted one.
 
     What one server did differently in an earlier scenario must not show up in the next one.

@@ -80,7 +80,7 @@ def program_of(version: str, name: str, directory: Path) -> Path:
         raise ToolMissingError(f"{name} of etcd {version} cannot be built: {reason}") from reason
 
 
-def spelled_for(program: Program, flags: Sequence[str]) -> tuple[str, ...]:
+def flags_for(program: Program, flags: Sequence[str]) -> tuple[str, ...]:
     """etcd before 3.6 takes some flags as experimental ones only; 3.7 does not know them by those names any more."""
     if program.kind != "etcd" or cache() in Path(program.command[0]).parents:
         return tuple(flags)

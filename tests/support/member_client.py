@@ -16,7 +16,7 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls, connect
-from tests.support.waiting import PATIENCE_S, WaitTimeoutError
+from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 TIMEOUT_S: Final = 20.0
 HAS_LEADER: Final = (("hasleader", "true"),)
@@ -64,7 +64,7 @@ def rejection_of(error: grpc.RpcError) -> Rejection:
 
 
 @contextmanager
-def refused(*expected: Rejection) -> Iterator[None]:
+def rejected(*expected: Rejection) -> Iterator[None]:
     """The call inside is refused with exactly this code and text, or one of these (ER-01)."""
     with pytest.raises(grpc.RpcError) as raised:
         yield
@@ -247,7 +247,7 @@ class Stream:
     def send(self, request: Any) -> None:
         self._requests.put(request)
 
-    def wait(self, what: str, look: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
+    def wait(self, what: str, look: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
         """The first answer of `look` that is true; asked after each response. Raises WaitTimeoutError."""
         with self._changed:
             answer = self._changed.wait_for(look, timeout_s)
@@ -255,7 +255,7 @@ class Stream:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; the stream: {self}")
         return answer
 
-    def wait_end(self, timeout_s: float = PATIENCE_S) -> Rejection:
+    def wait_end(self, timeout_s: float = WAIT_TIMEOUT_S) -> Rejection:
         return self.wait("the stream ends", lambda: self.ended, timeout_s)
 
     def close(self) -> None:
@@ -325,7 +325,7 @@ class WatchStream(Stream):
         with self._changed:
             return max((response.compact_revision for response in self.responses if response.canceled), default=0)
 
-    def events_until(self, revision: int, timeout_s: float = PATIENCE_S) -> list[Event]:
+    def events_until(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> list[Event]:
         """Wait for an event of this revision or a later one. Returns all events so far."""
 
         def there() -> bool:

@@ -8,7 +8,7 @@ import grpc
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 30.0
+WAIT_TIMEOUT_S: Final = 30.0
 """For what takes a second on a quiet machine. Tests often run on a busy one."""
 _POLL_S: Final = 0.05
 
@@ -17,7 +17,7 @@ class WaitTimeoutError(AssertionError):
     """A condition did not become true in time."""
 
 
-def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
+def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
     """Call `look` until it returns something true, and return that. `what` names the condition in the error.
 
     A gRPC error counts as false. Raises WaitTimeoutError.

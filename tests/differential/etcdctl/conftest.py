@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.comparison import Compare, Pair, compare, make_level, running_pair
+from tests.support.comparison import Compare, Pair, align_revisions, compare, running_pair
 from tests.support.ctl_steps import Scenario
 from tests.support.etcd_tools import ToolMissingError, etcdctl
 from tests.support.processes import Program
@@ -37,7 +37,7 @@ def compare_with_etcd(
                 compare(pair, tool, scenario, directory)
             return
         pair = request.getfixturevalue("shared_pair")
-        make_level(pair)
+        align_revisions(pair)
         compare(pair, tool, scenario, directory)
 
     return run

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.comparison import Pair, cases, compare, difference, make_level
+from tests.support.comparison import Pair, align_revisions, cases, compare, difference
 from tests.support.ctl_steps import Ctl, Scenario
 from tests.support.etcd_tools import Tool
 from tests.support.normalise import Normaliser
@@ -94,13 +94,13 @@ def test_two_scenarios_may_not_share_a_name() -> None:
 def test_servers_that_drifted_apart_are_made_level(shared_pair: Pair) -> None:
     for _ in range(3):
         shared_pair.subject.put(b"drift")
-    make_level(shared_pair)
+    align_revisions(shared_pair)
     assert shared_pair.etcd.put(b"k") == shared_pair.subject.put(b"k")
 
 
 @pytest.mark.differential
 def test_a_different_answer_fails_the_comparison(shared_pair: Pair, tmp_path: Path) -> None:
-    make_level(shared_pair)
+    align_revisions(shared_pair)
     shared_pair.subject.put(b"only-here")
     tool = Tool("echo", Path("/bin/echo"))
     compare(shared_pair, tool, Scenario("the same words", (Ctl("same words"),)), tmp_path)

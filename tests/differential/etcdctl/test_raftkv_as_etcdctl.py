@@ -25,7 +25,7 @@ from tests.differential.etcdctl import (
     test_compare_txn,
     test_compare_watch,
 )
-from tests.support.comparison import Pair, difference, make_level, running_pair
+from tests.support.comparison import Pair, align_revisions, difference, running_pair
 from tests.support.ctl_steps import Ctl, Scenario, Side, Step
 from tests.support.etcd_tools import ETCDCTL_VERSIONS, Tool, ToolMissingError, etcdctl
 from tests.support.forked_cli import ForkedCli, raftkv_script
@@ -111,7 +111,7 @@ def test_same_as_etcdctl(
             _compare(both, scenario, cli, tool, raftkv_tool, tmp_path)
         return
     both = request.getfixturevalue("pair")
-    make_level(both)
+    align_revisions(both)
     _compare(both, scenario, cli, tool, raftkv_tool, tmp_path)
 
 

@@ -48,7 +48,7 @@ from raftkv.tools.backup.replay import Moment, _check_reached, _taken_back, make
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets import Target, open_target
 from raftkv.tools.backup.verify import verify
-from tests.support.async_waiting import PATIENCE_S, until
+from tests.support.async_waiting import WAIT_TIMEOUT_S, until
 
 DAY_S = 86400
 GENERATION = "20261221T000000Z-00000000"
@@ -514,7 +514,7 @@ def test_what_does_not_fit_into_memory_is_written_before_its_time(monkeypatch: p
 
     async def run() -> None:
         task = asyncio.create_task(service._write_log())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             for index in range(1, 10):
                 await service._take(backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)])))
             await until(lambda: len(written) >= 2)
@@ -535,7 +535,7 @@ def _run_once(target: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
         await service._take(backup_pb2.LogPiece(index=1, term=3, revision=7, time=1))
 
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             await service.run(once=True)
 
     monkeypatch.setattr(service, "_read_log", read)
@@ -637,7 +637,7 @@ def test_the_store_is_copied_although_the_clock_was_ahead_at_the_last_copy(monke
 
     async def run() -> None:
         task = asyncio.create_task(service._take_bases())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             await is_taken.wait()
         task.cancel()
 
@@ -699,7 +699,7 @@ def test_files_that_cannot_be_deleted_end_no_backup(tmp_path: Path, monkeypatch:
         raise TargetError("cannot delete from s3://backups: AccessDenied")
 
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             for index in range(1, 10):
                 piece = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
                 service._waiting.append(_piece(piece))
@@ -784,7 +784,7 @@ def test_a_missing_work_directory_ends_no_backup(tmp_path: Path, monkeypatch: py
 
     async def run() -> None:
         task = asyncio.create_task(service._take_base())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             while not service._health.failures:
                 assert not task.done() or task.result()
                 await asyncio.sleep(0.01)
@@ -890,7 +890,7 @@ def test_the_store_is_copied_only_while_the_log_goes_on(tmp_path: Path, monkeypa
         await asyncio.sleep(0.3)
         assert read_catalog(target) == []
         has_majority.set()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             await copying
         reading.cancel()
 
@@ -969,7 +969,7 @@ def test_a_full_target_gets_rid_of_what_is_too_old(tmp_path: Path, monkeypatch: 
         put(name, data)
 
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             await service._put(_log(4, 4), b"log")
 
     monkeypatch.setattr(service_module, "FIRST_PAUSE_S", 0.01)

@@ -26,7 +26,7 @@ from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.e2e.backup.histories_support import Lives, LocalBackup
-from tests.support.first_release import SECOND_COMMIT, HistoryMissingError, first_release
+from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import Server, clean_environment
 from tests.support.waiting import wait_until
 

@@ -14,8 +14,8 @@ from raftkv.config.shared import PLAIN, SENSITIVE, redacted
 from raftkv.config.tables import SETTINGS
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.tools.replace.start_command import Newcomer, instructions
+from tests.support.health_views import seen, silent, view
 from tests.support.processes import RAFTKV, Server
-from tests.support.views import seen, silent, view
 
 
 def printed(*members, url="http://10.0.0.9:2380", supervisor=None) -> tuple[str, str]:

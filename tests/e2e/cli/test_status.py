@@ -21,12 +21,12 @@ from raftkv.observability.health.summary import as_json
 from raftkv.observability.health.view import EARLIER, Alarm, NoResponse, Pages, Seen, view_of
 from raftkv.pb import rpc_pb2
 from tests.support.cluster import Cluster
-from tests.support.first_release import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.forked_cli import ForkedCli
+from tests.support.health_views import NOW_S, only, seen, silent, view
+from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.secure import SecureCluster, SecureServer, ctl_flags
 from tests.support.terminal import on_terminal
-from tests.support.views import NOW_S, only, seen, silent, view
 from tests.support.waiting import wait_until
 
 

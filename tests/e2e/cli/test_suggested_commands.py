@@ -22,7 +22,7 @@ from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import Alarm, View
-from tests.support.views import NOW_S, seen, silent, view
+from tests.support.health_views import NOW_S, seen, silent, view
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 FLAGS = ("--endpoints=https://a:1", "--cacert=my ca.pem", "--user=root")

@@ -22,7 +22,7 @@ from raftkv.rpc.channel import MAX_PENDING_CALLS
 from raftkv.rpc.codes import Code
 from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.http2.frames import ping, settings
-from tests.support.names import LINK_LOCAL, NAME, cut_off_address, give_addresses
+from tests.support.fake_dns import LINK_LOCAL, NAME, blackholed_address, resolve_to
 
 SLOW_S = 0.7
 """Until a connection gets on. Longer than a call may take."""
@@ -119,8 +119,8 @@ def test_a_cut_off_address_of_a_name_takes_only_a_part_of_the_time(
     endpoint: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host, _, port = endpoint.rpartition(":")
-    with cut_off_address() as cut_off, Client(f"{NAME}:{port}", timeout=3) as client:
-        give_addresses(monkeypatch, [cut_off, (host, int(port))])
+    with blackholed_address() as cut_off, Client(f"{NAME}:{port}", timeout=3) as client:
+        resolve_to(monkeypatch, [cut_off, (host, int(port))])
         began_s = time.monotonic()
         client.put("a", "1")
         assert time.monotonic() - began_s < 2.5
@@ -134,7 +134,7 @@ def test_a_link_local_address_keeps_its_zone(monkeypatch: pytest.MonkeyPatch) ->
         raise OSError("not in this test")
 
     monkeypatch.setattr(socket, "create_connection", connect)
-    give_addresses(monkeypatch, [LINK_LOCAL])
+    resolve_to(monkeypatch, [LINK_LOCAL])
     with Client(f"{NAME}:5", timeout=0.2) as client, pytest.raises(Unavailable):
         client.get("a")
     assert set(tried) == {("fe80::1%lo", 5)}

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.deploy.compose_support import image_environment
-from tests.support.permissions import AS_ANYBODY
+from tests.support.permissions import UNPRIVILEGED
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
@@ -37,7 +37,7 @@ class Container:
     def spawn(self, **settings: str) -> subprocess.Popen[bytes]:
         with self.log_path.open("wb") as log:
             return subprocess.Popen(
-                (*AS_ANYBODY, *COMMAND),
+                (*UNPRIVILEGED, *COMMAND),
                 env=clean_environment() | {"PYTHONDONTWRITEBYTECODE": "1"} | self.environment | settings,
                 stdin=subprocess.DEVNULL,
                 stdout=log,

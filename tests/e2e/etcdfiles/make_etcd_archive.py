@@ -17,7 +17,7 @@ from tests.e2e.etcdfiles.small_life import first_part, second_part, turn_authent
 from tests.support.etcd_tools import VERSION, distro_program, etcd_program
 from tests.support.member_client import MemberClient
 from tests.support.processes import Program, Server
-from tests.support.questions import ask
+from tests.support.state_dump import dump_state
 
 HERE = Path(__file__).parent
 
@@ -25,7 +25,7 @@ HERE = Path(__file__).parent
 def make(program: Program, archive: Path, directory: Path) -> None:
     with _etcd(program, directory) as (server, client):
         first_part(client)
-        responses = {"snapshot": ask(client)}
+        responses = {"snapshot": dump_state(client)}
         _save_snapshot(server, directory / "snapshot.db")
     database = directory / "data" / "member" / "snap" / "db"
     shutil.copy(database, directory / "before")
@@ -38,7 +38,7 @@ def make(program: Program, archive: Path, directory: Path) -> None:
     _pack(directory / "killed.tar", directory, "data")
     with _etcd(program, directory) as (server, client):
         turn_authentication_off(client)
-        responses["directory"] = ask(client)
+        responses["directory"] = dump_state(client)
     shutil.rmtree(directory / "data")
     subprocess.run(["tar", "-C", directory, "-xf", directory / "killed.tar"], check=True)
     (directory / "answers.json").write_text(json.dumps(responses, indent=0))

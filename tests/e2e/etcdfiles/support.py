@@ -14,8 +14,8 @@ from zlib import crc32
 import pytest
 
 from raftkv.config import Config, load
-from tests.support import stored_data
-from tests.support.stored_data import Answers, differences
+from tests.support import archives
+from tests.support.archives import StateDump, differences
 
 ARCHIVES: Final = sorted(Path(__file__).parent.glob("etcd-*.tar.xz"))
 
@@ -27,12 +27,12 @@ class EtcdFiles(NamedTuple):
     snapshot: Path
     data_dir: Path
     """Of a killed etcd. Its database has the same as the snapshot, and its log much more."""
-    answers: dict[str, Answers]
+    answers: dict[str, StateDump]
     """What etcd answered: for "snapshot" and for "directory"."""
 
 
 def unpack(archive: Path, directory: Path) -> EtcdFiles:
-    answers = stored_data.unpack(archive, directory)
+    answers = archives.unpack(archive, directory)
     version = archive.name.removeprefix("etcd-").removesuffix(".tar.xz")
     return EtcdFiles(version, directory / "snapshot.db", directory / "data", answers)
 
@@ -44,14 +44,14 @@ def copied(files: EtcdFiles, directory: Path) -> EtcdFiles:
     return files._replace(snapshot=directory / "snapshot.db", data_dir=directory / "data")
 
 
-def changes(expected: Answers, actual: Answers, version: str) -> list[str]:
+def changes(expected: StateDump, actual: StateDump, version: str) -> list[str]:
     """What has changed on the way from one member to another, of which one is an etcd of this version.
 
     Each has an id of its own, and etcd 3.5 does not show what the role root may do.
     """
     hidden = ("root",) if version.startswith("3.5") else ()
 
-    def compared(answers: Answers) -> Answers:
+    def compared(answers: StateDump) -> StateDump:
         return answers | {"members": None, "roles": [role for role in answers["roles"] if role[0] not in hidden]}
 
     return differences(compared(expected), compared(actual))

@@ -20,10 +20,10 @@ from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import changes, settings
 from tests.support import etcd_tools
-from tests.support.a_long_life import first_part, second_part
+from tests.support.archive_workload import write_before_kill, write_before_restart
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Server
-from tests.support.questions import ask
+from tests.support.state_dump import dump_state
 
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
 
@@ -54,11 +54,11 @@ def hashes(client: MemberClient, compacted: int, newest: int) -> list[int]:
 
 def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server, tmp_path: Path) -> None:
     client = MemberClient(etcd.endpoint)
-    first_part(client)
+    write_before_restart(client)
     early = tmp_path / "early"
     shutil.copy(etcd.data_dir / "member" / "snap" / "db", early)
-    second_part(client)
-    expected = ask(client)
+    write_before_kill(client)
+    expected = dump_state(client)
     expected["hashes"] = hashes(client, expected["hash"][1], expected["revision"])
     version = client.status().version
     etcd.kill9()
@@ -69,7 +69,7 @@ def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server
     member = Server(RAFTKV, tmp_path / "raftkv", ["--auto-disarm=false"], data_dir=tmp_path / "new")
     try:
         client = MemberClient(member.start().endpoint)
-        actual = ask(client)
+        actual = dump_state(client)
         actual["hashes"] = hashes(client, expected["hash"][1], expected["revision"])
     finally:
         member.stop()
@@ -79,7 +79,7 @@ def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server
 def test_a_snapshot_has_the_status_that_etcdutl_prints(etcd: Server, tmp_path: Path) -> None:
     etcdutl = found(etcd_tools.program_of, VERSION, "etcdutl", tmp_path)
     client, path = MemberClient(etcd.endpoint), tmp_path / "snapshot.db"
-    first_part(client)
+    write_before_restart(client)
     for number in range(3):
         parts = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
         path.write_bytes(b"".join(part.blob for part in parts))

@@ -25,11 +25,11 @@ from raftkv.tools.snapshot.in_place import convert_in_place
 from tests.e2e.etcdfiles.small_life import log_in, turn_authentication_off
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, crash_images, digests, settings
 from tests.e2e.etcdfiles.test_etcd_log import segment, since_the_beginning, with_log
+from tests.support.archives import differences
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Program, Server
-from tests.support.questions import ask
 from tests.support.small_disk import small_file_system
-from tests.support.stored_data import differences
+from tests.support.state_dump import dump_state
 
 
 def identity(data_dir: Path) -> tuple[int, int]:
@@ -67,7 +67,7 @@ def test_a_converted_member_responds_as_etcd_did(files: EtcdFiles, tmp_path: Pat
             expected = {
                 key: value for key, value in files.answers["directory"].items() if key not in ("members", "roles")
             }
-            assert differences(expected, ask(client)) == []
+            assert differences(expected, dump_state(client)) == []
         assert digests(snap / "etcd") == before[0]
         assert digests(wal / "etcd") == {name: each for name, each in before[1].items() if name.endswith(".wal")}
     finally:

@@ -24,8 +24,8 @@ from raftkv.storage.backend import BackendError, CorruptionError, LockedError
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline, snapshot_hash, snapshot_status
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, settings
-from tests.support.permissions import AS_ANYBODY
-from tests.support.stored_data import tar_of
+from tests.support.archives import tar_of
+from tests.support.permissions import UNPRIVILEGED
 
 
 def refused(path: Path, tmp_path: Path, text: str, **options: object) -> None:
@@ -139,7 +139,7 @@ def test_a_directory_that_this_user_may_not_read(files: EtcdFiles, tmp_path: Pat
     data_dir = copied(files, tmp_path).data_dir
     (data_dir / "member").chmod(0)
     command = (
-        *AS_ANYBODY,
+        *UNPRIVILEGED,
         sys.executable,
         "-m",
         "raftkv",

@@ -11,7 +11,7 @@ from tests.e2e.etcdfiles.small_life import log_in, turn_authentication_off
 from tests.e2e.etcdfiles.support import EtcdFiles, changes, settings
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Server
-from tests.support.questions import ask
+from tests.support.state_dump import dump_state
 
 
 @pytest.mark.parametrize("source", ["snapshot", "directory"])
@@ -24,7 +24,7 @@ def test_a_restored_member_answers_as_etcd_did(source: str, files: EtcdFiles, tm
             assert restored.replayed is not None
             log_in(client, "bob", "hidden")
             turn_authentication_off(client)
-        assert changes(files.answers[source], ask(client), files.version) == []
+        assert changes(files.answers[source], dump_state(client), files.version) == []
         client.close()
     finally:
         server.stop()

@@ -16,7 +16,7 @@ from tests.e2e.etcdfiles.support import changes
 from tests.support.etcd_tools import OLDER, ToolMissingError, program_of
 from tests.support.member_client import MemberClient
 from tests.support.processes import Program, Server
-from tests.support.questions import ask
+from tests.support.state_dump import dump_state
 
 
 class Etcd:
@@ -82,11 +82,11 @@ def test_etcd_answers_as_the_member_did(parts: int, etcd: Etcd, raftkv_server: S
         part(client)
     if parts == 2:
         turn_authentication_off(client)
-    expected = ask(client)
+    expected = dump_state(client)
     with continued_by(etcd, raftkv_server, tmp_path) as other:
         status = json.loads(etcd.run("etcdutl", "snapshot", "status", tmp_path / "backup.db", "-w", "json"))
         assert status["revision"] == client.revision()
-        assert changes(expected, ask(other), etcd.version) == []
+        assert changes(expected, dump_state(other), etcd.version) == []
         # etcd must be able to change the tree, not only to read it.
         other.put(b"after", b"the restore")
         other.delete(b"key/", b"key0")

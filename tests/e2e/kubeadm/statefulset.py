@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.e2e.kubeadm.cluster import DROP_IN, REGISTRY, documented, passed
-from tests.e2e.kubeadm.machines import PATIENCE_S
+from tests.e2e.kubeadm.machines import WAIT_TIMEOUT_S
 from tests.e2e.kubeadm.supplies import ROOT
 from tests.support.waiting import wait_until
 
@@ -154,7 +154,7 @@ def _writes(cluster):
         return writes if len(writes) > known and writes[-1][0] == "acknowledged" else None
 
     known = len(read())
-    return wait_until("a write is acknowledged", with_one_more, PATIENCE_S)
+    return wait_until("a write is acknowledged", with_one_more, WAIT_TIMEOUT_S)
 
 
 def _containers(cluster):

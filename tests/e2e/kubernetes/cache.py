@@ -18,7 +18,7 @@ import grpc
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, UNKNOWN_OUTCOME, KubeStore, prefix_end
 from tests.support.member_client import HAS_LEADER, Code, rejection_of
-from tests.support.waiting import PATIENCE_S, WaitTimeoutError
+from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
 PROGRESS_EVERY_S: Final = 0.1
@@ -109,7 +109,7 @@ class WatchCache:
         """Watch again from where the cache stands."""
         self._go_on.set()
 
-    def wait(self, what: str, look: Callable[[], object], timeout_s: float = PATIENCE_S) -> None:
+    def wait(self, what: str, look: Callable[[], object], timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """Until `look` is true; asked after every response. Raises what the model broke on, or WaitTimeoutError."""
         with self._changed:
             came = self._changed.wait_for(lambda: self._broken is not None or look(), timeout_s)
@@ -117,7 +117,7 @@ class WatchCache:
         if not came:
             raise WaitTimeoutError(f"waited {timeout_s:g} s in vain until the cache of {self.prefix!r} {what}")
 
-    def consistent_list(self, revision: int, timeout_s: float = PATIENCE_S) -> Snapshot:
+    def consistent_list(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> Snapshot:
         """The objects, once the cache is known to be as new as this revision (K8-12).
 
         While it waits it asks for progress every 100 ms: no event need come below this prefix.

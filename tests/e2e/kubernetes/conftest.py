@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.kubernetes.store import KubeStore, parse_version, serves_progress_requests
 from tests.e2e.kubernetes.support import Subject
 from tests.support.cluster import Cluster
-from tests.support.etcd_tools import spelled_for
+from tests.support.etcd_tools import flags_for
 from tests.support.processes import RAFTKV, Program
 
 _RAFTKV_FLAGS = ("--watch-progress-notify-interval=200ms",)
@@ -41,7 +41,7 @@ def program(request: pytest.FixtureRequest, subject_program: Program) -> Program
 
 
 def _start(program: Program, size: int, tmp_path_factory: pytest.TempPathFactory) -> Subject:
-    flags = _RAFTKV_FLAGS if program == RAFTKV else spelled_for(program, _ETCD_FLAGS)
+    flags = _RAFTKV_FLAGS if program == RAFTKV else flags_for(program, _ETCD_FLAGS)
     cluster = Cluster(program, tmp_path_factory.mktemp("kubernetes"), size, flags)
     try:
         cluster.start()

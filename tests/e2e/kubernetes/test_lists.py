@@ -12,7 +12,7 @@ import pytest
 from raftkv.pb import rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, FUTURE, Answer, KubeStore, Page, prefix_end
 from tests.e2e.kubernetes.support import Subject
-from tests.support.member_client import Code, refused, rejection_of
+from tests.support.member_client import Code, rejected, rejection_of
 
 _TOO_LARGE = (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 _MAX_BYTES = 1_572_864
@@ -55,7 +55,7 @@ def test_what_optimistic_transactions_answer(store: KubeStore, resource: bytes) 
 def test_a_put_with_a_lease_that_is_gone(store: KubeStore, resource: bytes) -> None:
     """K8-17: the whole transaction is refused."""
     before = store.count(resource).revision
-    with refused((Code.NOT_FOUND, "etcdserver: requested lease not found")):
+    with rejected((Code.NOT_FOUND, "etcdserver: requested lease not found")):
         store.create(resource + b"event", b"v", lease=987_654_321)
     assert (store.count(resource).total, store.count(resource).revision) == (0, before)
 
@@ -97,14 +97,14 @@ def test_a_compaction_in_the_middle_of_a_list(store: KubeStore, resource: bytes)
     store.delete(doomed, revisions[6])
     now = store.create(resource + b"new", b"v").revision
     store.compact(now)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         store.page(resource, 4, page.revision, _after(page))
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         store.get(doomed, revision=page.revision)
     rest = store.page(resource, 0, 0, _after(page))
     assert [kv.key for kv in rest.kvs] == [resource + name for name in (b"004", b"005", b"007", b"008", b"new")]
     assert (rest.total, rest.more) == (5, False)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         store.compact(now)
     assert store.page(resource, 0, now).total == 9, "the compact revision itself stays readable"
 
@@ -113,7 +113,7 @@ def test_a_list_at_a_revision_of_the_future(store: KubeStore, resource: bytes) -
     """K8-07."""
     now = _fill(store, resource, 1)[-1]
     for ahead in (1, 1000):
-        with refused(FUTURE):
+        with rejected(FUTURE):
             store.page(resource, 10, now + ahead)
     store.create(resource + b"late", b"v")
     assert store.page(resource, 10, now + 1).total == 2
@@ -130,7 +130,7 @@ def test_two_compactors_take_turns(store: KubeStore) -> None:
         assert store.compact_turn(turn, revision) == (False, turn + 1, revision)
         turn = next_turn
     store.compact(revision)
-    with refused(COMPACTED):
+    with rejected(COMPACTED):
         store.compact(revision)
 
 
@@ -148,7 +148,7 @@ def test_an_object_of_the_greatest_size(store: KubeStore, resource: bytes) -> No
     """K8-21, LIM-01: the transaction around the object counts."""
     key = resource + b"configmap"
     revision = store.create(key, b"x" * (_MAX_BYTES - 200)).revision
-    with refused(_TOO_LARGE):
+    with rejected(_TOO_LARGE):
         store.put(key, b"y" * _MAX_BYTES, revision)
     (kv,) = store.get(key).kvs
     assert kv.value == b"x" * (_MAX_BYTES - 200)

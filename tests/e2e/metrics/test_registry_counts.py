@@ -10,7 +10,7 @@ import pytest
 from raftkv.api.registry_counts import MAX_PREFIX_BYTES, MAX_PREFIXES, METHODS, MethodCounts, new_registry_counts
 from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import scrape
-from tests.support.effort import calls_during
+from tests.support.call_count import calls_during
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import RAFTKV, Server
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv.client import Client
 from tests.support.processes import clean_environment
-from tests.support.waiting import PATIENCE_S, WaitTimeoutError, wait_until
+from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError, wait_until
 
 RESERVED = b"~raftkv-import"
 
@@ -40,7 +40,7 @@ class Import:
     def text(self) -> str:
         return self._log.read_bytes()[self._begin :].decode()
 
-    def wait_says(self, text: str, timeout_s: float = 4 * PATIENCE_S) -> None:
+    def wait_says(self, text: str, timeout_s: float = 4 * WAIT_TIMEOUT_S) -> None:
         def look() -> bool:
             assert text in self.text or self.process.poll() is None, self.text
             return text in self.text

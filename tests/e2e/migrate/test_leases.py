@@ -10,8 +10,8 @@ from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.tools.snapshot.restore import restore
 from tests.e2e.migrate.support import Import, content, run_import
+from tests.support.archives import unpack
 from tests.support.processes import RAFTKV, Server
-from tests.support.stored_data import unpack
 from tests.support.waiting import wait_until
 
 Sides = tuple[str, ...]

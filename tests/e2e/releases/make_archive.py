@@ -10,8 +10,8 @@ from pathlib import Path
 from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.schema import unpack_u64
 from tests.e2e.releases.support import HERE, member_on
-from tests.support.a_long_life import first_part, second_part
-from tests.support.questions import ask
+from tests.support.archive_workload import write_before_kill, write_before_restart
+from tests.support.state_dump import dump_state
 
 _SLOW_COMPACTION = ("--compaction-batch-limit=10", "--compaction-sleep-interval=1h")
 """So that it is under way still when the member is killed."""
@@ -19,9 +19,9 @@ _SLOW_COMPACTION = ("--compaction-batch-limit=10", "--compaction-sleep-interval=
 
 def make(directory: Path) -> Path:
     with member_on(directory, flags=_SLOW_COMPACTION) as member:
-        first_part(member.client)
+        write_before_restart(member.client)
     with member_on(directory, flags=_SLOW_COMPACTION) as member:
-        second_part(member.client)
+        write_before_kill(member.client)
         member.kill9()
         _pack(directory / "killed.tar", directory, "data")
     asked = directory / "asked"
@@ -29,7 +29,7 @@ def make(directory: Path) -> Path:
     subprocess.run(["tar", "-C", asked, "-xf", directory / "killed.tar"], check=True)
     _check_compaction_is_under_way(asked / "data" / "member" / "snap")
     with member_on(asked) as member:
-        responses = ask(member.client)
+        responses = dump_state(member.client)
     (directory / "answers.json").write_text(json.dumps(responses, indent=0))
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=HERE, text=True).strip()
     archive = HERE / f"full-{SCHEMA_VERSION}-{commit}.tar.xz"

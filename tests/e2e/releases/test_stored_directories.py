@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.releases.support import ARCHIVES, NAME, member_on
-from tests.support.a_long_life import first_part, live_on, second_part
+from tests.support.archive_workload import continue_workload, write_before_kill, write_before_restart
+from tests.support.archives import differences, unpack
 from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Program
-from tests.support.questions import ask
-from tests.support.stored_data import differences, unpack
+from tests.support.state_dump import dump_state
 
 
 def _name(archive: Path) -> str:
@@ -28,7 +28,7 @@ def test_a_stored_directory_gives_the_answers_that_it_gave_then(archive: Path, d
     expected = unpack(archive, directory)
     for start in ("first start", "second start"):
         with member_on(directory) as member:
-            assert not differences(expected, ask(member.client)), start
+            assert not differences(expected, dump_state(member.client)), start
 
 
 @pytest.mark.crash
@@ -37,16 +37,16 @@ def test_a_stored_directory_that_lives_on_has_the_history_of_a_new_one(archive: 
     """Old records are overwritten, deleted, compared, compacted and moved, with `kill -9` in between. A new member is
     told the same from its first request on, and neither killed nor old."""
     with member_on(directory / "new") as new:
-        first_part(new.client)
-        second_part(new.client)
-        expected_on_the_way = live_on(new.client, lambda: None)
-        expected = _without_ids(ask(new.client))
+        write_before_restart(new.client)
+        write_before_kill(new.client)
+        expected_on_the_way = continue_workload(new.client, lambda: None)
+        expected = _without_ids(dump_state(new.client))
     unpack(archive, directory / "old")
     with member_on(directory / "old") as old:
-        on_the_way = live_on(old.client, lambda: _kill_and_start(old))
+        on_the_way = continue_workload(old.client, lambda: _kill_and_start(old))
         for number, (then, now) in enumerate(zip(expected_on_the_way, on_the_way, strict=True)):
             assert then == now, f"answer {number}"
-        assert not differences(expected, ask(old.client))
+        assert not differences(expected, dump_state(old.client))
         _check_old_passwords(old.client)
 
 
@@ -58,7 +58,7 @@ def test_a_backup_of_the_first_release_is_restored(old_program: Program, directo
     (directory / "new").mkdir()
     _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster)
     with member_on(directory / "new") as member:
-        assert not differences(_without_ids(expected), ask(member.client))
+        assert not differences(_without_ids(expected), dump_state(member.client))
 
 
 def _run(program: Program, *arguments: str) -> None:

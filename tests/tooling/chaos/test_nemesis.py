@@ -20,7 +20,7 @@ from chaos.harness.links import Direction, Links, Toxic
 from chaos.harness.member import Member, State, free_ports
 from chaos.harness.programs import Program
 from raftkv.client import AsyncClient, Status
-from tests.support.member_status import status_of
+from tests.tooling.chaos.member_status import status_of
 
 SLEEP = Program("sleep", "1", ("sh", "-c", "exec sleep 60"))
 

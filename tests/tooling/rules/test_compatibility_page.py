@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support import rule_list
-from tests.support.compatibility_page import (
+from tests.tooling.rules import rule_list
+from tests.tooling.rules.compatibility_page import (
     Finding,
     Verdict,
     differences,
@@ -19,7 +19,7 @@ from tests.support.compatibility_page import (
     render_evidence,
     render_page,
 )
-from tests.support.rule_list import STATUSES, Rule, RuleList, Section
+from tests.tooling.rules.rule_list import STATUSES, Rule, RuleList, Section
 
 RULES = rule_list.load()
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "compatibility.md"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.capabilities import UNSUPPORTED
-from tests.support.rule_list import DIFFERS, RULES_FILE, RuleListError, load
+from tests.tooling.rules.rule_list import DIFFERS, RULES_FILE, RuleListError, load
 
 RULES = load()
 ROOT = Path(__file__).parents[3]

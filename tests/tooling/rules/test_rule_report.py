@@ -177,7 +177,7 @@ def _run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         "-m",
         "pytest",
         "-p",
-        "tests.support.rule_report",
+        "tests.tooling.rules.rule_report",
         "--rootdir=.",
         "-c",
         os.devnull,

@@ -133,7 +133,7 @@ def test_the_client_chooses_the_format(metadata: dict[str, str], is_of_etcd: boo
 
 @pytest.mark.usefixtures("child")
 def test_the_first_bytes_leave_while_the_size_is_unknown(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(etcd_snapshot, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(etcd_snapshot, "WAIT_TIMEOUT_S", 0.01)
     monkeypatch.setattr(etcd_snapshot, "LARGE_BYTES", 1)
 
     async def story(service: Snapshots) -> None:

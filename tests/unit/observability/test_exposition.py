@@ -9,7 +9,7 @@ from raftkv.observability.metrics.exposition import MAX_PREFIXES, Reader, go_num
 from raftkv.observability.metrics.family import Family, counter, exponential, gauge, histogram
 from raftkv.rpc.codes import Code
 from tests.e2e.metrics.scrape_support import Page
-from tests.support.effort import calls_during
+from tests.support.call_count import calls_during
 
 
 def page_of(family: Family, read: Reader) -> Page:

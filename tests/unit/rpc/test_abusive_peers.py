@@ -16,7 +16,7 @@ from raftkv.rpc.http2.frames import CONTINUATION, DATA, END_HEADERS, END_STREAM,
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
 from tests.support.async_waiting import until
-from tests.support.effort import calls_during
+from tests.support.call_count import calls_during
 from tests.unit.rpc.kit import EchoService, Peer, bound_socket, message, plain_block, request, run
 
 OPENING = PREFACE + frames.settings({}) + frames.SETTINGS_ACK

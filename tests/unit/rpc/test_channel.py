@@ -16,7 +16,7 @@ from raftkv.rpc.http2 import frames
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
 from tests.support.async_waiting import until
-from tests.support.names import LINK_LOCAL, NAME, cut_off_address, give_addresses
+from tests.support.fake_dns import LINK_LOCAL, NAME, blackholed_address, resolve_to
 from tests.unit.rpc.kit import EchoService, bound_socket, run
 
 UNARY = b"/test.Echo/Unary"
@@ -279,8 +279,8 @@ def test_a_name_is_reached_although_one_of_its_addresses_is_cut_off(monkeypatch:
         listener = Listener(loop, EchoService().routes)
         sock, port = bound_socket()
         await listener.start(sock)
-        with cut_off_address() as cut_off:
-            give_addresses(monkeypatch, [cut_off, ("127.0.0.1", port)])
+        with blackholed_address() as cut_off:
+            resolve_to(monkeypatch, [cut_off, ("127.0.0.1", port)])
             channel = Channel(loop, NAME, port, connect_timeout_s=1.0)
             assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
         channel.close()
@@ -358,7 +358,7 @@ def test_a_name_may_have_a_link_local_address(monkeypatch: pytest.MonkeyPatch) -
             raise OSError("not in this test")
 
         monkeypatch.setattr(loop, "create_connection", connect)
-        give_addresses(monkeypatch, [LINK_LOCAL])
+        resolve_to(monkeypatch, [LINK_LOCAL])
         channel = Channel(loop, NAME, 5)
         with pytest.raises(RpcError, match="not in this test"):
             await channel.unary_future(UNARY, b"a", 10.0)

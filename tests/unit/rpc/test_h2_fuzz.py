@@ -15,7 +15,7 @@ from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
 from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.rpc.stats import Stats
-from tests.support.effort import calls_during
+from tests.support.call_count import calls_during
 from tests.unit.rpc.kit import Peer, message, plain_block, request
 
 BLOCKS = [plain_block(request(f"/test.Echo/{name}")) for name in ("Unary", "Hold", "Bidi", "Count", "None")]

@@ -29,7 +29,7 @@ from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, serv
 from raftkv.rpc.tls.names import common_name_in
 from tests.support.async_waiting import until
 from tests.support.certificates import CLIENT_AUTH, SERVER_AUTH, Authority, Pair, write
-from tests.support.permissions import AS_ANYBODY
+from tests.support.permissions import UNPRIVILEGED
 from tests.unit.rpc.tls_kit import (
     LIMITS,
     WHO,
@@ -534,7 +534,7 @@ os.chmod(key, 0o600)
 tls.current()
 print(tls.reload_failures, tls.reloads)
 """
-    argv = [*AS_ANYBODY, sys.executable, "-c", code, str(pair.cert), str(pair.key)]
+    argv = [*UNPRIVILEGED, sys.executable, "-c", code, str(pair.cert), str(pair.key)]
     assert subprocess.run(argv, check=True, stdout=subprocess.PIPE, text=True).stdout.split() == ["1", "1"]
 
 

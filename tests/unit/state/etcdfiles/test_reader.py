@@ -23,7 +23,7 @@ from raftkv.state.etcdfiles.bbolt.layout import (
     pack_meta,
 )
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader, is_bbolt
-from tests.support.stored_data import unpack
+from tests.support.archives import unpack
 
 ARCHIVES = sorted((Path(__file__).parents[3] / "e2e" / "etcdfiles").glob("etcd-*.tar.xz"))
 Content = dict[bytes, dict[bytes, bytes]]

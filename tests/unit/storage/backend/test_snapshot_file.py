@@ -24,7 +24,7 @@ from raftkv.storage.backend.snapshot.snapshot_file import (
     store_pieces,
     verify_snapshot,
 )
-from tests.support.stored_data import tar_of
+from tests.support.archives import tar_of
 
 DIGEST_BYTES = 32
 

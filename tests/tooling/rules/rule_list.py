@@ -13,7 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-RULES_FILE: Final = Path(__file__).parents[1] / "tooling" / "rules" / "rules.toml"
+RULES_FILE: Final = Path(__file__).parent / "rules.toml"
 
 LATER, PARTLY, DIFFERS, NOT_APPLICABLE = "later", "partly", "differs", "not applicable"
 STATUSES: Final = {

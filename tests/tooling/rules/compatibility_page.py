@@ -1,6 +1,6 @@
 """docs/reference/compatibility.md, and the evidence behind it, written from what the tests said.
 
-`python -m tests.support.compatibility_page page RESULTS...` prints the page: differences and clients.
+`python -m tests.tooling.rules.compatibility_page page RESULTS...` prints the page: differences and clients.
 `... evidence RESULTS...` prints what the tests say about each rule. RESULTS are files of --compatibility-report; of a
 test that is in several, the last counts. Owns the form of both and the verdict on each rule. Knows no test.
 """
@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.differential.differ import known
-from tests.support import rule_list
-from tests.support.rule_list import DIFFERS, STATUSES, Rule, RuleList, Section
-from tests.support.rule_report import Record
+from tests.tooling.rules import rule_list
+from tests.tooling.rules.rule_list import DIFFERS, STATUSES, Rule, RuleList, Section
+from tests.tooling.rules.rule_report import Record
 
 _PAGE_HEAD: Final = """\
 # Compatibility with etcd
@@ -333,7 +333,7 @@ def read(paths: Iterable[Path]) -> dict[str, Record]:
 def main(arguments: Sequence[str]) -> int:
     forms = {"page": render_page, "evidence": render_evidence}
     if len(arguments) < 2 or arguments[0] not in forms:
-        print("usage: python -m tests.support.compatibility_page page|evidence RESULTS...", file=sys.stderr)
+        print("usage: python -m tests.tooling.rules.compatibility_page page|evidence RESULTS...", file=sys.stderr)
         return 2
     try:
         tests = read(Path(each) for each in arguments[1:])

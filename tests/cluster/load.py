@@ -114,7 +114,7 @@ def check_nothing_lost(endpoint: str, history: History) -> None:
         assert kv.mod_revision <= found.revision, f"{key!r} is newer than the store"
 
 
-def check_watch_tells_the_history(endpoint: str, history: History) -> None:
+def check_watch_replays_history(endpoint: str, history: History) -> None:
     """A watch from the first revision gives each put once, in revision order (W-54)."""
     seen: set[bytes] = set()
     last_revision = 0

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.client import Client, EtcdError, Key, KeyValue, Op, OutcomeUnknown
+from tests.cluster.load import History, check_nothing_lost, check_watch_replays_history, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
-from tests.support.load import History, check_nothing_lost, check_watch_tells_the_history, value_of
-from tests.support.waiting import PATIENCE_S, WaitTimeoutError
+from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 _CALL_TIMEOUT_S: Final = 3.0
 """Shorter than the member's own: a client of a paused member goes on with another one."""
@@ -61,7 +61,7 @@ class ClusterLoad:
         for thread in self._threads:
             thread.join()
 
-    def wait_more(self, count: int, timeout_s: float = PATIENCE_S) -> None:
+    def wait_more(self, count: int, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """Wait until this many further writes have been acknowledged: the cluster serves. Raises WaitTimeoutError."""
         acknowledged = self.history.acknowledged
         with self._progress:
@@ -116,7 +116,7 @@ def check_all_members_have(cluster: Cluster, history: History, watches: bool = T
     for member in cluster.serving():
         check_nothing_lost(member.endpoint, history)
         if watches:
-            check_watch_tells_the_history(member.endpoint, history)
+            check_watch_replays_history(member.endpoint, history)
     cluster.wait_same_hash()
 
 

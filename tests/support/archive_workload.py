@@ -1,7 +1,7 @@
 """What the member of a full archive was told, request by request, and how it may go on.
 
-The archives of earlier releases were written by this, and tests play it again beside them: what `first_part` and
-`second_part` write must never change. New content goes into a part of its own.
+The archives of earlier releases were written by this, and tests play it again beside them: what `write_before_restart` and
+`write_before_kill` write must never change. New content goes into a part of its own.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def noise(seed: int, size_bytes: int) -> bytes:
     return Random(seed).randbytes(size_bytes)
 
 
-def first_part(client: MemberClient) -> None:
+def write_before_restart(client: MemberClient) -> None:
     """In the store when the member is stopped cleanly. It ends with a compaction."""
     for lease in LEASES:
         client.grant(_DECADES_S, lease=lease)
@@ -78,7 +78,7 @@ def first_part(client: MemberClient) -> None:
     client.compact(client.revision() - 120, physical=False)
 
 
-def second_part(client: MemberClient) -> None:
+def write_before_kill(client: MemberClient) -> None:
     """In the log when the member is killed."""
     for number in range(0, _PODS, 3):
         client.put(pod(number), text(f"pod {number}, after a restart", 200))
@@ -121,7 +121,7 @@ def _add_and_remove_a_member(client: MemberClient) -> None:
         when_healthy(lambda: client.remove_member(learner.ID))
 
 
-def live_on(client: MemberClient, crash: Callable[[], None]) -> list[Any]:
+def continue_workload(client: MemberClient, crash: Callable[[], None]) -> list[Any]:
     """Whatever touches records that are there already. `crash` is called in the middle: the member has been killed and
     serves again when it returns. The answers, without what differs from member to member."""
     answers: list[Any] = []

@@ -18,9 +18,9 @@ from typing import Any, Final, TypedDict
 
 import pytest
 
-from tests.support import rule_evidence, rule_list
+from tests.tooling.rules import rule_evidence, rule_list
 
-_ABOUT_RULES: Final = Path(__file__).parents[1] / "tooling" / "rules"
+_ABOUT_RULES: Final = Path(__file__).parent
 """Tests there name rules as examples."""
 _OUTCOMES: Final = ("passed", "xfailed", "skipped", "failed")
 """From the least to the most that decides about a test whose phases went differently."""

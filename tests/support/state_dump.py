@@ -9,20 +9,20 @@ from typing import Any, Final
 import grpc
 
 from raftkv.pb import kv_pb2
+from tests.support.archives import StateDump
 from tests.support.auth_calls import AuthCalls
 from tests.support.member_client import MemberClient, WatchStream, rejection_of
-from tests.support.stored_data import Answers
 
 _ALL: Final = b"\0"
 _REVISIONS_BACK: Final = (1, 5, 20, 41, 60, 90)
 
 
-def ask(client: MemberClient) -> Answers:
+def dump_state(client: MemberClient) -> StateDump:
     """Everything that a member can be asked of what it stores."""
     now = client.range(_ALL, _ALL)
     revision = now.header.revision
     newest = client.hash_kv(revision)
-    answers: Answers = {
+    answers: StateDump = {
         "all": _range(now),
         "revision": revision,
         "hash": [newest.hash, newest.compact_revision],
@@ -42,7 +42,7 @@ def ask(client: MemberClient) -> Answers:
     return answers | _ask_auth(AuthCalls(client.calls))
 
 
-def _ask_auth(auth: AuthCalls) -> Answers:
+def _ask_auth(auth: AuthCalls) -> StateDump:
     return {
         "auth": [auth.status().enabled, auth.revision()],
         "users": [[name, list(auth.user(name).roles)] for name in auth.users()],

@@ -14,7 +14,7 @@ LINK_LOCAL: Final = ("fe80::1", 5, 0, socket.if_nametoindex("lo"))
 """An address that leads nowhere without its zone."""
 
 
-def give_addresses(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[tuple[Any, ...]]) -> None:
+def resolve_to(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[tuple[Any, ...]]) -> None:
     """From now on NAME has these addresses in this process. Nothing is looked up."""
     look_up = socket.getaddrinfo
 
@@ -27,7 +27,7 @@ def give_addresses(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[tuple[An
 
 
 @contextmanager
-def cut_off_address() -> Iterator[tuple[str, int]]:
+def blackholed_address() -> Iterator[tuple[str, int]]:
     """One that neither accepts nor refuses a connection, as if its machine was cut off."""
     with ExitStack() as sockets:
         server = sockets.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))

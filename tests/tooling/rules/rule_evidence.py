@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.support.rule_list import RuleList
+from tests.tooling.rules.rule_list import RuleList
 
 _STORIES: Final = {".txt"}
 _RULE_IN_NAME: Final = re.compile(r"_([a-z]+\d?)_(\d\d)(?=_|$)")
