@@ -12,18 +12,18 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-Answers = dict[str, Any]
+StateDump = dict[str, Any]
 """Question -> answer, of what JSON has: lists, numbers, texts. Messages are their bytes in base64."""
 
 
-def unpack(archive: Path, directory: Path) -> Answers:
+def unpack(archive: Path, directory: Path) -> StateDump:
     """Put the stored `data` into `directory`. The answers that belong to it.
 
     The store is as long as its map, 64 GiB, and almost all of it is a hole: tarfile leaves the hole.
     """
     with tarfile.open(archive) as stored:
         stored.extractall(directory, filter="data")
-    answers: Answers = json.loads((directory / "answers.json").read_text())
+    answers: StateDump = json.loads((directory / "answers.json").read_text())
     return answers
 
 
@@ -37,7 +37,7 @@ def tar_of(snapshot: bytes) -> bytes:
     return target.getvalue()
 
 
-def differences(expected: Answers, actual: Answers) -> list[str]:
+def differences(expected: StateDump, actual: StateDump) -> list[str]:
     """What was answered differently, each with the first difference."""
     found = []
     for question, response in expected.items():
