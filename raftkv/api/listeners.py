@@ -73,13 +73,13 @@ class BoundUrl(NamedTuple):
     url: Url
     """If port 0 was asked for, it has the port that the kernel chose."""
     sock: socket.socket
-    takes_plain: bool = False
+    allow_plaintext: bool = False
     """The address is listed with http and with https: the first byte of each connection tells which one it is.
     `url` is the https one."""
 
     @property
     def urls(self) -> list[Url]:
-        return [self.url, *([replace(self.url, scheme=_PLAIN[self.url.scheme])] if self.takes_plain else [])]
+        return [self.url, *([replace(self.url, scheme=_PLAIN[self.url.scheme])] if self.allow_plaintext else [])]
 
 
 _PLAIN: Final = {"https": "http", "unixs": "unix"}
@@ -101,13 +101,13 @@ def bind(config: Config) -> list[BoundUrl]:
     all_urls = [url for _, urls in wanted for url in urls]
     bound_urls: list[BoundUrl] = []
     for purpose, urls in wanted:
-        for url, takes_plain in _merged(urls):
+        for url, allow_plaintext in _merged(urls):
             try:
                 sock = _bound_socket(url, all_urls, config.socket_reuse_port)
             except OSError as failure:
                 close(bound_urls)
                 raise _rejection(purpose, url, failure) from failure
-            bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, takes_plain))
+            bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, allow_plaintext))
     return bound_urls
 
 
@@ -294,7 +294,7 @@ class Serving:
                 bound.sock.listen(BACKLOG)
             except OSError as failure:
                 raise _rejection(purpose, bound.url, failure) from failure
-            await listener.start(bound.sock, self._tls_of(bound), takes_plain=bound.takes_plain)
+            await listener.start(bound.sock, self._tls_of(bound), allow_plaintext=bound.allow_plaintext)
 
     def _tls_of(self, bound: BoundUrl) -> Tls | None:
         if not bound.url.is_tls:

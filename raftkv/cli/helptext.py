@@ -60,7 +60,7 @@ def _describe(setting: Setting) -> str:
     status = setting.status()
     if status is Status.NO_EFFECT:
         text += f" No effect: {setting.why_no_effect()}."
-    elif status is Status.REFUSED and setting.needs is not None:
+    elif status is Status.UNSUPPORTED and setting.needs is not None:
         text += f" Not supported yet: {setting.needs.value}."
     return head + _fill(text)
 

@@ -8,7 +8,7 @@ Owns names, defaults and checks. A `Config` is plain data and knows nothing of t
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from raftkv.config.bootstrap import Resolver, reach_same_place, resolve, same_places, verify_bootstrap
+    from raftkv.config.bootstrap import Resolver, resolve, same_endpoint, same_endpoints, verify_bootstrap
     from raftkv.config.capabilities import Capability
     from raftkv.config.compound import parse_initial_cluster
     from raftkv.config.loader import load
@@ -28,14 +28,14 @@ __all__ = [
     "Url",
     "load",
     "parse_initial_cluster",
-    "reach_same_place",
     "resolve",
-    "same_places",
+    "same_endpoint",
+    "same_endpoints",
     "verify_bootstrap",
 ]
 
 _MODULES = {
-    "bootstrap": ("Resolver", "reach_same_place", "resolve", "same_places", "verify_bootstrap"),
+    "bootstrap": ("Resolver", "same_endpoint", "resolve", "same_endpoints", "verify_bootstrap"),
     "capabilities": ("Capability",),
     "compound": ("parse_initial_cluster",),
     "loader": ("load",),

@@ -39,7 +39,7 @@ def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
             f"Set --name to one of them, or add {config.name}=<peer-url> to --initial-cluster.",
         )
     advertised = config.initial_advertise_peer_urls
-    if not same_places(own, advertised, resolver):
+    if not same_endpoints(own, advertised, resolver):
         raise ConfigError(
             f"--initial-cluster gives member {config.name!r} the URLs {join_urls(own)}, but "
             f"--initial-advertise-peer-urls is {join_urls(advertised)}",
@@ -47,7 +47,7 @@ def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
         )
 
 
-def same_places(left: Collection[Url], right: Collection[Url], resolver: Resolver) -> bool:
+def same_endpoints(left: Collection[Url], right: Collection[Url], resolver: Resolver) -> bool:
     """Whether both lists lead to the same listeners, according to the resolver."""
     if set(left) == set(right):
         return True  # saves a look-up, which may be slow or fail
@@ -55,10 +55,10 @@ def same_places(left: Collection[Url], right: Collection[Url], resolver: Resolve
 
 
 def _covered(urls: Collection[Url], others: Collection[Url], resolver: Resolver) -> bool:
-    return all(any(reach_same_place(url, other, resolver) for other in others) for url in urls)
+    return all(any(same_endpoint(url, other, resolver) for other in others) for url in urls)
 
 
-def reach_same_place(left: Url, right: Url, resolver: Resolver) -> bool:
+def same_endpoint(left: Url, right: Url, resolver: Resolver) -> bool:
     """Whether both URLs lead to the same listener, according to the resolver."""
     if left == right:
         return True

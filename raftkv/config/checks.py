@@ -69,7 +69,7 @@ def _statuses(subject: Subject) -> None:
         if given.value == setting.default_value():
             continue
         status = setting.status(subject.unsupported)
-        if status is Status.REFUSED:
+        if status is Status.UNSUPPORTED:
             assert setting.needs is not None
             subject.reject(
                 f"{given.origin} needs {setting.needs.value}, which this version of raftkv does not support",

@@ -127,7 +127,7 @@ def _status(setting: Setting) -> str:
     status = setting.status()
     if status is Status.NO_EFFECT:
         return f"{status.value}: {setting.why_no_effect()}"
-    if status is Status.REFUSED:
+    if status is Status.UNSUPPORTED:
         assert setting.needs is not None
         return f"{status.value}: {setting.needs.value}. {UNSUPPORTED[setting.needs]}"
     return str(status.value)

@@ -39,12 +39,12 @@ def read_flags(argv: Sequence[str]) -> FlagLine:
         if argument == "--" and not rest:
             break
         if not argument.startswith("-") or argument in ("-", "--"):
-            line.inputs.problems.add_unread(_not_a_flag(rest.pop() if argument == "--" else argument, line))
+            line.inputs.problems.add_parse_error(_not_a_flag(rest.pop() if argument == "--" else argument, line))
             continue
         name, equals, text = argument.removeprefix("-").removeprefix("-").partition("=")
         if not name or name.startswith("-"):
             malformed = UsageError(f"{argument!r} is not a valid flag", "Write --name=value.")
-            line.inputs.problems.add_unread(malformed)
+            line.inputs.problems.add_parse_error(malformed)
             continue
         if name in _HELP:
             line.help = True
@@ -61,7 +61,7 @@ def read_flags(argv: Sequence[str]) -> FlagLine:
         try:
             _read_one(line, spelling, name, text if equals else None, rest)
         except ConfigError as why:
-            line.inputs.problems.add_unread(why, spelling.about)
+            line.inputs.problems.add_parse_error(why, spelling.about)
     return line
 
 
@@ -71,11 +71,11 @@ def _reject_unknown(line: FlagLine, name: str) -> None:
         error = UsageError(
             f"'--{name}' is a single argument, because of the quotes around it", f"Write --{first}={value.strip()}."
         )
-        line.inputs.problems.add_unread(error)
+        line.inputs.problems.add_parse_error(error)
         return
     error = UsageError(f"unknown flag --{name}", unknown_name_hint(name, SPELLINGS, "--"))
     meant = SPELLINGS.get(nearest(name, SPELLINGS))
-    line.inputs.problems.add_unread(error, *(() if meant is None else (meant.about,)))
+    line.inputs.problems.add_parse_error(error, *(() if meant is None else (meant.about,)))
 
 
 def _read_one(line: FlagLine, spelling: Spelling, name: str, text: str | None, rest: list[str]) -> None:

@@ -145,9 +145,9 @@ def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
         try:
             inputs.add(spelling, spelling.parse(cleaned), origin)
         except ValueError as why:
-            inputs.problems.add_unread(ConfigError(f"{origin}: {why}"), spelling.about)
+            inputs.problems.add_parse_error(ConfigError(f"{origin}: {why}"), spelling.about)
         except ConfigError as why:
-            inputs.problems.add_unread(why, spelling.about)
+            inputs.problems.add_parse_error(why, spelling.about)
 
 
 def unknown_name_hint(name: str, names: Iterable[str], prefix: str = "") -> str:

@@ -184,7 +184,7 @@ def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any],
     try:
         return parse(*(values[name] for name in names))
     except ConfigError as why:
-        problems.add_unread(why, *names)
+        problems.add_parse_error(why, *names)
         return parse(*(SETTINGS[name].default_value() for name in names))
     finally:
         for name in names:

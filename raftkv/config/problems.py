@@ -37,7 +37,7 @@ class Problems:
         """Remembers the line of a setting in the file."""
         self._lines[setting] = line
 
-    def add_unread(self, error: ConfigError, *settings: str, line: int = 0) -> None:
+    def add_parse_error(self, error: ConfigError, *settings: str, line: int = 0) -> None:
         """A problem that leaves the values of `settings` unknown, because they could not be read.
 
         `line`: the line in the file, if it is not that of one of the settings.

@@ -32,9 +32,9 @@ class Group(Enum):
 
 
 class Status(Enum):
-    SERVED = "supported"
+    SUPPORTED = "supported"
     NO_EFFECT = "no effect"
-    REFUSED = "not supported yet"
+    UNSUPPORTED = "not supported yet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ class Setting:
     def status(self, unsupported: Unsupported = UNSUPPORTED) -> Status:
         if self.why_no_effect(unsupported):
             return Status.NO_EFFECT
-        return Status.REFUSED if self.needs in unsupported else Status.SERVED
+        return Status.UNSUPPORTED if self.needs in unsupported else Status.SUPPORTED
 
     def why_no_effect(self, unsupported: Unsupported = UNSUPPORTED) -> str:
         """To follow "no effect: "; empty if the setting has an effect."""

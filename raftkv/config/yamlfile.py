@@ -88,11 +88,11 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
     for key, value in node.value:
         line = key.start_mark.line + 1
         if not isinstance(key, yaml.ScalarNode):
-            inputs.problems.add_unread(ConfigError("a key must be the name of a setting"), line=line)
+            inputs.problems.add_parse_error(ConfigError("a key must be the name of a setting"), line=line)
             continue
         place = prefix + key.value
         if key.value in seen:
-            inputs.problems.add_unread(ConfigError(f"{place} is given twice", "Keep one of the two."), line=line)
+            inputs.problems.add_parse_error(ConfigError(f"{place} is given twice", "Keep one of the two."), line=line)
             continue
         seen.add(key.value)
         if place in RETIRED:
@@ -107,7 +107,7 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
             _read_map(inputs, value, place + ".")
         else:
             about = [spelling.about for inner, spelling in PLACES.items() if inner.startswith(place + ".")]
-            inputs.problems.add_unread(ConfigError(f"{place} must be a map of settings"), *about, line=line)
+            inputs.problems.add_parse_error(ConfigError(f"{place} must be a map of settings"), *about, line=line)
 
 
 def _reject_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:
@@ -116,7 +116,7 @@ def _reject_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:
     error = ConfigError(f"unknown setting {key.value!r}{where}", unknown_name_hint(key.value, siblings))
     meant = PLACES.get(prefix + nearest(key.value, siblings))
     about = () if meant is None else (meant.about,)
-    inputs.problems.add_unread(error, *about, line=key.start_mark.line + 1)
+    inputs.problems.add_parse_error(error, *about, line=key.start_mark.line + 1)
 
 
 def _read_retired(inputs: Inputs, place: str, node: yaml.Node) -> None:
@@ -125,7 +125,7 @@ def _read_retired(inputs: Inputs, place: str, node: yaml.Node) -> None:
     value = tidy(node.value).lower() if isinstance(node, yaml.ScalarNode) else None
     if gone.harmless and node.tag != _NULL and value not in gone.harmless:
         error = ConfigError(f"{place} no longer exists: {gone.why}", gone.instead)
-        inputs.problems.add_unread(error, line=node.start_mark.line + 1)
+        inputs.problems.add_parse_error(error, line=node.start_mark.line + 1)
     elif node.tag != _NULL:
         inputs.idle[place] = gone.why
 
@@ -138,9 +138,9 @@ def _read_setting(inputs: Inputs, place: str, node: yaml.Node) -> None:
             inputs.add(spelling, value, place)
             inputs.problems.place(spelling.about, line)
     except ValueError as why:
-        inputs.problems.add_unread(ConfigError(f"{place}: {why}"), spelling.about, line=line)
+        inputs.problems.add_parse_error(ConfigError(f"{place}: {why}"), spelling.about, line=line)
     except ConfigError as why:
-        inputs.problems.add_unread(why, spelling.about, line=line)
+        inputs.problems.add_parse_error(why, spelling.about, line=line)
 
 
 def _value(inputs: Inputs, place: str, node: yaml.Node) -> Any:

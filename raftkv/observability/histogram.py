@@ -26,7 +26,7 @@ class Histogram:
         return sum(self.counts)
 
     @classmethod
-    def of_all(cls, parts: Sequence[Histogram]) -> Histogram:
+    def merged(cls, parts: Sequence[Histogram]) -> Histogram:
         """The sum of several histograms with the same bounds."""
         whole = cls(parts[0].bounds)
         whole.counts = [sum(counts) for counts in zip(*(each.counts for each in parts), strict=True)]

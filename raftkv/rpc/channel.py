@@ -143,7 +143,7 @@ class Channel:
         self._start(call)
         return call
 
-    def unary_at_once(
+    def unary_now(
         self, path: bytes, message: bytes, on_done: OnDone, ctx: object, timeout_s: float | None, metadata: Metadata
     ) -> UnaryCall:
         """`unary` for a caller that will wait.

@@ -107,14 +107,14 @@ class Listener:
         return len(self._protocols) + (len(self._handshakes) if self._handshakes is not None else 0)
 
     def start(
-        self, sock: socket.socket, tls: Tls | None = None, *, takes_plain: bool = False
+        self, sock: socket.socket, tls: Tls | None = None, *, allow_plaintext: bool = False
     ) -> asyncio.Future[asyncio.Server]:
-        """Listen on a bound socket. With `tls` connections are TLS. With `takes_plain` as well, plain text is accepted
+        """Listen on a bound socket. With `tls` connections are TLS. With `allow_plaintext` as well, plain text is accepted
         too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
         if self._housekeeping is None:
             self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
         make_protocol: Callable[[], asyncio.Protocol] = (
-            self._make_protocol if tls is None else self._secured().factory(tls, takes_plain)
+            self._make_protocol if tls is None else self._secured().factory(tls, allow_plaintext)
         )
         _enable_keepalive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:

@@ -41,7 +41,6 @@ class Stats:
         "bytes_received",
         "bytes_sent",
         "calls_expired",
-        "calls_refused",
         "calls_rejected",
         "connections_accepted",
         "connections_closed",
@@ -52,13 +51,14 @@ class Stats:
         "goaways_sent",
         "handler_errors",
         "handshake_timeouts",
-        "http_bodies_refused",
+        "http_bodies_rejected",
         "http_idle_closes",
         "http_pipelining_closes",
         "keepalive_timeouts",
         "methods",
         "ping_strikes",
         "protocol_errors",
+        "streams_refused",
         "streams_reset_by_peer",
         "streams_reset_by_us",
         "tls_handshakes",
@@ -76,7 +76,7 @@ class Stats:
         """Refused because of Limits.max_connections."""
         self.connections_closed = 0
         self.calls_expired = 0
-        self.calls_refused = 0
+        self.streams_refused = 0
         """New streams answered REFUSED_STREAM: too many streams, or too much queued for the connection."""
         self.calls_rejected = 0
         """Refused because of their head: unknown method or encoding, malformed timeout."""
@@ -91,7 +91,7 @@ class Stats:
         self.ping_strikes = 0
         self.keepalive_timeouts = 0
         self.handshake_timeouts = 0
-        self.http_bodies_refused = 0
+        self.http_bodies_rejected = 0
         """Requests answered 413."""
         self.http_pipelining_closes = 0
         """HTTP/1.1 connections closed because the client sent too much while a request was being served."""

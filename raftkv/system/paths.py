@@ -32,7 +32,7 @@ def contents(directory: Path) -> list[Path]:
     return [directory / name for name in sorted(os.listdir(directory)) if name != "lost+found"]
 
 
-def files_ending(directory: Path, suffix: str) -> list[Path]:
+def files_with_suffix(directory: Path, suffix: str) -> list[Path]:
     """Those whose names end so, in order. Raises OSError, also if there is no such directory."""
     return [directory / name for name in sorted(os.listdir(directory)) if name.endswith(suffix)]
 

@@ -247,7 +247,7 @@ class ClientCall:
         """0: it has not been sent."""
         return 0 if self._first else 1
 
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         return True
 
     def cancel(self) -> None:
@@ -329,7 +329,7 @@ class Channel:
     ) -> ClientCall:
         return self._start(path, _Unary(on_done, ctx), metadata, message, timeout_s)
 
-    unary_at_once = unary
+    unary_now = unary
 
     def unary_future(
         self, path: bytes, message: bytes, timeout_s: float | None = None, metadata: Metadata = ()

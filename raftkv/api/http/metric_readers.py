@@ -49,10 +49,10 @@ _PORT_COUNTERS: Final = {
     "raftkv_http2_ping_strikes_total": "ping_strikes",
     "raftkv_http2_keepalive_timeouts_total": "keepalive_timeouts",
     "raftkv_http2_handshake_timeouts_total": "handshake_timeouts",
-    "raftkv_http2_streams_refused_total": "calls_refused",
+    "raftkv_http2_streams_refused_total": "streams_refused",
     "raftkv_http2_streams_reset_by_peer_total": "streams_reset_by_peer",
     "raftkv_http2_streams_reset_total": "streams_reset_by_us",
-    "raftkv_http_bodies_refused_total": "http_bodies_refused",
+    "raftkv_http_bodies_refused_total": "http_bodies_rejected",
     "raftkv_http_pipelining_closes_total": "http_pipelining_closes",
     "raftkv_http_idle_closes_total": "http_idle_closes",
     "raftkv_rpc_calls_rejected_total": "calls_rejected",
@@ -326,7 +326,7 @@ class _Method:
     def durations(self) -> list[Histogram]:
         """No histogram before the first call."""
         found = [each.durations for each in self.stats() if each.durations is not None]
-        return [Histogram.of_all(found)] if found else []
+        return [Histogram.merged(found)] if found else []
 
 
 def _client_requests(methods: Iterable[_Method]) -> Series:

@@ -78,7 +78,7 @@ class MetricsPage:
         self._node.scheduler.add(_scrape(request, self._pieces(reading), self._end))
 
     def _pieces(self, reading: asyncio.Future[str]) -> Iterator[str]:
-        yield from self._exposition.pieces()
+        yield from self._exposition.chunks()
         yield reading.result()
 
     def _end(self, took_s: float) -> None:

@@ -42,7 +42,7 @@ class AsyncMember:
         if channel is None or loop is not self._loop:
             channel = self._open(loop)
         answer: asyncio.Future[bytes] = loop.create_future()
-        call = channel.unary_at_once(path, message, settle_call, answer, timeout_s, metadata)
+        call = channel.unary_now(path, message, settle_call, answer, timeout_s, metadata)
         if not call.id:
             self._limit_waiting(loop, call)
         try:
@@ -122,8 +122,8 @@ class AsyncStream:
         if self._messages:
             message = self._messages.popleft()
             self._queued_bytes -= len(message)
-            if not self.call.takes_more() and self._queued_bytes < MAX_QUEUED_BYTES // 2:
-                self.call.go_on()
+            if not self.call.accepts_more() and self._queued_bytes < MAX_QUEUED_BYTES // 2:
+                self.call.resume_reading()
             return message
         if self._end is not None:
             raise self._end
@@ -140,7 +140,7 @@ class AsyncStream:
         self._messages.append(message)
         self._queued_bytes += len(message)
         if self._queued_bytes >= MAX_QUEUED_BYTES:
-            self.call.hold()
+            self.call.pause_reading()
         self._wake()
 
     def on_writable(self) -> None:

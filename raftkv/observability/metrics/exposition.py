@@ -32,7 +32,7 @@ class Exposition:
         unknown = set(readers).difference(writer.family.name for writer in self._writers)
         assert not unknown, f"readers of families that do not exist: {unknown}"
 
-    def pieces(self) -> Iterator[str]:
+    def chunks(self) -> Iterator[str]:
         """The text of one family at a time. The caller may do other work between two of them."""
         for writer in self._writers:
             yield writer.text()

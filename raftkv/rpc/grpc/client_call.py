@@ -376,14 +376,14 @@ class StreamCall(ClientCall):
         if self.id:
             self.outbox.end(self, b"")
 
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         return not self._is_held
 
-    def hold(self) -> None:
+    def pause_reading(self) -> None:
         """The receiver has enough messages for now: the server may send no more than what is left of the window."""
         self._is_held = True
 
-    def go_on(self) -> None:
+    def resume_reading(self) -> None:
         """The receiver has room again."""
         self._is_held = False
         if not self.done and self.id and self.recv_window < self.connection.stream_refill_bytes:

@@ -137,7 +137,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         head, timeout_s = known
         if len(self.streams) >= self.limits.max_concurrent_streams or (self.outbox.queued_bytes and self._is_full()):
             self._flood_limits["stream errors"].hit(self.now)
-            self.stats.calls_refused += 1
+            self.stats.streams_refused += 1
             self.reset(stream_id, ErrorCode.REFUSED_STREAM)
         elif head.method is not None:
             call = self._make_call(self, self._info, stream_id, head)

@@ -320,7 +320,7 @@ class Http1Connection:
     def _reject(self, error: RequestError) -> None:
         """Answer a request that is invalid or too large, then close."""
         if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            self._stats.http_bodies_refused += 1
+            self._stats.http_bodies_rejected += 1
         else:
             self._stats.protocol_errors += 1
         # Bytes that are not HTTP/1 at all, such as a damaged HTTP/2 preface, get no answer: it would only confuse.

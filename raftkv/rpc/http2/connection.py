@@ -59,7 +59,7 @@ class Stream(OutboundStream):
         self.throttled = True
         return False
 
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         """False: the receiver does not keep up, so its window is not opened again."""
         return True
 
@@ -437,7 +437,7 @@ class Http2Connection(Generic[S]):
         if not payload:
             self._flood_limits["empty frames"].hit(self.now)
         stream.on_data(payload, False)
-        if stream.recv_window < self.stream_refill_bytes and stream_id in self.streams and stream.takes_more():
+        if stream.recv_window < self.stream_refill_bytes and stream_id in self.streams and stream.accepts_more():
             self.refill(stream)
 
     def _refill_connection(self) -> None:

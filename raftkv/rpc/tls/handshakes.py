@@ -57,11 +57,11 @@ class Handshakes:
     def __len__(self) -> int:
         return len(self._in_flight)
 
-    def factory(self, tls: Tls, takes_plain: bool) -> Callable[[], TlsLayer]:
+    def factory(self, tls: Tls, allow_plaintext: bool) -> Callable[[], TlsLayer]:
         """The protocol factory for a socket: makes a TLS layer for each connection."""
         if tls not in self._tls:
             self._tls.append(tls)
-        return lambda: TlsLayer(self._loop, self, self._make_protocol(), tls, takes_plain=takes_plain)
+        return lambda: TlsLayer(self._loop, self, self._make_protocol(), tls, allow_plaintext=allow_plaintext)
 
     def on_tick(self, now: float) -> None:
         for layer in [each for each in self._in_flight if now - each.began_at > self._limits.handshake_timeout_s]:

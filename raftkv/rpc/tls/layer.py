@@ -90,7 +90,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         tls: Tls,
         *,
         server_hostname: str | None = None,
-        takes_plain: bool = False,
+        allow_plaintext: bool = False,
     ) -> None:
         self._loop = loop
         self._owner = owner
@@ -98,7 +98,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._tls = tls
         self._loaded = tls.loaded
         self._server_hostname = server_hostname
-        self._takes_plain = takes_plain
+        self._takes_plain = allow_plaintext
         self._state = _State.WAITING
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._session: ssl.SSLObject = cast(ssl.SSLObject, None)

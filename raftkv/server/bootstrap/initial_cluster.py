@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import Url, resolve, same_places
+from raftkv.config import Url, resolve, same_endpoints
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
@@ -179,7 +179,7 @@ def _member_at(urls: Collection[Url], members: Collection[peer_pb2.MemberRecord]
             return each  # saves look-ups, which may be slow or fail
     for each in members:
         with suppress(ValueError):  # a URL that this version cannot read
-            if same_places(urls, [Url.parse(text) for text in each.peerURLs], resolve):
+            if same_endpoints(urls, [Url.parse(text) for text in each.peerURLs], resolve):
                 return each
     return None
 

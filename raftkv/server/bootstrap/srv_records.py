@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.config import Url, reach_same_place, resolve
+from raftkv.config import Url, resolve, same_endpoint
 from raftkv.errors import StartError
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _url(name: str, scheme: str, record: Record) -> Url:
 
 def _named(config: Config, urls: Mapping[Url, None], resolver: Resolver) -> Mapping[str, tuple[Url, ...]]:
     advertised = config.initial_advertise_peer_urls
-    own = [url for url in urls if any(reach_same_place(url, each, resolver) for each in advertised)]
+    own = [url for url in urls if any(same_endpoint(url, each, resolver) for each in advertised)]
     if not own:
         raise StartError(
             f"none of the SRV records of {config.discovery_srv} is this member: they name "

@@ -22,7 +22,7 @@ from raftkv.state.etcdfiles.database import EtcdDatabase
 from raftkv.state.etcdfiles.recognition import DATABASE, LOG, has_log
 from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
 from raftkv.storage.backend.errors import CorruptionError, LockedError
-from raftkv.system.paths import exists, files_ending, is_file
+from raftkv.system.paths import exists, files_with_suffix, is_file
 
 _COPY_OLD_KEYS: Final = "raftkv has the v3 API only; copy the keys with a program that reads them through the v2 API"
 _OLD_KEYS: Final = b"/1/"
@@ -116,7 +116,7 @@ class EtcdDirectory:
         """Raises CorruptionError if this etcd was used through the v2 API only: the result would be an empty store."""
         if next(self.database.history(), None) is not None:
             return
-        has_old = any(_OLD_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_ending(snap_dir, ".snap")[-1:])
+        has_old = any(_OLD_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_with_suffix(snap_dir, ".snap")[-1:])
         for entry in self.log.entries(self.log.first, self.last):
             if entry.type == Entry.NORMAL:
                 request = InternalRaftRequest.FromString(entry.data)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from raftkv.storage.wal.errors import WalCorruptError, is_no_space
 from raftkv.storage.wal.records import MAX_SEGMENT_BYTES
-from raftkv.system.paths import files_ending, sync_directory
+from raftkv.system.paths import files_with_suffix, sync_directory
 
 _log = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ class SegmentName(NamedTuple):
 def list_segments(directory: Path) -> list[SegmentName]:
     """The segments in order. Ignores other files. Raises WalCorruptError for a gap or an invalid name."""
     names: list[SegmentName] = []
-    for path in files_ending(directory, ".wal"):
+    for path in files_with_suffix(directory, ".wal"):
         match = _NAME.fullmatch(path.name)
         if match is None:
             raise WalCorruptError(path, 0, "the file name does not have the form SEQUENCE-INDEX.wal")
@@ -75,7 +75,7 @@ def write_at(descriptor: int, parts: list[bytes], offset: int) -> None:
 
 def remove_leftovers(directory: Path) -> None:
     """Delete files that a crash left unfinished. They never belonged to the log."""
-    for path in files_ending(directory, ".tmp"):
+    for path in files_with_suffix(directory, ".tmp"):
         path.unlink()
 
 

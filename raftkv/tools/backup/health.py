@@ -73,7 +73,7 @@ class Health:
         return self.behind_s < HEALTHY_S + self.every_s
 
     def metrics(self) -> str:
-        return "".join(self._exposition.pieces())
+        return "".join(self._exposition.chunks())
 
 
 def serve_health(health: Health, address: str) -> ThreadingHTTPServer:

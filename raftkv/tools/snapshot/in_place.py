@@ -33,7 +33,7 @@ from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, STORE, 
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.wal import Wal, WalError, WalFullError
-from raftkv.system.paths import exists, files_ending, is_file, sync_directory
+from raftkv.system.paths import exists, files_with_suffix, is_file, sync_directory
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.snapshot.from_etcd import EtcdSource
 from raftkv.tools.snapshot.restore import own_store
@@ -198,7 +198,7 @@ def _swap(directory: Path) -> None:
     """Idempotent. etcd's files leave first, because a segment of the new log may have the name of one of them."""
     staging, kept = directory / STAGING, directory / KEPT
     if not exists(kept):
-        old = [path for suffix in _ETCD_SUFFIXES for path in files_ending(directory, suffix)]
+        old = [path for suffix in _ETCD_SUFFIXES for path in files_with_suffix(directory, suffix)]
         _move(old, directory, staging / KEPT)
         _move([staging / KEPT], staging, directory)
     _move([path for path in staging.iterdir() if is_file(path)], staging, directory)

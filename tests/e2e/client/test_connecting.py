@@ -156,12 +156,12 @@ def test_a_member_without_a_leader_rejects_calls_or_keeps_them(
     """It does so by this metadata."""
     sent = []
 
-    def unary_at_once(_path: bytes, _message: bytes, on_done: Any, ctx: Any, _timeout_s: float, metadata: Any) -> Any:
+    def unary_now(_path: bytes, _message: bytes, on_done: Any, ctx: Any, _timeout_s: float, metadata: Any) -> Any:
         sent.append(metadata)
         on_done(ctx, Code.OK, "", rpc_pb2.PutResponse().SerializeToString())
         return SimpleNamespace(id=1)
 
-    channel = SimpleNamespace(unary_at_once=unary_at_once, close=lambda: None)
+    channel = SimpleNamespace(unary_now=unary_now, close=lambda: None)
     monkeypatch.setattr(aio, "open_channel", lambda *_: channel)
 
     async def use() -> None:

@@ -13,7 +13,7 @@ from raftkv.rpc.stats import Stats
 LIMITS = Limits(max_http_body_bytes=1000)
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1001\r\n\r\n"
-COUNTERS = ("http_bodies_refused", "http_pipelining_closes", "http_idle_closes", "handshake_timeouts")
+COUNTERS = ("http_bodies_rejected", "http_pipelining_closes", "http_idle_closes", "handshake_timeouts")
 
 
 class Client:
@@ -36,7 +36,7 @@ def client() -> Client:
 def test_a_body_that_is_too_large(client: Client) -> None:
     client.connection.receive_data(POST + bytes(1001), 100.0)
     assert client.connection.take_output().startswith(b"HTTP/1.1 413 Request Entity Too Large\r\n")
-    assert client.counted() == {"http_bodies_refused": 1}
+    assert client.counted() == {"http_bodies_rejected": 1}
 
 
 def test_more_behind_a_request_than_is_kept(client: Client) -> None:

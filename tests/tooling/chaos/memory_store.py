@@ -206,7 +206,7 @@ class MemoryChannel:
         task.add_done_callback(self._tasks.discard)
         return task.cancel
 
-    def unary_at_once(self, path: bytes, message: bytes, on_done: Any, ctx: Any, *_rest: object) -> Any:
+    def unary_now(self, path: bytes, message: bytes, on_done: Any, ctx: Any, *_rest: object) -> Any:
         return SimpleNamespace(id=1, cancel=self._start(self._answer(path, message, on_done, ctx)))
 
     async def _answer(self, path: bytes, message: bytes, on_done: Any, ctx: Any) -> None:
@@ -236,7 +236,7 @@ class MemoryWatch:
         self._wants_progress = False
         self.cancel: Callable[[], object] = lambda: None
 
-    def takes_more(self) -> bool:
+    def accepts_more(self) -> bool:
         return True
 
     def send(self, message: bytes) -> None:

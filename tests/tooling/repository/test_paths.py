@@ -35,9 +35,9 @@ def test_what_cannot_be_read_is_not_missing(tmp_path: Path, monkeypatch: pytest.
 def test_files_by_the_end_of_their_name(tmp_path: Path) -> None:
     for name in ("2.wal", "1.wal", "1.tmp"):
         (tmp_path / name).touch()
-    assert paths.files_ending(tmp_path, ".wal") == [tmp_path / "1.wal", tmp_path / "2.wal"]
+    assert paths.files_with_suffix(tmp_path, ".wal") == [tmp_path / "1.wal", tmp_path / "2.wal"]
     with pytest.raises(FileNotFoundError):
-        paths.files_ending(tmp_path / "missing", ".wal")
+        paths.files_with_suffix(tmp_path / "missing", ".wal")
 
 
 def test_no_source_asks_in_another_way() -> None:

@@ -410,11 +410,11 @@ def test_status_follows_the_capabilities() -> None:
     everything = dict.fromkeys(Capability, "Wait.")
     for setting in SETTINGS.values():
         if setting.needs is not None:
-            assert setting.status(everything) is Status.REFUSED
-            assert setting.status({}) is Status.SERVED
+            assert setting.status(everything) is Status.UNSUPPORTED
+            assert setting.status({}) is Status.SUPPORTED
         if setting.idle_without is not None:
             assert setting.status(everything) is Status.NO_EFFECT
-            assert setting.status({}) is Status.SERVED
+            assert setting.status({}) is Status.SUPPORTED
     assert set(UNSUPPORTED) <= set(Capability)
 
 

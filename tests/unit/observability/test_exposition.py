@@ -13,7 +13,7 @@ from tests.support.call_count import calls_during
 
 
 def page_of(family: Family, read: Reader) -> Page:
-    return Page(200, "", "".join(Exposition([family], {family.name: read}).pieces()))
+    return Page(200, "", "".join(Exposition([family], {family.name: read}).chunks()))
 
 
 def test_a_counter_has_the_name_that_it_was_given() -> None:
@@ -101,7 +101,7 @@ def test_what_is_remembered_of_lines_is_bounded() -> None:
     family = gauge("x", "X.", ("who",))
     exposition = Exposition([family], {"x": lambda: [((str(next(names)),), 1) for _ in range(MAX_PREFIXES // 4)]})
     for _ in range(12):
-        assert sum(piece.count("\n") for piece in exposition.pieces()) == MAX_PREFIXES // 4 + 2
+        assert sum(piece.count("\n") for piece in exposition.chunks()) == MAX_PREFIXES // 4 + 2
         assert len(exposition._writers[0]._prefixes) <= MAX_PREFIXES + MAX_PREFIXES // 4
 
 
@@ -110,6 +110,6 @@ def test_the_largest_family_is_written_well_within_a_slice() -> None:
     labels = [(code.name, f"Method{at}", "etcdserverpb.KV", "unary") for at in range(60) for code in Code]
     family = counter("grpc_server_handled_total", "Calls.", ("grpc_code", "grpc_method", "grpc_service", "grpc_type"))
     exposition = Exposition([family], {family.name: lambda: [(each, 12345) for each in labels]})
-    [text] = exposition.pieces()
+    [text] = exposition.chunks()
     assert len(next(iter(text_string_to_metric_families(text))).samples) == len(labels)
-    assert calls_during(lambda: list(exposition.pieces())) < 7 * len(labels)
+    assert calls_during(lambda: list(exposition.chunks())) < 7 * len(labels)

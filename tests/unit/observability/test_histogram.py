@@ -17,6 +17,6 @@ def test_several_as_one() -> None:
     parts[0].observe(0.5)
     parts[1].observe(0.5)
     parts[1].observe(9.0)
-    whole = Histogram.of_all(parts)
+    whole = Histogram.merged(parts)
     assert (whole.bounds, whole.counts, whole.total) == ((1.0, 2.0), [2, 0, 1], 10.0)
     assert parts[0].counts == [1, 0, 0], "the parts stay as they are"

@@ -96,12 +96,12 @@ def test_replies_to_a_client_that_never_reads_are_bounded() -> None:
         for number in range(100):
             ask = frame(HEADERS, END_HEADERS, 2 * number + 1, SIZE)
             writer.write(ask + frame(DATA, END_STREAM, 2 * number + 1, message(b"1000000")))
-        await until(lambda: listener.stats.calls_refused > 0)
+        await until(lambda: listener.stats.streams_refused > 0)
         channel = Channel(asyncio.get_running_loop(), "127.0.0.1", port)
         assert await channel.unary_future(b"/test.Echo/Unary", b"x", 10.0) == b"x"
         # Only as many as fit into the queue, the transport and the kernel.
         counts = listener.stats.methods[b"/test.Echo/Size"]
-        assert counts.started + listener.stats.calls_refused == 100
+        assert counts.started + listener.stats.streams_refused == 100
         assert counts.started < 30
         writer.transport.abort()
         channel.close()

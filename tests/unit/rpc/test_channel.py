@@ -94,9 +94,7 @@ def test_a_single_call_is_written_at_once(serve: Callable[..., None]) -> None:
         def call(body: bytes) -> int:
             """How many bytes were written before the caller goes on."""
             before = channel.stats.bytes_sent
-            channel.unary_at_once(
-                UNARY, body, lambda _ctx, _code, _text, response: done.append(response), None, 5.0, ()
-            )
+            channel.unary_now(UNARY, body, lambda _ctx, _code, _text, response: done.append(response), None, 5.0, ())
             return channel.stats.bytes_sent - before
 
         assert call(b"not connected yet") == 0
@@ -237,14 +235,14 @@ def test_a_receiver_can_hold_the_server_back(serve: Callable[..., None]) -> None
     async def scenario(channel: Channel, service: EchoService) -> None:
         receiver = Receiver()
         call = channel.stream(BIDI, receiver)
-        call.hold()
+        call.pause_reading()
         message, count = bytes(100_000), 50
         for _ in range(count):
             call.send(message)
         window = channel.limits.recv_window_bytes
         await until(lambda: call.id and call.recv_window < len(message))
         assert len(receiver.messages) * len(message) <= window
-        call.go_on()
+        call.resume_reading()
         await until(lambda: len(receiver.messages) == count)
         call.cancel()
 

@@ -195,7 +195,7 @@ def test_streams_beyond_the_limit_are_rejected_and_others_are_served() -> None:
     for stream_id in (1, 3, 5):
         peer.send(held(stream_id))
     assert peer.errors() == [(5, ErrorCode.REFUSED_STREAM)]
-    assert peer.stats.calls_refused == 1
+    assert peer.stats.streams_refused == 1
     peer.data(1, message(b"x"), end=True)
     peer.service.held[0][0].reply(b"y")
     peer.call(7, b"z")
@@ -224,14 +224,14 @@ def test_small_replies_that_are_not_read_are_bounded(how: str) -> None:
         peer.send(unread_calls(2 * number + 1))
         peer.connection.take_output()
     assert len(peer.connection.streams) < 200_000 / STREAM_COST_BYTES + 1
-    assert peer.stats.calls_refused == 1000 - len(peer.connection.streams)
+    assert peer.stats.streams_refused == 1000 - len(peer.connection.streams)
 
 
 def test_idle_streams_do_not_count_while_the_client_reads() -> None:
     peer = Peer(Limits(max_queued_bytes=200_000))
     for number in range(1000):
         peer.send(held(2 * number + 1))
-    assert peer.stats.calls_refused == 0
+    assert peer.stats.streams_refused == 0
     assert len(peer.connection.streams) == 1000
 
 

@@ -154,7 +154,7 @@ def test_new_streams_are_rejected_while_too_much_is_queued() -> None:
     peer.frames()
     peer.call(3, b"x")
     assert peer.frames()[-1][0] == RST_STREAM
-    assert peer.stats.calls_refused == 1
+    assert peer.stats.streams_refused == 1
 
 
 class Sender:

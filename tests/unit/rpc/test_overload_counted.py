@@ -94,7 +94,7 @@ def test_a_large_answer_does_not_shut_out_other_calls() -> None:
     peer.send(frames.window_update(0, 1000))
     peer.call(3, b"x")
     assert peer.replies()[3][1] == message(b"x")
-    assert peer.stats.calls_refused == 0
+    assert peer.stats.streams_refused == 0
     peer.send(frames.rst_stream(1, ErrorCode.CANCEL))
     assert peer.connection.outbox.counted_bytes == 0
 
@@ -105,7 +105,7 @@ def test_several_large_answers_that_are_not_read_are_limited() -> None:
     hold(peer, 1)
     hold(peer, 3)
     peer.call(5, b"x")
-    assert peer.stats.calls_refused == 1
+    assert peer.stats.streams_refused == 1
 
 
 def test_an_answer_is_finished_after_a_goaway_from_the_client() -> None:

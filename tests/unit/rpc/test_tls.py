@@ -320,7 +320,7 @@ def test_h_05_the_first_byte_tells_tls_from_plain_text(tmp_path: Path) -> None:
     authority, server_pair = authority_in(tmp_path)
 
     async def main() -> None:
-        async with serving(settings(authority, server_pair), takes_plain=True) as server:
+        async with serving(settings(authority, server_pair), allow_plaintext=True) as server:
             assert await server.who(caller(authority, authority.client("alice"))) == "alice"
             async with server.channel(None) as channel:
                 assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"

@@ -107,13 +107,13 @@ def _page(exchange: HttpExchange) -> None:
 
 @asynccontextmanager
 async def serving(
-    tls_settings: TlsSettings, kind: str = "native", limits: Limits = LIMITS, *, takes_plain: bool = False
+    tls_settings: TlsSettings, kind: str = "native", limits: Limits = LIMITS, *, allow_plaintext: bool = False
 ) -> AsyncIterator[Serving]:
     service, tls = EchoService(), server_tls(tls_settings)
     if kind == "native":
         listener = Listener(asyncio.get_running_loop(), routes_of(service), _page, limits)
         sock, port = bound_socket()
-        await listener.start(sock, tls, takes_plain=takes_plain)
+        await listener.start(sock, tls, allow_plaintext=allow_plaintext)
         try:
             yield Serving(port, service, listener.stats, tls, listener)
         finally:
