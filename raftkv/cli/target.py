@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.cli.base.connection import SHARED
 from raftkv.cli.base.flags import LIST, SWITCH
@@ -14,17 +14,14 @@ from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
 from raftkv.config.durations import parse_seconds
 from raftkv.config.urls import Url, with_scheme
 from raftkv.errors import UsageError
+from raftkv.tools.target import Credentials, Target
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser
-    from raftkv.client import AsyncClient
 
 T = TypeVar("T")
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
-HINT_UNAVAILABLE: Final = (
-    "Check that the member is running, that this is its client URL (port 2379 by default), and http or https"
-)
 _WITHOUT_EFFECT: Final = (
     "keepalive-time",
     "keepalive-timeout",
@@ -36,43 +33,6 @@ _WITHOUT_EFFECT: Final = (
     "insecure-discovery",
 )
 """Scripts for etcdctl give these to every command."""
-
-
-class Credentials(NamedTuple):
-    user: str
-    password: str
-
-
-class Target(NamedTuple):
-    """One member, and how to call it."""
-
-    url: Url
-    credentials: Credentials | None = None
-    dial_timeout_s: float | None = None
-    cacert: str | None = None
-    cert: str | None = None
-    key: str | None = None
-    verify: bool = True
-
-    def client(self, timeout_s: float) -> AsyncClient:
-        """Raises UsageError."""
-        from raftkv.client import AsyncClient
-
-        user, password = self.credentials or (None, None)
-        try:
-            return AsyncClient(
-                [str(self.url)],
-                user=user,
-                password=password,
-                ca=self.cacert,
-                cert=self.cert,
-                key=self.key,
-                verify=self.verify,
-                timeout=timeout_s,
-                connect_timeout=self.dial_timeout_s,
-            )
-        except ValueError as error:
-            raise UsageError(str(error)) from None
 
 
 def add_target_flags(parser: Parser) -> None:

@@ -1,4 +1,4 @@
-"""All revisions of a key that still exist, of raftkv or of etcd."""
+"""Reads the uncompacted revisions of a key from raftkv or etcd."""
 
 from __future__ import annotations
 
@@ -8,82 +8,82 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import VerbError
 from raftkv.client import Code, Compacted, EtcdError
-from raftkv.client._methods import RANGE, STATUS, TIME_OF
+from raftkv.client._methods import RANGE, TIME_OF
 from raftkv.client._values import Event
+from raftkv.errors import StartError
 from raftkv.pb import history_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.client import Client
 
-SILENCE_S: Final = 60.0
-"""A server may search a long history for this long before it says something."""
-ASK_AGAIN_S: Final = 0.5
-"""etcd answers no question about progress while it still searches."""
+TIMEOUT_S: Final = 60.0
+"""A server may search a long history for this long before it responds."""
+PROGRESS_INTERVAL_S: Final = 0.5
+"""Progress requests are repeated, because etcd ignores them while the watcher is unsynced."""
 QUIET_S: Final = 1.0
-"""Where progress is not told reliably: after this long without a change, all changes have probably come."""
+"""Without reliable progress notifications, assume that all events have arrived after this long without one."""
 
 
-def tells_progress(version: str) -> bool:
-    """Whether a watch that is asked for progress tells the truth. Before these releases etcd may say that all changes
-    were sent while some are still waiting. The API server of Kubernetes draws the same line."""
+def has_reliable_progress(version: str) -> bool:
+    """Whether watch progress notifications can be trusted. Older releases of etcd may send one while events are still
+    pending. The Kubernetes API server checks for the same versions."""
     release = tuple(int(part) for part in re.findall(r"\d+", version)[:3])
     return (3, 4, 31) <= release < (3, 5, 0) or release >= (3, 5, 13)
 
 
-def changes_of(session: Session, key: bytes) -> list[Event]:
-    """Oldest first. The first one may be older than the oldest readable revision, at which it was still in force.
-    Raises VerbError, EtcdError."""
-    found = session.call(RANGE, rpc_pb2.RangeRequest(key=key))
+def changes_of(client: Client, key: bytes, timeout_s: float) -> list[Event]:
+    """Oldest first. The first change may predate the compact revision, if it was still the key's value then.
+    Raises StartError, EtcdError."""
+    found = client.call(RANGE.name, rpc_pb2.RangeRequest(key=key), RANGE.answer, repeatable=True)
     newest, last = found.header.revision, found.kvs[0].mod_revision if found.kvs else 0
     oldest = 1
     while True:
         changes: list[Event] = []
         if oldest > 1:
-            before = session.client.get(key, revision=oldest - 1)
+            before = client.get(key, revision=oldest - 1)
             changes = [Event("put", before, None)] if before is not None else []
         if oldest > newest or (last and changes and changes[-1].revision >= last):
             return changes
         try:
-            return changes + _watched(session, key, oldest, newest, last)
+            return changes + _watched(client, key, oldest, newest, last, max(TIMEOUT_S, timeout_s))
         except Compacted as gone:
             if gone.revision < oldest:
                 raise
             oldest = gone.revision + 1
 
 
-def _watched(session: Session, key: bytes, oldest: int, newest: int, last: int) -> list[Event]:
-    """`last`: revision of the last change. 0: unknown, so the server has to say when it has looked at all revisions."""
+def _watched(client: Client, key: bytes, oldest: int, newest: int, last: int, timeout_s: float) -> list[Event]:
+    """`last` is the revision of the last change. If it is 0 (unknown), a progress notification marks the end."""
     changes: list[Event] = []
-    is_told = not last and tells_progress(session.call(STATUS, rpc_pb2.StatusRequest()).version)
-    silent_s = max(SILENCE_S, session.flag("command-timeout"))
-    with session.client.watch(key, revision=oldest) as watch:
-        heard = time.monotonic()
-        while time.monotonic() - heard < silent_s:
-            if is_told:
+    uses_progress = not last and has_reliable_progress(client.maintenance.status().version)
+    with client.watch(key, revision=oldest) as watch:
+        last_response = time.monotonic()
+        while time.monotonic() - last_response < timeout_s:
+            if uses_progress:
                 watch.request_progress()
-            response = watch.next_answer(ASK_AGAIN_S if is_told else QUIET_S)
+            response = watch.next_answer(PROGRESS_INTERVAL_S if uses_progress else QUIET_S)
             if response is None:
-                if not last and not is_told:
+                if not last and not uses_progress:
                     return changes
                 continue
-            heard = time.monotonic()
+            last_response = time.monotonic()
             changes += [event for event in response.events if event.revision <= newest]
             has_all = not response.events and response.revision >= newest
             if has_all or (changes and changes[-1].revision >= (last or newest)):
                 return changes
-    raise VerbError(f"the server has said nothing for {silent_s:g} seconds", "See `raftkv status`")
+    raise StartError(f"the server has not responded for {timeout_s:g} seconds", "See `raftkv status`")
 
 
-def times_of(session: Session, revisions: Sequence[int]) -> dict[int, datetime] | None:
-    """When these were written, as far as the store knows. None: the server is etcd, which does not know it."""
+def times_of(client: Client, revisions: Sequence[int]) -> dict[int, datetime] | None:
+    """When these revisions were written, where the store knows. None for etcd, which does not record times."""
     found: dict[int, int] = {}
 
-    def ask(revision: int) -> int:
+    def time_of(revision: int) -> int:
         if revision not in found:
             try:
-                found[revision] = session.call(TIME_OF, history_pb2.TimeOfRequest(revision=revision)).time
+                request = history_pb2.TimeOfRequest(revision=revision)
+                found[revision] = client.call(TIME_OF.name, request, TIME_OF.answer, repeatable=True).time
             except Compacted:
                 found[revision] = 0
         return found[revision]
@@ -92,8 +92,8 @@ def times_of(session: Session, revisions: Sequence[int]) -> dict[int, datetime] 
     try:
         while spans:
             first, last = spans.pop()
-            # Times only grow, so between two equal ones all are equal.
-            if ask(revisions[first]) == ask(revisions[last]) != 0:
+            # Times never decrease, so if both ends of a span are equal, so is everything between.
+            if time_of(revisions[first]) == time_of(revisions[last]) != 0:
                 found.update(dict.fromkeys(revisions[first : last + 1], found[revisions[first]]))
             elif last - first > 1:
                 middle = (first + last) // 2

@@ -52,11 +52,11 @@ def history(session: Session) -> None:
     if limit < 0:
         raise VerbError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
     with busy("searching the history"):
-        events = changes_of(session, key)
+        events = changes_of(session.client, key, session.flag("command-timeout"))
     total = len(events)
     events = events[-limit:] if limit else events
     revisions = [event.revision for event in events]
-    times = times_of(session, revisions)
+    times = times_of(session.client, revisions)
     deleted = {event.revision: event.kind == "delete" for event in events}
     by = authors(session, key, deleted)
     changes = [
@@ -162,7 +162,7 @@ def _span(words: str) -> tuple[int, int]:
 def _last_change(session: Session, key: bytes) -> tuple[int, int]:
     kv = session.client.get(key)
     if kv is None:
-        changes = changes_of(session, key)
+        changes = changes_of(session.client, key, session.flag("command-timeout"))
         if not changes:
             raise VerbError("there is no such key, and no revision of it is left")
         kv = changes[-1].kv

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, described, exit_code, remedy
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, exit_code
 from raftkv.cli.base.session import call
 from raftkv.cli.commands.members import member_id
 from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
@@ -27,6 +27,7 @@ from raftkv.client._methods import (
     Method,
 )
 from raftkv.pb import rpc_pb2
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session

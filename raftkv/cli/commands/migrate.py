@@ -12,12 +12,13 @@ from raftkv.cli.base.connection import Login, client_arguments, login_of, passwo
 from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
 from raftkv.cli.command import EXIT_INTERRUPTED
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.output.import_progress import display_for, show
 from raftkv.cli.output.stream import Format
 from raftkv.client import AsyncClient
 from raftkv.tools.migrate import summary
 from raftkv.tools.migrate.errors import GOES_ON, first_of
 from raftkv.tools.migrate.migration import Conductor, Options
-from raftkv.tools.migrate.progress import Progress, display_for, show
+from raftkv.tools.migrate.progress import Progress
 from raftkv.tools.migrate.side import Side
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ async def _run(
         raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     progress = Progress()
     display = display_for(session.out)
-    conductor = Conductor(source, target, options, progress, display)
+    conductor = Conductor(source, target, options, progress, display.say)
     work = asyncio.create_task(conductor.run())
     shown = asyncio.create_task(show(display, progress, (source, target)))
     loop = asyncio.get_running_loop()

@@ -10,7 +10,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_VALUE, VerbError, described
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, VerbError
 from raftkv.cli.base.session import call
 from raftkv.cli.commands.signals import Stopped, stoppable
 from raftkv.cli.output.gotext import size
@@ -20,6 +20,7 @@ from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Una
 from raftkv.client._methods import MEMBER_LIST, REQUESTS
 from raftkv.display.escape import visible
 from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session

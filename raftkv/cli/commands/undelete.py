@@ -6,11 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, described
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
 from raftkv.cli.commands.requests import interval
 from raftkv.cli.commands.revision_times import revision_at
 from raftkv.cli.output.stream import Format
 from raftkv.client import Compacted, Key, NotFound, Op, OutcomeUnknown
+from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session

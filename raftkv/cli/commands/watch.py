@@ -8,16 +8,7 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.cli.base.failures import (
-    EXIT_BAD_ARGUMENTS,
-    EXIT_BAD_INPUT,
-    EXIT_ENDED,
-    VerbError,
-    complain,
-    described,
-    exit_code,
-    remedy,
-)
+from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_INPUT, EXIT_ENDED, VerbError, complain, exit_code
 from raftkv.cli.base.flags import Given, by_name, read
 from raftkv.cli.commands.signals import end_at_interrupt, failing_together, start_beside
 from raftkv.cli.commands.stdin import read_line
@@ -28,6 +19,7 @@ from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, Refused
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session

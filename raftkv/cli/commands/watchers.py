@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError, described, remedy
+from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError
 from raftkv.cli.base.session import call
 from raftkv.cli.output.gotext import size
 from raftkv.cli.output.programs import text
@@ -16,6 +16,7 @@ from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import MEMBER_LIST, WATCHERS
 from raftkv.display.escape import visible
 from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     from raftkv.cli.base.session import Session

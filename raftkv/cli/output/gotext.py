@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.display.units import size as size
+
 _ESCAPES: Final = {
     "\a": r"\a",
     "\b": r"\b",
@@ -50,9 +52,9 @@ def duration(seconds: float) -> str:
     nanoseconds = round(seconds * 1e9)
     if nanoseconds == 0:
         return "0s"
-    for unit, size in (("ns", 1), ("µs", 1_000), ("ms", 1_000_000)):
-        if nanoseconds < 1000 * size:
-            return _decimal(nanoseconds, size) + unit
+    for unit, scale in (("ns", 1), ("µs", 1_000), ("ms", 1_000_000)):
+        if nanoseconds < 1000 * scale:
+            return _decimal(nanoseconds, scale) + unit
     minutes, rest = divmod(nanoseconds, 60_000_000_000)
     hours, minutes = divmod(minutes, 60)
     text = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
@@ -63,13 +65,3 @@ def _decimal(value: int, unit: int) -> str:
     whole, part = divmod(value, unit)
     digits = str(part).zfill(len(str(unit)) - 1).rstrip("0")
     return f"{whole}.{digits}" if digits else str(whole)
-
-
-def size(size_bytes: int) -> str:
-    """As etcdctl prints sizes: 20 kB, 2.1 GB."""
-    if size_bytes < 10:
-        return f"{size_bytes} B"
-    units = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
-    power = min((len(str(size_bytes)) - 1) // 3, len(units) - 1)
-    tenths = (size_bytes * 10 + 1000**power // 2) // 1000**power
-    return f"{tenths / 10:.1f} {units[power]}" if tenths < 100 else f"{tenths / 10:.0f} {units[power]}"

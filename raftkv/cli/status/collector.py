@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import VerbError, described, remedy
+from raftkv.cli.base.failures import VerbError
 from raftkv.cli.base.session import call
 from raftkv.cli.status.caller import start_command
 from raftkv.cli.status.pages import read_pages
@@ -22,6 +22,7 @@ from raftkv.observability.health.member_page import answer_from
 from raftkv.observability.health.view import Answer, NoResponse, Pages, View, view_of
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     import ssl

@@ -8,14 +8,14 @@ import json
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.cli.base.failures import described, remedy
-from raftkv.cli.output.gotext import size
 from raftkv.client import EtcdError, PermissionDenied, Refused
 from raftkv.client._methods import GET_ALARMS, RANGE, STATUS, TXN
+from raftkv.display.units import size
 from raftkv.pb import rpc_pb2
-from raftkv.tools.key_history import tells_progress
+from raftkv.tools.key_history import has_reliable_progress
 from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.writer import explained
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
@@ -36,7 +36,7 @@ class Facts(NamedTuple):
 
     @property
     def reports_progress(self) -> bool:
-        return tells_progress(self.version)
+        return has_reliable_progress(self.version)
 
 
 async def facts(side: Side) -> Facts:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.base.failures import VerbError
+from raftkv.errors import StartError
 
 EXIT_STILL_WRITTEN: Final = 6
 """Both sides were equal, but clients still write to the source."""
@@ -16,8 +16,12 @@ EXIT_TAKEN_OVER: Final = 8
 GOES_ON: Final = "The target keeps what was copied, and the same command goes on from there"
 
 
-class ImportFailed(VerbError):
-    """The import cannot go on. Its journal stays in the target."""
+class ImportFailed(StartError):
+    """The import cannot continue. Its journal stays in the target."""
+
+    def __init__(self, text: str, hint: str = "", code: int = StartError.exit_code) -> None:
+        super().__init__(text, hint)
+        self.exit_code = code
 
 
 def first_of(failures: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import Compacted
 from raftkv.display.escape import visible
+from raftkv.display.units import counted
 from raftkv.pb import kv_pb2
 from raftkv.tools.migrate import users
 from raftkv.tools.migrate.change_feed import Following
@@ -18,13 +19,12 @@ from raftkv.tools.migrate.initial_copy import copy
 from raftkv.tools.migrate.journal import Journal
 from raftkv.tools.migrate.leases import Leases
 from raftkv.tools.migrate.preflight import begin
-from raftkv.tools.migrate.progress import counted
 from raftkv.tools.migrate.side import LARGEST_PAGE, PAGE_BYTES
 from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.checks import Facts
-    from raftkv.tools.migrate.progress import Display, Progress
+    from raftkv.tools.migrate.progress import Progress
     from raftkv.tools.migrate.side import Side
     from raftkv.tools.migrate.users import Accounts
     from raftkv.tools.migrate.writer import Changes
@@ -66,12 +66,14 @@ class Result(NamedTuple):
 
 
 class Conductor:
-    def __init__(self, source: Side, target: Side, options: Options, progress: Progress, display: Display) -> None:
+    def __init__(
+        self, source: Side, target: Side, options: Options, progress: Progress, say: Callable[[str], None]
+    ) -> None:
         self._source: Final = source
         self._target: Final = target
         self._options: Final = options
         self._progress: Final = progress
-        self._display: Final = display
+        self._say: Final = say
         self._journal: Final = Journal(target)
         self._leases: Final = Leases(source, target)
         self._writer: Final = Writer(source, target, self._journal, self._leases, options.max_operations)
@@ -93,7 +95,7 @@ class Conductor:
     async def run(self) -> Result:
         """Raises ImportFailed and EtcdError."""
         self._facts = await begin(
-            self._source, self._target, self._journal, self._leases, self._display, replaces=self._options.replaces
+            self._source, self._target, self._journal, self._leases, self._say, replaces=self._options.replaces
         )
         async with asyncio.TaskGroup() as group:
             tending = group.create_task(self._leases.tend())
@@ -113,7 +115,7 @@ class Conductor:
         progress.begin("copy")
         began = time.monotonic()
         await copy(self._source, self._writer, self._journal, progress)
-        self._display.say(f"Copied {counted(progress.keys, 'key')} in {time.monotonic() - began:.1f} s.")
+        self._say(f"Copied {counted(progress.keys, 'key')} in {time.monotonic() - began:.1f} s.")
 
     async def _follow_from(self, revision: int) -> None:
         await self._stop_following()
@@ -132,9 +134,9 @@ class Conductor:
         await self._compare()
         accounts = None if self._options.carries_users else await users.accounts(self._source)
         if accounts is not None and (accounts.users or accounts.roles):
-            self._display.say(f"The source has {accounts.text}. To copy them too, stop this and add --users.")
+            self._say(f"The source has {accounts.text}. To copy them too, stop this and add --users.")
         how = "press Enter" if self._options.takes_enter else "run the same command with --until-synced"
-        self._display.say(f"Both sides are equal, and every change follows. To switch, stop the clients, then {how}.")
+        self._say(f"Both sides are equal, and every change follows. To switch, stop the clients, then {how}.")
         while not self.must_end.is_set():
             await self._step()
 
@@ -183,7 +185,7 @@ class Conductor:
 
     async def _bridge(self) -> None:
         """The source has compacted changes that are needed. So compare both sides, and repair what differs."""
-        self._display.say("The source has compacted changes that were not copied yet. Comparing both sides instead.")
+        self._say("The source has compacted changes that were not copied yet. Comparing both sides instead.")
         while True:
             now = Moment(await self._source.newest(), await self._target.newest())
             since = Moment(self._journal.state.revision, now.target)
@@ -282,7 +284,7 @@ class Conductor:
 
     async def _end(self, tending: asyncio.Task[None]) -> Result:
         """Both sides are compared at one moment. If clients write to the source after it, the journal stays."""
-        self._display.say("Comparing both sides.")
+        self._say("Comparing both sides.")
         self._is_ending = True
         await self._compare()
         await self._follow_for(QUIET_S)

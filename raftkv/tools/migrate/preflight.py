@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from raftkv.display.escape import visible
+from raftkv.display.units import counted
 from raftkv.pb import rpc_pb2
 from raftkv.tools.migrate import checks
 from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.journal import State
-from raftkv.tools.migrate.progress import counted
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.checks import Facts
     from raftkv.tools.migrate.journal import Journal
     from raftkv.tools.migrate.leases import Leases
-    from raftkv.tools.migrate.progress import Display
     from raftkv.tools.migrate.side import Side
 
 
 async def begin(
-    source: Side, target: Side, journal: Journal, leases: Leases, display: Display, *, replaces: bool
+    source: Side, target: Side, journal: Journal, leases: Leases, say: Callable[[str], None], *, replaces: bool
 ) -> Facts:
     """Go on with an earlier import, or begin a new one. `replaces`: what the target holds may be deleted.
 
@@ -35,7 +35,7 @@ async def begin(
         await journal.begin(state)
         leases.rename(state.leases)
         await leases.resume(state.copied_to)
-        display.say("Going on with the import that was begun before.")
+        say("Going on with the import that was begun before.")
         return of_source
     held = await target.count()
     if held and not replaces:
@@ -45,7 +45,7 @@ async def begin(
             "Choose another place with --dest-prefix, or add --replace to delete these keys first",
         )
     if warning := checks.size_warning(of_source, of_target):
-        display.say(warning)
+        say(warning)
     renamed = await leases.renamed()
     await journal.begin(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
     leases.rename(renamed)

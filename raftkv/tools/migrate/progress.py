@@ -2,34 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import Any, Literal
 
-from raftkv.cli.output.gotext import size
-from raftkv.cli.output.stream import Format
 from raftkv.display.escape import visible
-
-if TYPE_CHECKING:
-    from rich.progress import TaskID
-
-    from raftkv.cli.output.stream import Output
-    from raftkv.tools.migrate.side import Side
+from raftkv.display.units import counted, size
 
 Phase = Literal["copy", "follow", "compare"]
-
-LINE_S: Final = 10.0
-"""Between two lines in a pipe."""
-JSON_S: Final = 1.0
-TERMINAL_S: Final = 0.2
-
-
-def counted(number: int, thing: str) -> str:
-    """1 key, 2 keys."""
-    return f"{number:,} {thing}{'s' * (number != 1)}"
 
 
 class Progress:
@@ -88,104 +67,3 @@ class Progress:
             "lag_seconds": round(self.lag_s, 1),
             "trouble": self.trouble or None,
         }
-
-
-class Display(Protocol):
-    interval_s: float
-
-    def show(self, progress: Progress) -> None: ...
-
-    def say(self, text: str) -> None:
-        """One sentence for people."""
-
-    def close(self) -> None: ...
-
-
-class Lines:
-    """For a pipe."""
-
-    interval_s = LINE_S
-
-    def __init__(self, out: Output) -> None:
-        self._out: Final = out
-
-    def show(self, progress: Progress) -> None:
-        self.say(progress.text())
-
-    def say(self, text: str) -> None:
-        self._out.line(text)
-        self._out.flush()
-
-    def close(self) -> None:
-        pass
-
-
-class Objects:
-    """For programs: one JSON object a line."""
-
-    interval_s = JSON_S
-
-    def __init__(self, out: Output) -> None:
-        self._out: Final = out
-
-    def show(self, progress: Progress) -> None:
-        self._out.json(progress.as_json())
-        self._out.flush()
-
-    def say(self, text: str) -> None:
-        sys.stderr.write(f"{text}\n")
-
-    def close(self) -> None:
-        pass
-
-
-class Terminal:
-    """One line that changes, and sentences above it."""
-
-    interval_s = TERMINAL_S
-
-    def __init__(self) -> None:
-        from rich.console import Console
-        from rich.progress import BarColumn, SpinnerColumn, TextColumn
-        from rich.progress import Progress as Bar
-
-        self._bar: Final = Bar(
-            SpinnerColumn(),
-            TextColumn("{task.description}", markup=False),
-            BarColumn(bar_width=20),
-            console=Console(stderr=True, highlight=False),
-            transient=True,
-        )
-        self._task: Final[TaskID] = self._bar.add_task("connecting", total=None)
-        self._bar.start()
-
-    def show(self, progress: Progress) -> None:
-        is_bounded = progress.phase != "follow" and progress.total
-        self._bar.update(
-            self._task,
-            description=progress.text(),
-            total=progress.total if is_bounded else None,
-            completed=progress.keys if is_bounded else 0,
-        )
-
-    def say(self, text: str) -> None:
-        self._bar.console.print(text, markup=False)
-
-    def close(self) -> None:
-        self._bar.stop()
-
-
-def display_for(out: Output) -> Display:
-    if out.form is Format.PROGRAMS:
-        return Objects(out)
-    return Terminal() if out.is_pretty and sys.stderr.isatty() else Lines(out)
-
-
-async def show(display: Display, progress: Progress, sides: Sequence[Side]) -> None:
-    """Goes on until it is cancelled."""
-    while True:
-        await asyncio.sleep(display.interval_s)
-        troubles = [f"the {side.name} does not answer: {side.trouble}" for side in sides if side.trouble]
-        progress.trouble = "; ".join(troubles)
-        with suppress(BrokenPipeError):  # the import itself finds it out when it has something to say
-            display.show(progress)

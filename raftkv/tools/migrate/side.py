@@ -7,11 +7,11 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.cli.base.failures import described
 from raftkv.client import AsyncClient, Refused, Unavailable
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import RANGE, READ_TXN, Method
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from raftkv.display.escape import visible
+from raftkv.display.units import counted
 from raftkv.tools.migrate.errors import EXIT_STILL_WRITTEN
-from raftkv.tools.migrate.progress import counted
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.migration import Result

@@ -6,7 +6,7 @@ import secrets
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import Refused
-from raftkv.tools.migrate.progress import counted
+from raftkv.display.units import counted
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side

@@ -11,24 +11,26 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.cli.base.failures import described, remedy
-from raftkv.cli.target import HINT_UNAVAILABLE
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
 from raftkv.errors import StartError
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
+from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
-    from raftkv.cli.target import Target
     from raftkv.client import AsyncClient
     from raftkv.config.urls import Url
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotWriter
+    from raftkv.tools.target import Target
 
 REQUEST_S: Final = 5.0
 """How long a member has to confirm that it is current, without --command-timeout."""
 HEAD_START_S: Final = 1.0
 """How long a member is preferred to those that are named after it."""
 
+HINT_UNAVAILABLE: Final = (
+    "Check that the member is running, that this is its client URL (port 2379 by default), and http or https"
+)
 _NEEDS_ROOT: Final = "With authentication on, only the user root can save a snapshot: --user root"
 _LEARNER: Final = (
     "A learner cannot confirm that it is current: name a voting member, or add --allow-stale to save what it has"

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.cli.base.failures import remedy
+from raftkv.tools.remedies import remedy
 from tests.support.forked_cli import ForkedCli, Run
 from tests.support.processes import Server, clean_environment, free_port
 from tests.support.terminal import Seen, on_terminal

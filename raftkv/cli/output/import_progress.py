@@ -1,0 +1,119 @@
+"""Shows the progress of `raftkv import` on a terminal, in a pipe, or as JSON."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftkv.cli.output.stream import Format
+
+if TYPE_CHECKING:
+    from rich.progress import TaskID
+
+    from raftkv.cli.output.stream import Output
+    from raftkv.tools.migrate.progress import Progress
+    from raftkv.tools.migrate.side import Side
+
+
+class Display(Protocol):
+    interval_s: float
+
+    def show(self, progress: Progress) -> None: ...
+
+    def say(self, text: str) -> None:
+        """Print a message for the user."""
+
+    def close(self) -> None: ...
+
+
+class Lines:
+    """For a pipe."""
+
+    interval_s = 10.0
+
+    def __init__(self, out: Output) -> None:
+        self._out: Final = out
+
+    def show(self, progress: Progress) -> None:
+        self.say(progress.text())
+
+    def say(self, text: str) -> None:
+        self._out.line(text)
+        self._out.flush()
+
+    def close(self) -> None:
+        pass
+
+
+class Objects:
+    """For programs: one JSON object a line."""
+
+    interval_s = 1.0
+
+    def __init__(self, out: Output) -> None:
+        self._out: Final = out
+
+    def show(self, progress: Progress) -> None:
+        self._out.json(progress.as_json())
+        self._out.flush()
+
+    def say(self, text: str) -> None:
+        sys.stderr.write(f"{text}\n")
+
+    def close(self) -> None:
+        pass
+
+
+class Terminal:
+    """A progress bar, with messages above it."""
+
+    interval_s = 0.2
+
+    def __init__(self) -> None:
+        from rich.console import Console
+        from rich.progress import BarColumn, SpinnerColumn, TextColumn
+        from rich.progress import Progress as Bar
+
+        self._bar: Final = Bar(
+            SpinnerColumn(),
+            TextColumn("{task.description}", markup=False),
+            BarColumn(bar_width=20),
+            console=Console(stderr=True, highlight=False),
+            transient=True,
+        )
+        self._task: Final[TaskID] = self._bar.add_task("connecting", total=None)
+        self._bar.start()
+
+    def show(self, progress: Progress) -> None:
+        is_bounded = progress.phase != "follow" and progress.total
+        self._bar.update(
+            self._task,
+            description=progress.text(),
+            total=progress.total if is_bounded else None,
+            completed=progress.keys if is_bounded else 0,
+        )
+
+    def say(self, text: str) -> None:
+        self._bar.console.print(text, markup=False)
+
+    def close(self) -> None:
+        self._bar.stop()
+
+
+def display_for(out: Output) -> Display:
+    if out.form is Format.PROGRAMS:
+        return Objects(out)
+    return Terminal() if out.is_pretty and sys.stderr.isatty() else Lines(out)
+
+
+async def show(display: Display, progress: Progress, sides: Sequence[Side]) -> None:
+    """Update the display until cancelled."""
+    while True:
+        await asyncio.sleep(display.interval_s)
+        troubles = [f"the {side.name} does not respond: {side.trouble}" for side in sides if side.trouble]
+        progress.trouble = "; ".join(troubles)
+        with suppress(BrokenPipeError):  # the import notices it when it prints its next message
+            display.show(progress)

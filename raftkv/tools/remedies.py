@@ -1,0 +1,77 @@
+"""Advice for the errors that the client raises."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_NO_SERVER: Final = (
+    "No server listens there. Start one with `raftkv serve`, or name others with --endpoints. A member of a cluster "
+    "listens as soon as a majority runs"
+)
+_NEEDS_TLS: Final = "If it uses TLS, write https:// before its address, and name its CA with --cacert"
+_NO_TLS: Final = "It seems to use no TLS: write http:// before its address, and leave out --cacert, --cert and --key"
+_TOO_LARGE: Final = "Send less data per request, or start the members with a larger --max-request-bytes"
+_TOO_SLOW: Final = "Try `raftkv endpoint health --cluster`, or wait longer: --command-timeout 30s"
+_PEER_ADDRESS: Final = "That is the peer address. Use the client address, usually port 2379"
+_CLIENT_CERTIFICATE: Final = "It requires a client certificate: add --cert and --key"
+_SERVER_EXPIRED: Final = (
+    "No data is lost: replace the certificate of that member (docs/operations/security.md, "
+    "'When certificates have expired'). If it is still valid, correct the clock of this machine"
+)
+_CLIENT_EXPIRED: Final = "Your client certificate has expired. Pass a new one with --cert and --key"
+_UNKNOWN_CA: Final = "Name the CA that signed the certificate of the server: --cacert FILE"
+_NAME_MISMATCH: Final = "Use an address that the certificate of the server names"
+_DOWNGRADE: Final = "raftkv does not use etcd's downgrade procedure: see docs/operations/upgrading.md, 'Going back'"
+_LOG_IN: Final = "Authentication is on: add --user NAME"
+
+_REMEDIES: Final = (
+    ("connection refused", _NO_SERVER),
+    ("no such file or directory", _NO_SERVER),
+    ("name or service not known", "Correct the host name in --endpoints"),
+    ("as a grpc server", _NEEDS_TLS),
+    ("connection reset", _NEEDS_TLS),
+    ("wrong version number", _NO_TLS),
+    ("record layer failure", _NO_TLS),
+    ("unexpected eof", _NO_TLS),
+    ("unknown service etcdserverpb", _PEER_ADDRESS),
+    ("certificate has expired", _SERVER_EXPIRED),
+    ("certificate expired", _CLIENT_EXPIRED),
+    ("certificate is not yet valid", "Correct the clocks of this machine and of the one that issued the certificate"),
+    ("certificate required", _CLIENT_CERTIFICATE),
+    ("bad certificate", _CLIENT_CERTIFICATE),
+    ("handshake failure", _CLIENT_CERTIFICATE),
+    ("self-signed certificate", _UNKNOWN_CA),
+    ("unable to get local issuer", _UNKNOWN_CA),
+    ("hostname mismatch", _NAME_MISMATCH),
+    ("ip address mismatch", _NAME_MISMATCH),
+    ("user name is empty", _LOG_IN),
+    ("invalid auth token", _LOG_IN),
+    ("authentication failed", "Check the name and the password: --user NAME:PASSWORD"),
+    ("permission denied", "Log in as another user. As root, `raftkv user get NAME --detail` shows what a user may do"),
+    ("database space exceeded", "`raftkv status` explains how to free space"),
+    ("has been compacted", "That history is gone: choose a later revision"),
+    ("a time that early", "Times are recorded since the first write, or since all members were upgraded"),
+    ("invalid downgrade target", _DOWNGRADE),
+    ("future revision", "`raftkv endpoint status -o json` shows the newest revision"),
+    ("lease not found", "It has expired or was revoked. `raftkv lease list` shows those that exist"),
+    ("request is too large", _TOO_LARGE),
+    ("received message larger than max", _TOO_LARGE),
+    ("no leader", "A majority of the members must run and reach each other: `raftkv endpoint health --cluster`"),
+    ("deadline exceeded", _TOO_SLOW),
+    ("timed out", _TOO_SLOW),
+    ("did not answer in time", _TOO_SLOW),
+    ("did not respond in time", _TOO_SLOW),
+    ("could not be reached in time", _TOO_SLOW),
+)
+"""(Lowercase substring of an error, advice). The first match wins."""
+
+
+def remedy(text: str) -> str:
+    """The advice for an error with this text, or an empty string."""
+    lowered = text.lower()
+    return next((advice for part, advice in _REMEDIES if part in lowered), "")
+
+
+def described(error: Exception) -> str:
+    """The text of a client error, without the prefix that only programs need."""
+    return str(error).removeprefix("there is no connection available: ")
