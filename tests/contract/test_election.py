@@ -108,8 +108,8 @@ def test_a_candidate_that_gives_up(election: Locks, how: str) -> None:
     election.wait_claims(leader)
 
 
-@pytest.mark.beyond_etcd("etcd calls a candidate the leader whose key has gone with its lease")
-def test_a_candidate_leaves_with_its_lease(client: Client, election: Locks) -> None:
+@pytest.mark.beyond_etcd("etcd reports the candidate elected, although its key was deleted with its lease")
+def test_campaign_fails_if_its_lease_is_revoked_while_it_waits(client: Client, election: Locks) -> None:
     """EL-01, LK-05."""
     leader = election.campaign(election.lease()).leader
     lease = election.lease()
