@@ -95,9 +95,9 @@ INVALID_DOWNGRADE_TARGET: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: inv
 CLUSTER_VERSION_UNKNOWN: Final = Status(
     Code.FAILED_PRECONDITION, "etcdserver: cluster version not found during downgrade"
 )
-LOG_TOO_SHORT: Final = Status(Code.OUT_OF_RANGE, "the log no longer reaches back to that entry: begin with a snapshot")
-LOG_DIFFERS: Final = Status(Code.FAILED_PRECONDITION, "the log of this cluster does not have that entry")
-TIME_UNKNOWN: Final = Status(Code.OUT_OF_RANGE, "the store does not know its revision at a time that early")
+LOG_TOO_SHORT: Final = Status(Code.OUT_OF_RANGE, "the Raft log is compacted past that entry: take a new snapshot")
+LOG_DIFFERS: Final = Status(Code.FAILED_PRECONDITION, "that entry is not in this cluster's Raft log")
+TIME_UNKNOWN: Final = Status(Code.OUT_OF_RANGE, "no revision is recorded for a time that early")
 UNKNOWN_METHOD: Final = Status(Code.UNKNOWN, "etcdserver: unknown method")
 NOT_PRIMARY_LESSOR: Final = Status(Code.UNKNOWN, "not a primary lessor")
 PROPOSAL_DROPPED: Final = Status(Code.UNKNOWN, "raft proposal dropped")

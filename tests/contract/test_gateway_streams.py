@@ -209,4 +209,4 @@ def test_a_web_socket_to_nowhere(gateway_server: Server) -> None:
 def test_no_earlier_test_broke_the_member(gateway_server: Server, gateway: Gateway) -> None:
     """It still answers, and no handler raised."""
     gateway.put(b"well")
-    assert "handler raised" not in gateway_server.log_text()
+    assert "request handler raised an exception" not in gateway_server.log_text()

@@ -131,7 +131,7 @@ def test_a_snapshot_stays_in_base64(gateway: Gateway) -> None:
 
 
 def not_text(key: str) -> str:
-    return f'the value of key "{key}" is not UTF-8: ask without bytes=utf-8 to get base64'
+    return f'the value of key "{key}" is not UTF-8: omit bytes=utf-8 to get base64'
 
 
 @pytest.mark.parametrize("size", [1, 50_000, 3_000_000])
@@ -148,7 +148,7 @@ def test_a_value_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name:
 def test_a_key_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode() + BINARY)
     rejection = text.rejected("kv/range", {"key": name, "range_end": name[:-1] + "0"})
-    assert rejection == (400, 9, f'key "{name}\\xff\0" is not UTF-8: ask without bytes=utf-8 to get base64')
+    assert rejection == (400, 9, f'key "{name}\\xff\0" is not UTF-8: omit bytes=utf-8 to get base64')
 
 
 def test_a_write_that_is_done_is_not_rejected_for_its_answer(text: Text, gateway: Gateway, name: str) -> None:
@@ -173,7 +173,7 @@ def test_a_request_that_is_no_text(text: Text, body: Any, message: str) -> None:
 @pytest.mark.parametrize("given", ["latin-1", ""])
 def test_another_encoding(gateway: Gateway, name: str, given: str) -> None:
     rejection = gateway.rejected(f"kv/put?bytes={given}", {"key": name, "value": "x"})
-    assert rejection == (400, 3, f'bytes is "{given}" in the query, and can be base64 or utf-8')
+    assert rejection == (400, 3, f'invalid bytes parameter "{given}": use base64 or utf-8')
     assert "kvs" not in gateway("kv/range", {"key": b64(name.encode())})
 
 

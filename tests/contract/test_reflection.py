@@ -106,7 +106,7 @@ def test_every_kind_of_question(open_client: Client, version: str) -> None:
 def test_requests_that_ask_for_nothing(open_client: Client) -> None:
     with (
         _stream(open_client) as stream,
-        rejected((Code.INVALID_ARGUMENT, "a reflection request must ask for something")),
+        rejected((Code.INVALID_ARGUMENT, "the reflection request is empty")),
     ):
         stream.send(Request())
         stream.next()

@@ -105,9 +105,7 @@ class AuditRecorder:
         try:
             self._link = self._start_process()
         except OSError as failure:  # too many processes or files, perhaps only for a moment
-            _log.error(
-                "the process that writes the audit log cannot be started", extra={"kv": {"problem": str(failure)}}
-            )
+            _log.error("failed to start the audit log writer, retrying", extra={"kv": {"problem": str(failure)}})
             self._loop.call_later(RESTART_S, self._start)
 
     def _start_process(self) -> Link:
@@ -133,7 +131,7 @@ class AuditRecorder:
     def _on_lost(self) -> None:
         self._link = None
         if not self._ended:
-            _log.warning("the process that writes the audit log has ended; its last lines may be missing")
+            _log.warning("audit log writer exited, restarting; the last records may be missing")
             self._loop.call_later(RESTART_S, self._start)
 
 
@@ -142,6 +140,4 @@ def _check(file: str) -> None:
     try:
         os.close(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600))
     except OSError as failure:
-        raise StartError(
-            f"the audit log {file} cannot be written: {failure.strerror}", remedy_for(failure)
-        ) from failure
+        raise StartError(f"cannot write the audit log {file}: {failure.strerror}", remedy_for(failure)) from failure

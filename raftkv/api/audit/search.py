@@ -124,7 +124,7 @@ async def search_log(file: str, key: bytes, deleted: Mapping[int, bool], timeout
         await process.wait()
         raise
     if process.returncode:
-        raise OSError(f"the search in the audit log ended with {process.returncode}")
+        raise OSError(f"the search process exited with status {process.returncode}")
     return {int(revision): Author(*who) for revision, who in json.loads(response).items()}
 
 

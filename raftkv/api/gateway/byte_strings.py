@@ -28,7 +28,7 @@ class NotTextError(ValueError):
 
     def __str__(self) -> str:
         what = f"{self.field} {_show(self.value)}" if self.key is None else f"the value of key {_show(self.key)}"
-        return f"{what} is not UTF-8: ask without bytes=utf-8 to get base64"
+        return f"{what} is not UTF-8: omit bytes=utf-8 to get base64"
 
 
 def _show(value: bytes) -> str:

@@ -326,7 +326,7 @@ class GatewayCall:
     def cut_off(self) -> None:
         if not self.done:
             self.cancelled = True
-            self.fail(Code.RESOURCE_EXHAUSTED, "the answer is not read")
+            self.fail(Code.RESOURCE_EXHAUSTED, "the client is not reading the response")
 
     def finish(self) -> None:
         if self.done or self._is_rejected:
@@ -356,7 +356,9 @@ class GatewayCall:
         try:
             function(*args)
         except Exception:
-            _log.exception("handler raised", extra={"kv": {"method": self.method.path, "peer": self.peer}})
+            _log.exception(
+                "request handler raised an exception", extra={"kv": {"method": self.method.path, "peer": self.peer}}
+            )
             self.fail(Code.INTERNAL, "internal error")
 
     # --- long responses
@@ -371,7 +373,7 @@ class GatewayCall:
         except NotTextError as rejection:
             self.reject(rejection)
         except Exception:
-            _log.exception("cannot write a reply as JSON", extra={"kv": {"method": self.method.path}})
+            _log.exception("failed to encode response as JSON", extra={"kv": {"method": self.method.path}})
             self.fail(Code.INTERNAL, "internal error")
 
     def _write_whole(self, pieces: Iterator[str]) -> Steps[None]:

@@ -54,7 +54,7 @@ _IGNORED_NAME: Final = (
     b"The JSON gateway does not identify users by their client certificate. Send a token (/v3/auth/authenticate) "
     b"over a connection whose certificate has no common name, or call over gRPC.\n"
 )
-_TOO_FAST: Final = "too many messages are waiting: read the answers before you send more"
+_TOO_FAST: Final = "too many queued messages: read the responses before sending more"
 
 
 class Gateway:
@@ -345,7 +345,7 @@ def _wants_text(query: str) -> bool:
         return False
     wants_text = _BYTES.get(chosen[-1].lower())
     if wants_text is None:
-        raise RpcError(Code.INVALID_ARGUMENT, f'bytes is "{chosen[-1]}" in the query, and can be base64 or utf-8')
+        raise RpcError(Code.INVALID_ARGUMENT, f'invalid bytes parameter "{chosen[-1]}": use base64 or utf-8')
     return wants_text
 
 

@@ -67,7 +67,7 @@ class EtcdSnapshotStream:
     def on_message(self, _message: bytes) -> None:
         sender = self._sender
         if sender.processes >= MAX_AT_ONCE:
-            text = f"{MAX_AT_ONCE} snapshots are being made already; try again in a moment"
+            text = f"{MAX_AT_ONCE} snapshots are already in progress; retry later"
             self._call.fail(Code.RESOURCE_EXHAUSTED, text)
             return
         self._copy = sender.begin_copy(self._call)
@@ -110,7 +110,7 @@ class EtcdSnapshotStream:
         arriving = self._arriving
         ready = arriving.add(piece)
         if not self._sender.backend.is_whole(arriving.txn_id):
-            self._call.fail(Code.INTERNAL, f"{NOT_COPIED}: a large change is being written; try again in a moment")
+            self._call.fail(Code.INTERNAL, f"{NOT_COPIED}: a large write is being applied; retry later")
         elif not piece:
             self._stop()
         elif arriving.size_bytes < 0 and self._copy is not None and self._copy.size_bytes >= LARGE_BYTES:

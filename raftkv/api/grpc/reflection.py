@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _V1: Final = "grpc.reflection.v1"
 _V1ALPHA: Final = "grpc.reflection.v1alpha"
-_NO_QUESTION: Final = Status(Code.INVALID_ARGUMENT, "a reflection request must ask for something")
+_NO_QUESTION: Final = Status(Code.INVALID_ARGUMENT, "the reflection request is empty")
 
 Request: TypeAlias = reflection_pb2.ServerReflectionRequest
 Response: TypeAlias = reflection_pb2.ServerReflectionResponse

@@ -87,7 +87,7 @@ class SnapshotStream:
             return
         failure = reading.exception()
         if failure is not None:
-            self._call.fail(Code.INTERNAL, f"the store cannot be read: {failure}")
+            self._call.fail(Code.INTERNAL, f"failed to read snapshot: {failure}")
             return
         piece = reading.result()
         if not piece:

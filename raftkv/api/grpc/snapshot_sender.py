@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 BLOB_BYTES: Final = 32 << 10
 """The most that one message carries, as in etcd."""
 SLOW_S: Final = 30.0
-NOT_COPIED: Final = "the store cannot be copied"
+NOT_COPIED: Final = "failed to create snapshot"
 
 
 class Counters(Protocol):
@@ -78,4 +78,4 @@ class SnapshotSender:
         self.durations.observe(took_s)
         if took_s > SLOW_S:
             fields = {"took_s": round(took_s), "size_bytes": size_bytes}
-            _log.warning("a snapshot took long, and kept the store from reusing freed pages", extra={"kv": fields})
+            _log.warning("slow snapshot download kept the database from reusing free pages", extra={"kv": fields})

@@ -69,7 +69,7 @@ class Status:
     def _errors(self) -> list[str]:
         errors = [] if self._member.leader_id else [NO_LEADER.text]
         if self._space.is_left_behind:
-            errors.append("the disk of this member is full, it lags behind")
+            errors.append("the disk of this member is full, so it is falling behind")
         return errors + [_alarm_text(*alarm) for alarm in self._alarms.active()]
 
 

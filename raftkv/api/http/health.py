@@ -135,7 +135,7 @@ class HealthPages:
         unknown = sorted(excluded.difference(checks, ("",)))
         if unknown:
             fields = {"path": request.path, "exclude": unknown}
-            _log.warning("a probe excludes checks that do not exist", extra={"kv": fields})
+            _log.warning("health probe excludes unknown checks", extra={"kv": fields})
         self._run(path, {name: check for name, check in checks.items() if name not in excluded}, request)
 
     def _run(self, path: str, checks: Mapping[str, Check], request: Request) -> None:
@@ -199,7 +199,7 @@ def _answer_probe(request: Request, results: Sequence[tuple[str, str]]) -> None:
     lines = "".join(f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n" for name, error in results)
     failed = [name for name, error in results if error]
     if failed:
-        _log.warning("a probe failed", extra={"kv": {"path": request.path, "checks": failed}})
+        _log.warning("health probe failed", extra={"kv": {"path": request.path, "checks": failed}})
         request.respond(503, TEXT, lines.encode())
     else:
         request.respond(200, TEXT, f"{lines if 'verbose' in request.query else ''}ok\n".encode())

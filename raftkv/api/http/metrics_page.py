@@ -68,7 +68,7 @@ class MetricsPage:
 
     def answer(self, request: Request) -> None:
         if self._in_flight >= MAX_SCRAPES:
-            request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many scrapes at once\n")
+            request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many concurrent scrapes\n")
             return
         self._in_flight += 1
         reading = self._node.loop.run_in_executor(None, process_text)
@@ -98,8 +98,8 @@ def _scrape(request: Request, pieces: Iterator[str], end: Callable[[float], None
                 yield
                 began_s = perf_counter()
     except Exception:  # a bug here must not stop the member, as a job that raises does
-        _log.exception("the metrics cannot be shown")
-        body = b"the metrics cannot be shown; the log says why\n"
+        _log.exception("failed to collect metrics")
+        body = b"failed to collect metrics; see the member's logs\n"
         request.respond(500, [("content-type", "text/plain; charset=utf-8")], body)
     else:
         request.respond(200, [("content-type", CONTENT_TYPE)], "".join(parts).encode())

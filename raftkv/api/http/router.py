@@ -31,7 +31,7 @@ _CORS: Final = [
     ("access-control-allow-headers", "accept, content-type, authorization"),
 ]
 _MISDIRECTED: Final = (
-    b"The Host header of this request names a host that this server does not answer for.\n"
+    b"The Host header of this request names a host that this server does not serve.\n"
     b"Use a name that --host-whitelist allows, or add this one to it.\n"
 )
 
@@ -102,7 +102,7 @@ class Pages:
     def handle(self, exchange: HttpExchange, gateway: Gateway | None = None) -> None:
         """Without a gateway its paths are 404."""
         if not self._guard.admits(exchange):
-            _log.warning("refused a request for an unknown host", extra={"kv": {"host": exchange.header("host")}})
+            _log.warning("rejected HTTP request for an unknown host", extra={"kv": {"host": exchange.header("host")}})
             exchange.respond(421, TEXT, _MISDIRECTED)
             return
         if exchange.wants_socket and not self._guard.admits_socket(exchange):

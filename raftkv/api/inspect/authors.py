@@ -26,8 +26,8 @@ TIMEOUT_S: Final = 20.0
 MAX_REVISIONS: Final = 1000
 MAX_SEARCHES: Final = 2
 """At the same time, each in a process of its own."""
-_TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"ask for at most {MAX_REVISIONS} revisions at once")
-_BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "other searches in the audit log are under way: try again")
+_TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"at most {MAX_REVISIONS} revisions are allowed per request")
+_BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many audit log searches in progress: retry later")
 
 
 class Authors:
@@ -71,7 +71,7 @@ class Authors:
         try:
             found = await search_log(file, request.key, deleted, TIMEOUT_S)
         except (OSError, TimeoutError, ValueError) as failure:
-            reject(call, Status(Code.INTERNAL, f"the audit log cannot be searched: {failure or 'it takes too long'}"))
+            reject(call, Status(Code.INTERNAL, f"audit log search failed: {str(failure) or 'timed out'}"))
             return
         finally:
             self._searches -= 1

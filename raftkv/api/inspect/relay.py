@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 3.0
 """For answers that need no time. A member that is down should not hold up the others."""
-_UNKNOWN: Final = "this member runs an earlier raftkv, which does not know {}"
+_UNKNOWN: Final = "this member runs an older raftkv that does not support {}"
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
 """on_response(context, code, text, response)."""
@@ -49,7 +49,7 @@ class Relay:
         try:
             parsed = parse(request.body)
         except Exception as damage:
-            call.fail(Code.INVALID_ARGUMENT, f"not a request of {request.method}: {damage}")
+            call.fail(Code.INVALID_ARGUMENT, f"malformed {request.method} request: {damage}")
             return
         handler(call, parsed, request.body)
 
@@ -65,7 +65,7 @@ class Relay:
         """`on_response` is called once, perhaps at once."""
         link = self._links.get(member_id)
         if link is None or not link.up:
-            on_response(context, Code.UNAVAILABLE, "there is no connection to it", b"")
+            on_response(context, Code.UNAVAILABLE, "not connected to that member", b"")
             return
 
         def answered(_: None, code: Code, text: str, response: bytes) -> None:

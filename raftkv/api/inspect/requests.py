@@ -21,8 +21,10 @@ MAX_TALLIES: Final = 16
 MAX_SHOWN: Final = 1000
 LONGEST_S: Final = 60.0
 SHORTEST_S: Final = 0.1
-_BAD_TIME: Final = Status(Code.INVALID_ARGUMENT, f"the time must be between {SHORTEST_S:g} and {LONGEST_S:g} seconds")
-_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MAX_TALLIES} others count requests at this member already")
+_BAD_TIME: Final = Status(
+    Code.INVALID_ARGUMENT, f"the duration must be between {SHORTEST_S:g} and {LONGEST_S:g} seconds"
+)
+_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MAX_TALLIES} clients are already sampling this member")
 
 K = TypeVar("K")
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-_FAILED: Final = "this cannot be shown; the log of the member says why"
+_FAILED: Final = "inspect request failed (see the member's logs)"
 
 
 def start_inspection(scheduler: Scheduler, call: Call, job: Job) -> None:
@@ -28,5 +28,5 @@ def _guarded(call: Call, job: Job) -> Job:
     try:
         yield from rejecting(call, job)
     except Exception as failure:
-        _log.exception("an operator's question cannot be answered")
+        _log.exception("inspect request failed")
         reject(call, Status(Code.INTERNAL, f"{_FAILED}: {failure}"))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
-_TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MAX_PREFIXES} prefixes: ask for less depth")
+_TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MAX_PREFIXES} prefixes: use a smaller depth")
 
 
 class Usage:

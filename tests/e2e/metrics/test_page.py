@@ -76,7 +76,7 @@ def test_a_figure_that_cannot_be_read_does_not_end_the_member(caplog: pytest.Log
     [(status, _, body)] = request.answers
     assert (status, len(took)) == (500, 1)
     assert b"a 1" not in body
-    assert "the metrics cannot be shown" in caplog.text
+    assert "failed to collect metrics" in caplog.text
 
 
 def test_the_process_is_shown() -> None:

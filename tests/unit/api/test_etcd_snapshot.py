@@ -202,8 +202,8 @@ def test_a_real_process_ends_when_the_client_goes(fake_node: FakeNode) -> None:
 @pytest.mark.parametrize(
     ("failure", "text"),
     [
-        (BackendError("the disk has a fault"), "the store cannot be copied: the disk has a fault"),
-        (None, "the store cannot be copied: the snapshot ended after 50 of 100,032 bytes"),
+        (BackendError("the disk has a fault"), "failed to create snapshot: the disk has a fault"),
+        (None, "failed to create snapshot: the snapshot ended after 50 of 100,032 bytes"),
     ],
 )
 def test_a_process_that_fails_fails_the_call(failure: Exception | None, text: str, fake_node: FakeNode) -> None:

@@ -118,7 +118,7 @@ def test_every_code_has_its_status() -> None:
 
 def test_a_handler_that_raises(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     assert bench.ask("/v3/kv/range").answer() == (500, {"code": 13, "message": "internal error"})
-    assert "handler raised" in caplog.text
+    assert "request handler raised an exception" in caplog.text
 
 
 def test_a_client_that_goes(bench: Bench) -> None:

@@ -70,7 +70,7 @@ def test_what_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) 
     assert ask(fake_node, depth=0).failure[1] == "the depth must be at least 1"
     monkeypatch.setattr(usage, "MAX_PREFIXES", 2)
     fake_node.put(b"a/1", b"b/1", b"c/1")
-    assert "ask for less depth" in ask(fake_node).failure[1]
+    assert "use a smaller depth" in ask(fake_node).failure[1]
 
 
 @given(st.binary(max_size=12), st.integers(0, 12), st.integers(1, 5))

@@ -36,5 +36,5 @@ def test_a_snapshot_that_takes_long_is_logged(
 
     asyncio.run(story())
     assert [record.message for record in caplog.records].count(
-        "a snapshot took long, and kept the store from reusing freed pages"
+        "slow snapshot download kept the database from reusing free pages"
     ) == lines
