@@ -17,7 +17,7 @@ def main() -> int:
         sys.stdout.reconfigure(errors="surrogateescape")  # names of files may be no UTF-8
     # Imported after the handler is set: importing takes a while, and a container may be stopped meanwhile.
     try:
-        from raftkv.cli.command import program_name
+        from raftkv.cli.framework.program import program_name
         from raftkv.cli.main import run
     except KeyboardInterrupt:
         sys.stderr.write("raftkv: interrupted\n")

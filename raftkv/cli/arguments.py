@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from raftkv.cli.base.flags import SWITCH, TEXT, Flag
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.framework.flags import SWITCH, TEXT, Flag
+from raftkv.cli.framework.program import EXIT_OK
 from raftkv.config.nearest import nearest
 from raftkv.errors import UsageError
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from raftkv.cli.command import EXIT_OK, program_name
+from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.main import COMMANDS, command_first, find, listing
 from raftkv.errors import StartError, UsageError
 
@@ -122,7 +122,7 @@ def _sections() -> dict[str, list[tuple[str, str]]]:
     if program_name() == "etcdutl":
         return {"Commands": list(_ETCDUTL_COMMANDS.items())}
     from raftkv.cli.commands.tables import SECTIONS
-    from raftkv.cli.commands.verb import Group
+    from raftkv.cli.framework.command import Group
 
     sections = {
         title: [(verb.name, f"{verb.summary}.") for verb in verbs if isinstance(verb, Group) or not verb.is_own]

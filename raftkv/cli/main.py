@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.command import EXIT_INTERRUPTED, EXIT_OK, Command, error_text, program_name
+from raftkv.cli.framework.program import EXIT_INTERRUPTED, EXIT_OK, Command, error_text, program_name
 from raftkv.errors import StartError, UsageError
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.flags import Flag
-    from raftkv.cli.commands.verb import Group, Verb
+    from raftkv.cli.framework.command import Group, Verb
+    from raftkv.cli.framework.flags import Flag
 
 _OVERVIEW: Final = """\
 raftkv: a Raft-replicated key-value store that speaks etcd's v3 API.
@@ -90,7 +90,7 @@ COMMANDS: Final[Mapping[str, Command]] = {
         _late("backup", "Keep a backup that is seconds old, and restore any moment of it."),
         _late("rebuild", "Replace the damaged store of a member by a copy of another member's."),
         _late("doctor", "Check whether a disk or a network is fit for a member."),
-        _late("completion", "Let a shell complete commands, flags and keys.", "raftkv.cli.completion.command"),
+        _late("completion", "Let a shell complete commands, flags and keys.", "raftkv.cli.commands.completion.command"),
         _late("version", "Print the versions."),
         Command("help", "Explain a command.", _help, overview),
     )
@@ -164,14 +164,14 @@ def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
     """The name of the command, and the other words. As in etcdctl, its flags may come before it."""
     if not argv[0].startswith("-") or argv[0] in _SHORTHANDS:
         return _SHORTHANDS.get(argv[0], argv[0]), argv[1:]
-    from raftkv.cli.base.connection import SHARED
-    from raftkv.cli.base.flags import are_flags, first_argument
+    from raftkv.cli.framework.connection import GLOBAL
+    from raftkv.cli.framework.flags import are_flags, first_argument
 
     # Only the flags of a command tell whether a word is its name or a value, as in `--data-dir backup snapshot`.
     names = (at for at, word in enumerate(argv) if not word.startswith("-"))
     at = next((at for at in names if are_flags(argv[:at], _flags_of(argv[at]))), None)
-    if at is None and argv[0].lstrip("-").partition("=")[0] in (*SHARED, "w", "o", "d"):
-        at = first_argument(argv, SHARED)  # the command says what is wrong with the flags
+    if at is None and argv[0].lstrip("-").partition("=")[0] in (*GLOBAL, "w", "o", "d"):
+        at = first_argument(argv, GLOBAL)  # the command says what is wrong with the flags
     if at is None:
         return argv[0], argv[1:]
     return argv[at], [*argv[:at], *argv[at + 1 :]]
@@ -179,16 +179,16 @@ def command_first(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 def _flags_of(name: str) -> Mapping[str, Flag]:
     """The flags that may come before a command of this name."""
-    from raftkv.cli.base.connection import SHARED
     from raftkv.cli.commands.tables import VERBS
-    from raftkv.cli.commands.verb import find_by_beginning, flags_of
+    from raftkv.cli.framework.command import find_by_beginning, flags_of
+    from raftkv.cli.framework.connection import GLOBAL
 
     if name == "snapshot" or program_name() == "etcdutl":  # its commands take flags of `snapshot`
         from raftkv.cli.commands.snapshot import all_flags
 
         return all_flags()
     verb = None if name in COMMANDS else find_by_beginning(name, VERBS.values())
-    return SHARED if verb is None else flags_of(verb)
+    return GLOBAL if verb is None else flags_of(verb)
 
 
 def find(name: str) -> Command:
@@ -196,13 +196,13 @@ def find(name: str) -> Command:
     if command is not None:
         return command
     if name == "__complete":  # what the script of `raftkv completion` calls
-        from raftkv.cli.completion.command import answer
+        from raftkv.cli.commands.completion.command import answer
 
         return Command(name, "", lambda argv: answer(COMMANDS, argv), overview)
     if name.startswith("-"):
         raise UsageError(f"{name} is given before a command", f"To start a member, write: raftkv serve {name} …")
     from raftkv.cli.commands.tables import KV, VERBS
-    from raftkv.cli.commands.verb import find_by_beginning
+    from raftkv.cli.framework.command import find_by_beginning
 
     verb = KV if name == KV.name else find_by_beginning(name, VERBS.values())
     if verb is not None:
@@ -215,12 +215,12 @@ def find(name: str) -> Command:
 
 def _of_verb(verb: Verb | Group) -> Command:
     def run_verb(argv: Sequence[str]) -> int:
-        from raftkv.cli.commands.runner import run as run_it
+        from raftkv.cli.framework.runner import run as run_it
 
         return run_it(verb, argv)
 
     def usage() -> str:
-        from raftkv.cli.commands.helptext import usage as usage_of
+        from raftkv.cli.framework.help import usage as usage_of
 
         return usage_of(verb)
 

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.cli.base.connection import SHARED
-from raftkv.cli.base.flags import LIST, SWITCH
+from raftkv.cli.framework.connection import GLOBAL
+from raftkv.cli.framework.flags import LIST, SWITCH
 from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
 from raftkv.config.durations import parse_seconds
 from raftkv.config.urls import Url, with_scheme
@@ -44,7 +44,7 @@ def add_target_flags(parser: Parser) -> None:
     parser.add_argument("--command-timeout", type=_seconds, metavar="TIME", help=whole)
     parser.add_argument("--dial-timeout", type=_seconds, metavar="TIME", help="how long to wait for a connection (5s)")
     parser.add_argument("--insecure-transport", action=argparse.BooleanOptionalAction, help=argparse.SUPPRESS)
-    parser.ignore(SHARED[name] for name in _WITHOUT_EFFECT)
+    parser.ignore(GLOBAL[name] for name in _WITHOUT_EFFECT)
 
 
 def _timeout_s(text: str) -> float | None:
@@ -132,7 +132,7 @@ def credentials_of(arguments: argparse.Namespace) -> Credentials | None:
     elif not colon:
         if not sys.stdin.isatty():
             raise UsageError("--user: the password is missing", f"Write --user {name}:PASSWORD, or add --password")
-        from raftkv.cli.base.connection import ask_password
+        from raftkv.cli.framework.connection import ask_password
 
         password = ask_password("Password: ", f"write --user {name}:PASSWORD")
     if os.fsencode(name + password).decode(errors="replace") != name + password:

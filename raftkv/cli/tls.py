@@ -31,10 +31,10 @@ def given_tls_flags(arguments: argparse.Namespace) -> list[str]:
 
 def tls_for(url: Url, arguments: argparse.Namespace) -> Tls | None:
     """None for a URL without TLS. Raises UsageError, and StartError for unusable files."""
-    given = given_tls_flags(arguments)
+    args = given_tls_flags(arguments)
     if not url.is_tls:
-        if given:
-            raise UsageError(f"{given[0]} needs an https:// URL, not {url}")
+        if args:
+            raise UsageError(f"{args[0]} needs an https:// URL, not {url}")
         return None
     if bool(arguments.cert) != bool(arguments.key):
         raise UsageError("one of --cert and --key is given without the other", "Give both")

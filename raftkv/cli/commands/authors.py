@@ -7,14 +7,14 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.audit.search import Author, Search
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
-from raftkv.cli.base.session import call
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
+from raftkv.cli.framework.session import call
 from raftkv.client import EtcdError
 from raftkv.client._methods import AUTHORS
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 MAX_REVISIONS: Final = 1000
 """That members search for at once."""
@@ -22,7 +22,7 @@ LONGEST_S: Final = 30.0
 
 
 def authors(session: Session, key: bytes, deleted: Mapping[int, bool]) -> dict[int, Author]:
-    """By revision. `deleted`: the wanted revisions, and whether the key was deleted there. Raises VerbError."""
+    """By revision. `deleted`: the wanted revisions, and whether the key was deleted there. Raises CommandError."""
     files = session.flag("audit-log")
     return in_files(files, key, deleted) if files else _of_members(session, key, deleted)
 
@@ -37,7 +37,7 @@ def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> d
         except (OSError, EOFError) as failure:
             why = getattr(failure, "strerror", None) or str(failure)
             hint = "Name a file that a member writes with --audit-log=FILE"
-            raise VerbError(f"--audit-log: cannot read {name}: {why}", hint, EXIT_BAD_ARGUMENTS) from None
+            raise CommandError(f"--audit-log: cannot read {name}: {why}", hint, EXIT_BAD_ARGUMENTS) from None
         if search.bad_lines:
             sys.stderr.write(f"raftkv: {name} has {search.bad_lines} lines that are no records of an audit log\n")
     return search.found

@@ -16,20 +16,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.base.flags import DURATION
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.commands.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
 from raftkv.cli.commands.snapshot import add_restore_flags, explained, new_member, restore_from
-from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
-from raftkv.cli.progress import progress_bar
-from raftkv.cli.timestamps import moment, shown
+from raftkv.cli.framework.flags import DURATION
+from raftkv.cli.framework.program import EXIT_OK
+from raftkv.cli.output.progress import progress_bar
+from raftkv.cli.output.timestamps import moment, shown
 from raftkv.cli.tls import add_tls_flags
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import Recipients
 from raftkv.system.paths import is_directory, is_file
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.connection import Login
-    from raftkv.cli.base.flags import Given
+    from raftkv.cli.framework.connection import Login
+    from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.client import AsyncClient
     from raftkv.tools.backup.catalog import Generation
     from raftkv.tools.backup.replay import Moment
@@ -212,33 +212,33 @@ def _check_drill_keys(arguments: argparse.Namespace, recipients: Recipients) -> 
 
 def _client(arguments: argparse.Namespace) -> AsyncClient:
     """Takes what was not given from the variables of etcdctl, as all commands. Raises UsageError."""
-    from raftkv.cli.base.connection import SHARED, client_arguments, endpoints_of, with_environment
-    from raftkv.cli.base.failures import VerbError
-    from raftkv.cli.base.flags import read
+    from raftkv.cli.framework.connection import GLOBAL, client_arguments, endpoints_of, with_environment
+    from raftkv.cli.framework.failures import CommandError
+    from raftkv.cli.framework.flags import read
     from raftkv.client import AsyncClient
 
     flags = {name: getattr(arguments, name.replace("-", "_")) for name in _CLIENT_FLAGS}
     words = [f"--{name}={value}" for name, value in flags.items() if value not in (None, False)]
     try:
-        given = with_environment(read(words, SHARED, "backup run"), os.environ)
-        return AsyncClient(**client_arguments(given, endpoints_of(given), _login(arguments, given)))
-    except VerbError as why:
+        args = with_environment(read(words, GLOBAL, "backup run"), os.environ)
+        return AsyncClient(**client_arguments(args, endpoints_of(args), _login(arguments, args)))
+    except CommandError as why:
         raise UsageError(why.text, why.hint) from None
     except ValueError as why:
         raise UsageError(str(why)) from None
 
 
-def _login(arguments: argparse.Namespace, given: Given) -> Login:
-    """Never asks: a service has no terminal. Raises UsageError, VerbError."""
-    from raftkv.cli.base.connection import Login, password_in
+def _login(arguments: argparse.Namespace, args: ParsedArgs) -> Login:
+    """Never asks: a service has no terminal. Raises UsageError, CommandError."""
+    from raftkv.cli.framework.connection import Login, password_in
 
     if arguments.user and ":" in arguments.user:
         raise UsageError(
             "--user: every user of this machine could read the password",
             "Write it to ETCDCTL_PASSWORD or --password-file",
         )
-    name, colon, own_password = given["user"].partition(":")
-    password = own_password if colon else given["password"]
+    name, colon, own_password = args["user"].partition(":")
+    password = own_password if colon else args["password"]
     if arguments.password_file is not None:
         password = password_in(arguments.password_file)
         if not name:
@@ -418,10 +418,10 @@ def _warn_of_member_flags(arguments: argparse.Namespace) -> None:
     """--snapshot makes no member."""
     flags = Parser()
     add_restore_flags(flags)
-    given = [name for name, action in flags.options().items() if getattr(arguments, action.dest, None)]
-    if given:
+    args = [name for name, action in flags.options().items() if getattr(arguments, action.dest, None)]
+    if args:
         sys.stderr.write(
-            f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(given)} to "
+            f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(args)} to "
             "`raftkv snapshot restore`\n"
         )
 

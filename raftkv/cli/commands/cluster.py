@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.command import EXIT_OK
 from raftkv.cli.devcluster import table
 from raftkv.cli.devcluster.changes import Story
+from raftkv.cli.framework.program import EXIT_OK
 from raftkv.errors import StartError, UsageError
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.devcluster import launcher

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.command import EXIT_OK, program_name
 from raftkv.cli.commands.snapshot import OFFLINE_IGNORED, explained
+from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.output import gotext
 
 

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.command import EXIT_OK
+from raftkv.cli.framework.program import EXIT_OK
 from raftkv.cli.output import gotext
-from raftkv.cli.progress import progress_bar
+from raftkv.cli.output.progress import progress_bar
 from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
 from raftkv.config.durations import parse_duration
 from raftkv.config.urls import Url, with_scheme

@@ -10,13 +10,13 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
 from raftkv.cli.commands.authors import authors
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.output.gotext import size
-from raftkv.cli.output.programs import hex_id, text
+from raftkv.cli.output.native_json import hex_id, text
+from raftkv.cli.output.progress import busy
 from raftkv.cli.output.stream import Format
-from raftkv.cli.progress import busy
-from raftkv.cli.timestamps import shown
+from raftkv.cli.output.timestamps import shown
 from raftkv.display.escape import visible
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
@@ -25,7 +25,7 @@ from raftkv.tools.key_history import changes_of, times_of
 
 if TYPE_CHECKING:
     from raftkv.api.audit.search import Author
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Event, KeyValue
 
 NO_TIMES: Final = "Only raftkv knows when revisions were written, and this server is etcd or an earlier raftkv."
@@ -50,7 +50,7 @@ def history(session: Session) -> None:
     key = os.fsencode(session.one_argument("the key"))
     limit = session.flag("limit")
     if limit < 0:
-        raise VerbError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
     with busy("searching the history"):
         events = changes_of(session.client, key, session.flag("command-timeout"))
     total = len(events)
@@ -64,7 +64,7 @@ def history(session: Session) -> None:
         for event, revision in zip(events, revisions, strict=True)
     ]
     out = session.out
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         out.json(text("key", key) | {"changes": [_as_json(change) for change in changes]})
         return
     if times is None:
@@ -132,7 +132,7 @@ def diff(session: Session) -> None:
     words = session.arguments
     if len(words) not in (1, 2):
         hint = "For example: raftkv diff greeting 5..9"
-        raise VerbError("diff needs a key, and perhaps two revisions", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError("diff needs a key, and perhaps two revisions", hint, EXIT_BAD_ARGUMENTS)
     key = os.fsencode(words[0])
     first, last = _span(words[1]) if len(words) == 2 else _last_change(session, key)
     mask = Mask(session.flag("show-secrets"))
@@ -141,7 +141,7 @@ def diff(session: Session) -> None:
     before, after = _title(old, first), _title(new, last)
     lines = list(difflib.unified_diff(old_lines, new_lines, before, after, lineterm=""))
     out = session.out
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         out.json(text("key", key) | {"from": _side(old, first), "to": _side(new, last), "diff": lines})
     elif lines:
         _print_diff(session, lines)
@@ -150,12 +150,12 @@ def diff(session: Session) -> None:
 
 
 def _span(words: str) -> tuple[int, int]:
-    """`5..9`, or `5..` up to the newest revision, which is 0. Raises VerbError."""
+    """`5..9`, or `5..` up to the newest revision, which is 0. Raises CommandError."""
     match = _SPAN.fullmatch(words)
     first, last = (int(match[1]), int(match[2] or 0)) if match else (0, 0)
     if match is None or first == 0 or max(first, last) >= 2**63:
         hint = "Write for example 5..9, or 5.. for all since then. `raftkv history KEY` shows the revisions"
-        raise VerbError(f"{words!r} are not two revisions", hint, EXIT_BAD_VALUE)
+        raise CommandError(f"{words!r} are not two revisions", hint, EXIT_BAD_VALUE)
     return first, last
 
 
@@ -164,7 +164,7 @@ def _last_change(session: Session, key: bytes) -> tuple[int, int]:
     if kv is None:
         changes = changes_of(session.client, key, session.flag("command-timeout"))
         if not changes:
-            raise VerbError("there is no such key, and no revision of it is left")
+            raise CommandError("there is no such key, and no revision of it is left")
         kv = changes[-1].kv
     return max(kv.mod_revision - 1, 1), kv.mod_revision
 

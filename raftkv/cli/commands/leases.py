@@ -5,17 +5,17 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
-from raftkv.cli.base.flags import NUMBER
 from raftkv.cli.commands.requests import lease_id
-from raftkv.cli.commands.signals import end_at_interrupt
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, CommandError
+from raftkv.cli.framework.flags import NUMBER
+from raftkv.cli.framework.signals import end_at_interrupt
 from raftkv.cli.output.stream import Format
 from raftkv.client import Unavailable
 from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 _RENEWALS: Final = 3
 """In the time after which a lease would expire."""
@@ -27,46 +27,46 @@ def grant(session: Session) -> None:
     try:
         ttl = NUMBER.parse(text)
     except ValueError:
-        raise VerbError(f"{text!r} is not a number of seconds", code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(f"{text!r} is not a number of seconds", code=EXIT_BAD_ARGUMENTS) from None
     out = session.out
-    answer = session.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
-    out.answer(answer, lambda: out.line(f"lease {_name(answer.ID)} granted with TTL({answer.TTL}s)"))
+    response = session.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
+    out.response(response, lambda: out.line(f"lease {_name(response.ID)} granted with TTL({response.TTL}s)"))
 
 
 def revoke(session: Session) -> None:
     lease = lease_id(session.one_argument(_ID))
     out = session.out
-    answer = session.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
-    out.answer(answer, lambda: out.line(f"lease {_name(lease)} revoked"))
+    response = session.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
+    out.response(response, lambda: out.line(f"lease {_name(lease)} revoked"))
 
 
 def time_to_live(session: Session) -> None:
     lease = lease_id(session.one_argument(_ID))
     with_keys = session.flag("keys")
     out = session.out
-    answer = session.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=with_keys))
+    response = session.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=with_keys))
 
     def simple() -> None:
-        if answer.TTL == -1 and answer.grantedTTL == 0:
-            out.line(f"lease {_name(answer.ID)} already expired")
+        if response.TTL == -1 and response.grantedTTL == 0:
+            out.line(f"lease {_name(response.ID)} already expired")
             return
-        text = f"lease {_name(answer.ID)} granted with TTL({answer.grantedTTL}s), remaining({answer.TTL}s)"
-        keys = b", attached keys([" + b" ".join(answer.keys) + b"])" if with_keys else b""
+        text = f"lease {_name(response.ID)} granted with TTL({response.grantedTTL}s), remaining({response.TTL}s)"
+        keys = b", attached keys([" + b" ".join(response.keys) + b"])" if with_keys else b""
         out.line(text.encode() + keys)
 
-    out.answer(answer, simple)
+    out.response(response, simple)
 
 
 def list_leases(session: Session) -> None:
     out = session.out
-    answer = session.call(LEASES, rpc_pb2.LeaseLeasesRequest())
+    response = session.call(LEASES, rpc_pb2.LeaseLeasesRequest())
 
     def simple() -> None:
-        out.line(f"found {len(answer.leases)} leases")
-        for lease in answer.leases:
+        out.line(f"found {len(response.leases)} leases")
+        for lease in response.leases:
             out.line(_name(lease.ID))
 
-    out.answer(answer, simple)
+    out.response(response, simple)
 
 
 def keep_alive(session: Session) -> None:
@@ -76,27 +76,27 @@ def keep_alive(session: Session) -> None:
     expires_at = time.monotonic()
     while True:
         try:
-            answer = session.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            response = session.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         except Unavailable:
             if time.monotonic() > expires_at:
                 raise
             continue
-        if answer.TTL <= 0:
+        if response.TTL <= 0:
             if session.flag("once"):
-                raise VerbError("etcdserver: requested lease not found", code=EXIT_BAD_CONNECTION)
+                raise CommandError("etcdserver: requested lease not found", code=EXIT_BAD_CONNECTION)
             if out.form in (Format.SIMPLE, Format.PRETTY):
                 out.line(f"lease {_name(lease)} expired or revoked.")
             return
-        _print_renewal(session, answer)
+        _print_renewal(session, response)
         if session.flag("once"):
             return
-        expires_at = time.monotonic() + answer.TTL
-        time.sleep(answer.TTL / _RENEWALS)
+        expires_at = time.monotonic() + response.TTL
+        time.sleep(response.TTL / _RENEWALS)
 
 
-def _print_renewal(session: Session, answer: rpc_pb2.LeaseKeepAliveResponse) -> None:
+def _print_renewal(session: Session, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
     out = session.out
-    out.answer(answer, lambda: out.line(f"lease {_name(answer.ID)} keepalived with TTL({answer.TTL})"))
+    out.response(response, lambda: out.line(f"lease {_name(response.ID)} keepalived with TTL({response.TTL})"))
     out.flush()
 
 

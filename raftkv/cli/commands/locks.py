@@ -8,15 +8,15 @@ import subprocess
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
-from raftkv.cli.commands.signals import Stopped, stoppable
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
+from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.client._methods import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Leadership, Lock
 
 ELECTION_TTL_S: Final = 60
@@ -26,7 +26,7 @@ LOOK_S: Final = 0.2
 
 def lock(session: Session) -> int:
     if not session.arguments:
-        raise VerbError("lock needs a name, and perhaps a command to run", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("lock needs a name, and perhaps a command to run", code=EXIT_BAD_ARGUMENTS)
     name, *command = session.arguments
     held = session.client.lock(os.fsencode(name), ttl=session.flag("ttl"))
     has_it = False
@@ -36,7 +36,7 @@ def lock(session: Session) -> int:
             if not command:
                 _print_key(session, held.key)
                 _wait_until_lost(held)
-                raise VerbError("the lock is lost: its lease could not be renewed in time")
+                raise CommandError("the lock is lost: its lease could not be renewed in time")
         return _run(command, held)
     except Stopped:
         return 0 if has_it else EXIT_FAILED
@@ -50,7 +50,7 @@ def _run(command: Sequence[str], held: Lock) -> int:
     try:
         process = subprocess.Popen(command, env=os.environ | variables)
     except OSError as failure:
-        raise VerbError(f"cannot run {command[0]}: {failure.strerror}") from None
+        raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
     handlers = {signal.SIGINT: signal.signal(signal.SIGINT, signal.SIG_IGN)}  # a terminal sends it to both
     handlers[signal.SIGTERM] = signal.signal(signal.SIGTERM, lambda _number, _frame: process.terminate())
     try:
@@ -63,13 +63,13 @@ def _run(command: Sequence[str], held: Lock) -> int:
 
 def _print_key(session: Session, key: bytes) -> None:
     out = session.out
-    answer = session.call(RANGE, rpc_pb2.RangeRequest(key=key))
+    response = session.call(RANGE, rpc_pb2.RangeRequest(key=key))
 
     def simple() -> None:
-        for kv in answer.kvs:
+        for kv in response.kvs:
             out.kv(kv)
 
-    out.answer(answer, simple)
+    out.response(response, simple)
     out.flush()
 
 
@@ -80,11 +80,11 @@ def _wait_until_lost(held: Lock | Leadership) -> None:
 
 def elect(session: Session) -> int:
     if len(session.arguments) not in (1, 2):
-        raise VerbError("elect needs the name of an election, and perhaps a value", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("elect needs the name of an election, and perhaps a value", code=EXIT_BAD_ARGUMENTS)
     listens = session.flag("listen")
     if listens == (len(session.arguments) == 2):
         text = "a candidate has a value, and --listen is for watching" if listens else "the value is missing"
-        raise VerbError(text, "Give either a value, to stand for election, or --listen", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "Give either a value, to stand for election, or --listen", EXIT_BAD_ARGUMENTS)
     election = session.client.election(os.fsencode(session.arguments[0]), ttl=ELECTION_TTL_S)
     if listens:
         try:
@@ -101,7 +101,7 @@ def elect(session: Session) -> int:
             leads = candidate.win()
             _print_key(session, candidate.key)
             _wait_until_lost(candidate)
-            raise VerbError("the leadership is lost: its lease could not be renewed in time")
+            raise CommandError("the leadership is lost: its lease could not be renewed in time")
     except Stopped:
         return 0 if leads else EXIT_FAILED
     finally:
@@ -110,7 +110,7 @@ def elect(session: Session) -> int:
 
 def _print_leader(session: Session, leader: kv_pb2.KeyValue) -> None:
     out = session.out
-    answer = rpc_pb2.RangeResponse(kvs=[leader], count=1)
-    answer.header.revision = leader.mod_revision
-    out.answer(answer, lambda: out.kv(leader))
+    response = rpc_pb2.RangeResponse(kvs=[leader], count=1)
+    response.header.revision = leader.mod_revision
+    out.response(response, lambda: out.kv(leader))
     out.flush()

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, complain, exit_code
-from raftkv.cli.base.session import call
 from raftkv.cli.commands.members import member_id
+from raftkv.cli.framework.connection import endpoints_of_member
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, complain, exit_code
+from raftkv.cli.framework.session import call
 from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, PermissionDenied
@@ -30,7 +30,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.cli.output.pretty import Column
 
 T = TypeVar("T")
@@ -42,8 +42,8 @@ def _chosen(session: Session) -> tuple[str, ...]:
     """The endpoints to ask one by one."""
     if not session.flag("cluster"):
         return session.endpoints
-    answer = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
-    return tuple(url for member in answer.members for url in endpoints_of_member(member))
+    response = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
+    return tuple(url for member in response.members for url in endpoints_of_member(member))
 
 
 def _ask_each(session: Session, what: str, ask: Callable[[str], T]) -> tuple[list[tuple[str, T]], int]:
@@ -124,7 +124,7 @@ def _health_of(endpoint: str, client: Any) -> Health:
 
 def _print_health(session: Session, found: Sequence[Health]) -> None:
     out = session.out
-    if out.form in (Format.JSON, Format.PROGRAMS):
+    if out.form in (Format.JSON, Format.NATIVE_JSON):
         out.json([each.as_json() for each in found])
     elif out.form is Format.FIELDS:
         for each in found:
@@ -184,34 +184,34 @@ def status(session: Session) -> int:
     elif out.form is Format.FIELDS:
         from raftkv.cli.output.fields import status_lines
 
-        for endpoint, answer in found:
-            out.lines(status_lines(endpoint, answer, out.is_hex))
-    elif out.form in (Format.JSON, Format.PROGRAMS):
+        for endpoint, response in found:
+            out.lines(status_lines(endpoint, response, out.is_hex))
+    elif out.form in (Format.JSON, Format.NATIVE_JSON):
         _print_json(session, "Status", found)
     else:
         _print_rows(session, _STATUS_HEADINGS, [_status_row(*each) for each in found])
     return code
 
 
-def _status_row(endpoint: str, answer: rpc_pb2.StatusResponse) -> tuple[str, ...]:
-    unused = 100 - answer.dbSizeInUse * 100 // answer.dbSize if answer.dbSize else 0
+def _status_row(endpoint: str, response: rpc_pb2.StatusResponse) -> tuple[str, ...]:
+    unused = 100 - response.dbSizeInUse * 100 // response.dbSize if response.dbSize else 0
     return (
         endpoint,
-        f"{answer.header.member_id:x}",
-        answer.version,
-        answer.storageVersion,
-        size(answer.dbSize),
-        size(answer.dbSizeInUse),
+        f"{response.header.member_id:x}",
+        response.version,
+        response.storageVersion,
+        size(response.dbSize),
+        size(response.dbSizeInUse),
         f"{unused}%",
-        size(answer.dbSizeQuota),
-        yes_or_no(answer.leader == answer.header.member_id),
-        yes_or_no(answer.isLearner),
-        str(answer.raftTerm),
-        str(answer.raftIndex),
-        str(answer.raftAppliedIndex),
-        ", ".join(answer.errors),
-        answer.downgradeInfo.targetVersion,
-        yes_or_no(answer.downgradeInfo.enabled),
+        size(response.dbSizeQuota),
+        yes_or_no(response.leader == response.header.member_id),
+        yes_or_no(response.isLearner),
+        str(response.raftTerm),
+        str(response.raftIndex),
+        str(response.raftAppliedIndex),
+        ", ".join(response.errors),
+        response.downgradeInfo.targetVersion,
+        yes_or_no(response.downgradeInfo.enabled),
     )
 
 
@@ -230,19 +230,19 @@ def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
         Column("ID", "cyan", may_go=True),
     )
     rows: list[tuple[str, ...]] = []
-    for endpoint, answer in found:
-        is_leader = answer.leader == answer.header.member_id
+    for endpoint, response in found:
+        is_leader = response.leader == response.header.member_id
         rows.append(
             (
                 endpoint,
-                "learner" if answer.isLearner else "leader" if is_leader else "follower",
-                str(answer.raftTerm),
-                str(answer.raftIndex),
-                size(answer.dbSize),
-                ", ".join(answer.errors),
-                answer.version,
-                size(answer.dbSizeInUse),
-                f"{answer.header.member_id:x}",
+                "learner" if response.isLearner else "leader" if is_leader else "follower",
+                str(response.raftTerm),
+                str(response.raftIndex),
+                size(response.dbSize),
+                ", ".join(response.errors),
+                response.version,
+                size(response.dbSizeInUse),
+                f"{response.header.member_id:x}",
             )
         )
     if not any(row[5] for row in rows):
@@ -253,19 +253,19 @@ def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
 
 def _print_json(session: Session, name: str, found: Sequence[tuple[str, Any]]) -> None:
     out = session.out
-    if out.form is Format.PROGRAMS:
-        from raftkv.cli.output.programs import hex_id, of_response
+    if out.form is Format.NATIVE_JSON:
+        from raftkv.cli.output.native_json import hex_id, of_response
 
         out.json(
             [
-                {"endpoint": endpoint, "member_id": hex_id(answer.header.member_id)} | of_response(answer)
-                for endpoint, answer in found
+                {"endpoint": endpoint, "member_id": hex_id(response.header.member_id)} | of_response(response)
+                for endpoint, response in found
             ]
         )
         return
     from raftkv.cli.output.gojson import fields_of
 
-    out.json([{"Endpoint": endpoint, name: fields_of(answer)} for endpoint, answer in found] or None)
+    out.json([{"Endpoint": endpoint, name: fields_of(response)} for endpoint, response in found] or None)
 
 
 def hash_kv(session: Session) -> int:
@@ -274,15 +274,15 @@ def hash_kv(session: Session) -> int:
 
     found, code = _ask_each(session, "get the hash", ask)
     out = session.out
-    if out.form in (Format.JSON, Format.PROGRAMS):
+    if out.form in (Format.JSON, Format.NATIVE_JSON):
         _print_json(session, "HashKV", found)
     elif out.form is Format.FIELDS:
         from raftkv.cli.output.fields import hash_lines
 
-        for endpoint, answer in found:
-            out.lines(hash_lines(endpoint, answer, out.is_hex))
+        for endpoint, response in found:
+            out.lines(hash_lines(endpoint, response, out.is_hex))
     else:
-        rows = [(endpoint, str(answer.hash), str(answer.hash_revision)) for endpoint, answer in found]
+        rows = [(endpoint, str(response.hash), str(response.hash_revision)) for endpoint, response in found]
         if out.is_pretty:
             from raftkv.cli.output.pretty import Column, table
 
@@ -306,29 +306,29 @@ def disarm(session: Session) -> None:
     cleared = rpc_pb2.AlarmResponse(header=active.header)
     for each in active.alarms:
         request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=each.memberID, alarm=each.alarm)
-        answer = session.call(CHANGE_ALARM, request)
-        cleared.header.CopyFrom(answer.header)
-        cleared.alarms.extend(answer.alarms)
+        response = session.call(CHANGE_ALARM, request)
+        cleared.header.CopyFrom(response.header)
+        cleared.alarms.extend(response.alarms)
     _print_alarms(session, cleared)
 
 
-def _print_alarms(session: Session, answer: rpc_pb2.AlarmResponse) -> None:
+def _print_alarms(session: Session, response: rpc_pb2.AlarmResponse) -> None:
     out = session.out
 
     def simple() -> None:
-        for each in answer.alarms:
+        for each in response.alarms:
             out.line(f"memberID:{each.memberID} alarm:{rpc_pb2.AlarmType.Name(each.alarm)}")
 
     def pretty() -> None:
-        if not answer.alarms:
+        if not response.alarms:
             out.note("No alarm is raised.")
             return
         from raftkv.cli.output.pretty import Column, table
 
-        rows = [(rpc_pb2.AlarmType.Name(each.alarm), f"{each.memberID:x}") for each in answer.alarms]
+        rows = [(rpc_pb2.AlarmType.Name(each.alarm), f"{each.memberID:x}") for each in response.alarms]
         table((Column("ALARM", "bold red"), Column("MEMBER", "cyan")), rows)
 
-    out.answer(answer, simple, pretty)
+    out.response(response, simple, pretty)
 
 
 def _defragment_stopped(session: Session) -> None:
@@ -338,12 +338,12 @@ def _defragment_stopped(session: Session) -> None:
 
     data_dir, wal_dir = session.flag("data-dir"), session.flag("wal-dir")
     if not data_dir or session.flag("cluster"):
-        raise VerbError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
     defrag.defragment(Path(data_dir), Path(wal_dir) if wal_dir else None)
 
 
 def defragment(session: Session) -> int:
-    if session.given.has("data-dir") or session.given.has("wal-dir"):
+    if session.args.has("data-dir") or session.args.has("wal-dir"):
         _defragment_stopped(session)
         return 0
 
@@ -351,14 +351,14 @@ def defragment(session: Session) -> int:
         began = time.monotonic()
         call(session.client_of(endpoint), DEFRAGMENT, rpc_pb2.DefragmentRequest())
         took_s = time.monotonic() - began
-        if session.out.form is not Format.PROGRAMS:
+        if session.out.form is not Format.NATIVE_JSON:
             session.out.line(f"Finished defragmenting etcd member[{endpoint}]. took {duration(took_s)}")
             with suppress(BrokenPipeError):  # the other members need it, too
                 session.out.flush()
         return took_s
 
     found, code = _ask_each(session, "defragment", ask)
-    if session.out.form is Format.PROGRAMS:
+    if session.out.form is Format.NATIVE_JSON:
         session.out.json([{"endpoint": endpoint, "took_s": took_s} for endpoint, took_s in found])
     return code
 
@@ -372,20 +372,20 @@ def move_leader(session: Session) -> None:
     for endpoint in session.endpoints:
         client = session.client_of(endpoint)
         try:
-            answer = call(client, STATUS, rpc_pb2.StatusRequest())
+            response = call(client, STATUS, rpc_pb2.StatusRequest())
         except EtcdError as failure:
             silent = failure
             continue
-        if answer.leader == answer.header.member_id:
+        if response.leader == response.header.member_id:
             break
     else:
         if silent is not None:
             raise silent
         hint = "Name all members in --endpoints"
-        raise VerbError("none of these members is the leader", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError("none of these members is the leader", hint, EXIT_BAD_ARGUMENTS)
     moved = call(client, MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
     out = session.out
-    out.answer(moved, lambda: out.line(f"Leadership transferred from {answer.leader:x} to {target:x}"))
+    out.response(moved, lambda: out.line(f"Leadership transferred from {response.leader:x} to {target:x}"))
 
 
 def validate_downgrade(session: Session) -> None:
@@ -404,7 +404,7 @@ def cancel_downgrade(session: Session) -> None:
 def _version(session: Session) -> str:
     version = session.one_argument("the version to go back to, such as 3.6")
     if not version:
-        raise VerbError("the version is empty", "Write for example 3.6", EXIT_BAD_ARGUMENTS)
+        raise CommandError("the version is empty", "Write for example 3.6", EXIT_BAD_ARGUMENTS)
     return version
 
 
@@ -412,5 +412,5 @@ def _downgrade(
     session: Session, action: rpc_pb2.DowngradeRequest.DowngradeAction.ValueType, name: str, version: str
 ) -> None:
     out = session.out
-    answer = session.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
-    out.answer(answer, lambda: out.line(f"Downgrade {name} success, cluster version {answer.version}"))
+    response = session.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
+    out.response(response, lambda: out.line(f"Downgrade {name} success, cluster version {response.version}"))

@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError, read_to_the_end
-from raftkv.cli.base.session import call
-from raftkv.cli.commands.stdin import can_ask, is_agreed
-from raftkv.cli.output.programs import hex_id
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, read_to_the_end
+from raftkv.cli.framework.session import call
+from raftkv.cli.framework.stdin import can_ask, is_agreed
+from raftkv.cli.output.native_json import hex_id
 from raftkv.cli.output.stream import Format
 from raftkv.cli.status.caller import caller_of
 from raftkv.cli.status.collector import look
@@ -28,7 +28,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.tools.replace.start_command import Newcomer, instructions
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Client
 
     T = TypeVar("T")
@@ -59,7 +59,7 @@ class Plan(NamedTuple):
 def replace(session: Session) -> int:
     plan = _plan(session)
     out = session.out
-    say = _to_stderr if out.form is Format.PROGRAMS else _to_stdout(session)
+    say = _to_stderr if out.form is Format.NATIVE_JSON else _to_stdout(session)
     if plan.is_done:
         say(f"{plan.name} at {plan.url} is a member and votes. There is nothing left to do.")
         return _result(session, plan, plan.new)
@@ -105,7 +105,7 @@ def _to_stdout(session: Session) -> Callable[[str], None]:
 
 
 def _result(session: Session, plan: Plan, new: rpc_pb2.Member | None) -> int:
-    if session.out.form is Format.PROGRAMS:
+    if session.out.form is Format.NATIVE_JSON:
         removed = hex_id(plan.old.member.ID) if plan.old is not None else None
         found: dict[str, Any] = {"removed": removed, "added": hex_id(new.ID) if new else None, "name": plan.name}
         session.out.json(found)
@@ -116,11 +116,11 @@ def _result(session: Session, plan: Plan, new: rpc_pb2.Member | None) -> int:
 
 
 def _plan(session: Session) -> Plan:
-    """Raises VerbError for what would cost the majority, and for what makes no sense."""
+    """Raises CommandError for what would cost the majority, and for what makes no sense."""
     words = session.arguments
     if len(words) != 2:
         hint = "For example: raftkv member replace n3 http://10.0.0.4:2380"
-        raise VerbError("replace needs the lost member, and the peer URL of the new one", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError("replace needs the lost member, and the peer URL of the new one", hint, EXIT_BAD_ARGUMENTS)
     try:
         url = Url.parse(words[1])
         if not url.is_unix and not url.port:
@@ -128,12 +128,12 @@ def _plan(session: Session) -> Plan:
         if session.flag("client-url"):
             Url.parse(session.flag("client-url"))  # before anything is changed
     except ValueError as error:
-        raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     view = look(session)
     commands = _commands(session, view)
     see_status = f"`{commands.client('status')}`"
     if not view.leader_id:
-        raise VerbError("the cluster has no leader, so its members cannot be changed", f"See {see_status}")
+        raise CommandError("the cluster has no leader, so its members cannot be changed", f"See {see_status}")
     old = _find(view, words[0])
     new = next((each for each in view.members if str(url) in each.member.peerURLs), None)
     known = old if old is not None else new
@@ -146,21 +146,21 @@ def _plan(session: Session) -> Plan:
             _check_removed(view, words[0])
         elif not new.member.isLearner and not is_up(new):
             hint = f"If that one is lost: `{commands.client('member', 'replace', new.name, str(url))}`"
-            raise VerbError(f"there is no member {words[0]!r}, and {new.name} at {url} is down", hint)
+            raise CommandError(f"there is no member {words[0]!r}, and {new.name} at {url} is down", hint)
         return Plan(view, None, new.member if new is not None else None, name, url)
     if new is not None and new is not old:
         hint = f"Name another URL, or see {see_status}: perhaps {new.name} is the lost member"
-        raise VerbError(f"{url} already belongs to {new.name}", hint)
+        raise CommandError(f"{url} already belongs to {new.name}", hint)
     _check_majority(view, old)
     return Plan(view, old, None, name, url)
 
 
 def _find(view: View, text: str) -> Seen | None:
-    """By name or id. Raises VerbError if several have that name."""
+    """By name or id. Raises CommandError if several have that name."""
     found = [each for each in view.members if text == f"{each.member.ID:x}"]
     found = found or [each for each in view.members if text and text == each.member.name]
     if len(found) > 1:
-        raise VerbError(f"{len(found)} members have the name {text!r}", "Write the id, as in `raftkv member list`")
+        raise CommandError(f"{len(found)} members have the name {text!r}", "Write the id, as in `raftkv member list`")
     return found[0] if found else None
 
 
@@ -170,7 +170,7 @@ def _check_removed(view: View, text: str) -> None:
     if len(view.voters) % 2 == 0 and all(map(is_up, view.voters)):
         return
     known = ", ".join(each.name for each in view.members)
-    raise VerbError(f"there is no member {text!r}", f"Choose one of {known}. To add one more: raftkv member add")
+    raise CommandError(f"there is no member {text!r}", f"Choose one of {known}. To add one more: raftkv member add")
 
 
 def _check_majority(view: View, old: Seen) -> None:
@@ -179,11 +179,11 @@ def _check_majority(view: View, old: Seen) -> None:
     rest = [each for each in view.voters if each is not old]
     if not rest:
         hint = "Add the new one first, with `raftkv member add`. If the data is lost, restore a backup"
-        raise VerbError(f"{old.name} is the only member that votes: without it there is no cluster", hint)
+        raise CommandError(f"{old.name} is the only member that votes: without it there is no cluster", hint)
     down = [each.name for each in rest if not is_up(each)]
     needed = len(rest) // 2 + 1
     if len(rest) - len(down) < needed:
-        raise VerbError(
+        raise CommandError(
             f"without {old.name} there are {len(rest)} voting members, and {needed} of them must be up. But "
             f"{' and '.join(down)} cannot be reached, so the cluster would stop",
             f"Start {' and '.join(down)} first",
@@ -191,12 +191,12 @@ def _check_majority(view: View, old: Seen) -> None:
 
 
 def _is_meant(session: Session, plan: Plan) -> bool:
-    """A member that works is replaced only if that is really meant. Raises VerbError without a terminal to ask at."""
+    """A member that works is replaced only if that is really meant. Raises CommandError without a terminal to ask at."""
     if plan.old is None or not is_up(plan.old) or session.flag("yes"):
         return True
     if not can_ask():
         hint = "Add --yes to replace it anyway. Until the new member votes, the cluster survives fewer failures"
-        raise VerbError(f"{plan.old.name} is not lost: it is up", hint)
+        raise CommandError(f"{plan.old.name} is not lost: it is up", hint)
     return is_agreed(f"{plan.old.name} is not lost: it is up. Replace it anyway?")
 
 
@@ -243,7 +243,7 @@ def _when_allowed(change: Callable[[], T]) -> T:
 def _wait_until_it_votes(
     session: Session, client: Client, member_id: int, name: str, say: Callable[[str], None], removal: str
 ) -> None:
-    """`removal`: the command that removes it. Raises VerbError, EtcdError."""
+    """`removal`: the command that removes it. Raises CommandError, EtcdError."""
     give_up = time.monotonic() + session.flag("wait")
     told = ""
     while True:
@@ -251,7 +251,7 @@ def _wait_until_it_votes(
             members = call(client, MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True)).members
             new = next((each for each in members if member_id == each.ID), None)
             if new is None:
-                raise VerbError(f"{name} ({member_id:x}) was removed meanwhile", "The same command adds it again")
+                raise CommandError(f"{name} ({member_id:x}) was removed meanwhile", "The same command adds it again")
             if not new.isLearner:
                 return
             now = f"Waiting until {name} {'has caught up' if new.name else 'is started'} ..."
@@ -268,5 +268,5 @@ def _wait_until_it_votes(
                 raise
         if time.monotonic() > give_up:
             hint = f"The same command goes on. If {name} has lost its data: first `{removal}`"
-            raise VerbError(f"{name} does not vote yet", hint)
+            raise CommandError(f"{name} does not vote yet", hint)
         time.sleep(PAUSE_S)

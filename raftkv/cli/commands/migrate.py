@@ -8,10 +8,10 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Any
 
-from raftkv.cli.base.connection import Login, client_arguments, login_of, password_in
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
-from raftkv.cli.command import EXIT_INTERRUPTED
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.framework.connection import Login, client_arguments, login_of, password_in
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, read_to_the_end
+from raftkv.cli.framework.program import EXIT_INTERRUPTED
 from raftkv.cli.output.import_progress import display_for, show
 from raftkv.cli.output.stream import Format
 from raftkv.client import AsyncClient
@@ -22,7 +22,7 @@ from raftkv.tools.migrate.progress import Progress
 from raftkv.tools.migrate.side import Side
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.tools.migrate.migration import Result
 
 FROM_PASSWORD = "RAFTKV_FROM_PASSWORD"  # the name of a variable
@@ -31,9 +31,9 @@ FROM_PASSWORD = "RAFTKV_FROM_PASSWORD"  # the name of a variable
 def import_cluster(session: Session) -> int:
     session.no_arguments()
     if not session.flag("from"):
-        raise VerbError("--from is missing: the members of the cluster to copy", "", EXIT_BAD_ARGUMENTS)
+        raise CommandError("--from is missing: the members of the cluster to copy", "", EXIT_BAD_ARGUMENTS)
     if session.flag("max-txn-ops") < 2:
-        raise VerbError("--max-txn-ops must be 2 or more: one change, and the journal", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--max-txn-ops must be 2 or more: one change, and the journal", code=EXIT_BAD_ARGUMENTS)
     prefix = os.fsencode(session.flag("prefix"))
     new_prefix = new_prefix_of(session)
     options = Options(
@@ -46,7 +46,7 @@ def import_cluster(session: Session) -> int:
     verify = not session.flag("from-insecure-skip-tls-verify")
     password = _from_password(session)
     from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
-    to_arguments = client_arguments(session.given, session.endpoints, _login(session))
+    to_arguments = client_arguments(session.args, session.endpoints, _login(session))
     with read_to_the_end(GOES_ON):
         return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
 
@@ -54,7 +54,7 @@ def import_cluster(session: Session) -> int:
 def _login(session: Session) -> Login:
     file = session.flag("password-file")
     name = session.flag("user").partition(":")[0]
-    return Login(name or None, password_in(file)) if file else login_of(session.given)
+    return Login(name or None, password_in(file)) if file else login_of(session.args)
 
 
 def _from_password(session: Session) -> str | None:
@@ -74,7 +74,7 @@ async def _run(
         source = Side("source", AsyncClient(**from_arguments), prefix)
         target = Side("target", AsyncClient(**to_arguments), new_prefix)
     except ValueError as error:
-        raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     progress = Progress()
     display = display_for(session.out)
     conductor = Conductor(source, target, options, progress, display.say)
@@ -109,7 +109,7 @@ def _on_line(conductor: Conductor) -> None:
 
 
 def _print(session: Session, result: Result, source: Side, target: Side) -> None:
-    if session.out.form is Format.PROGRAMS:
+    if session.out.form is Format.NATIVE_JSON:
         session.out.json(summary.as_json(result))
     else:
         session.out.lines(summary.lines(result, source, target))

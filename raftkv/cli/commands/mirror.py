@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError, read_to_the_end
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
-from raftkv.cli.commands.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, read_to_the_end
+from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
 from raftkv.client import Client, Op
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Event
 
 REPORT_S: Final = 30.0
@@ -93,10 +93,10 @@ class _Copy:
 
 
 def _destination(session: Session, address: str) -> Client:
-    """Raises VerbError."""
+    """Raises CommandError."""
     if "://" not in address and not session.flag("dest-insecure-transport"):
         address = f"https://{address}"
     try:
         return Client(**other_client_arguments(session, "dest", [address], session.flag("dest-password") or None))
     except ValueError as error:
-        raise VerbError(f"the destination: {error}", code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(f"the destination: {error}", code=EXIT_BAD_ARGUMENTS) from None

@@ -6,17 +6,17 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from raftkv.cli.base.connection import ask_password
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
+from raftkv.cli.framework.connection import ask_password
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 
 def other_client_arguments(
     session: Session, side: str, addresses: Sequence[str], password: str | None, *, verify: bool = True
 ) -> dict[str, Any]:
-    """What Client and AsyncClient take. `side`: how the flags of the cluster begin. Raises VerbError."""
+    """What Client and AsyncClient take. `side`: how the flags of the cluster begin. Raises CommandError."""
     user = session.flag(f"{side}-user") or None
     if user and password is None:
         user, colon, password = user.partition(":")
@@ -35,10 +35,10 @@ def other_client_arguments(
 
 
 def new_prefix_of(session: Session) -> bytes:
-    """What --prefix becomes in the copy. Raises VerbError."""
+    """What --prefix becomes in the copy. Raises CommandError."""
     new_prefix = os.fsencode(session.flag("dest-prefix"))
     if not session.flag("no-dest-prefix"):
         return new_prefix or os.fsencode(session.flag("prefix"))
     if new_prefix:
-        raise VerbError("--dest-prefix and --no-dest-prefix exclude each other", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--dest-prefix and --no-dest-prefix exclude each other", code=EXIT_BAD_ARGUMENTS)
     return b""

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.command import EXIT_OK
-from raftkv.cli.progress import progress_bar
+from raftkv.cli.framework.program import EXIT_OK
+from raftkv.cli.output.progress import progress_bar
 from raftkv.cli.tls import add_tls_flags, tls_for
 from raftkv.config.urls import Url
 from raftkv.errors import UsageError

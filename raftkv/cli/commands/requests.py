@@ -6,9 +6,9 @@ import os
 import sys
 from typing import Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.base.flags import Given
-from raftkv.cli.commands.stdin import read_all
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
+from raftkv.cli.framework.flags import ParsedArgs
+from raftkv.cli.framework.stdin import read_all
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import rpc_pb2
 
@@ -27,61 +27,61 @@ _ORDERS: Final = {
 }
 
 
-def get_request(given: Given) -> rpc_pb2.RangeRequest:
-    """Raises VerbError."""
-    if given["keys-only"] and given["count-only"]:
+def get_request(args: ParsedArgs) -> rpc_pb2.RangeRequest:
+    """Raises CommandError."""
+    if args["keys-only"] and args["count-only"]:
         raise _contradiction("--keys-only", "--count-only")
-    key, end = interval(given, "get")
-    order, target = given["order"].upper(), given["sort-by"].upper()
+    key, end = interval(args, "get")
+    order, target = args["order"].upper(), args["sort-by"].upper()
     if order not in _ORDERS:
-        raise _no_such_value("order", given["order"], "ASCEND or DESCEND")
+        raise _no_such_value("order", args["order"], "ASCEND or DESCEND")
     if target not in _TARGETS:
-        raise _no_such_value("sort-by", given["sort-by"], "KEY, VERSION, CREATE, MODIFY or VALUE")
+        raise _no_such_value("sort-by", args["sort-by"], "KEY, VERSION, CREATE, MODIFY or VALUE")
     for what in ("create", "mod"):
-        low, high = given[f"min-{what}-rev"], given[f"max-{what}-rev"]
+        low, high = args[f"min-{what}-rev"], args[f"max-{what}-rev"]
         if 0 < high < low:
-            raise VerbError(f"--min-{what}-rev={low} is after --max-{what}-rev={high}", code=EXIT_BAD_VALUE)
+            raise CommandError(f"--min-{what}-rev={low} is after --max-{what}-rev={high}", code=EXIT_BAD_VALUE)
     return rpc_pb2.RangeRequest(
         key=key,
         range_end=end,
-        limit=given["limit"],
-        revision=max(given["rev"], 0),
+        limit=args["limit"],
+        revision=max(args["rev"], 0),
         sort_order=_ORDERS[order],
         sort_target=_TARGETS[target],
-        serializable=is_serializable(given),
-        keys_only=given["keys-only"],
-        count_only=given["count-only"],
-        min_mod_revision=max(given["min-mod-rev"], 0),
-        max_mod_revision=max(given["max-mod-rev"], 0),
-        min_create_revision=max(given["min-create-rev"], 0),
-        max_create_revision=max(given["max-create-rev"], 0),
+        serializable=is_serializable(args),
+        keys_only=args["keys-only"],
+        count_only=args["count-only"],
+        min_mod_revision=max(args["min-mod-rev"], 0),
+        max_mod_revision=max(args["max-mod-rev"], 0),
+        min_create_revision=max(args["min-create-rev"], 0),
+        max_create_revision=max(args["max-create-rev"], 0),
     )
 
 
-def is_serializable(given: Given) -> bool:
-    """Raises VerbError."""
-    if given["consistency"] not in ("l", "s"):
-        raise _no_such_value("consistency", given["consistency"], "l or s")
-    return bool(given["consistency"] == "s")
+def is_serializable(args: ParsedArgs) -> bool:
+    """Raises CommandError."""
+    if args["consistency"] not in ("l", "s"):
+        raise _no_such_value("consistency", args["consistency"], "l or s")
+    return bool(args["consistency"] == "s")
 
 
-def put_request(given: Given, reads_stdin: bool = False) -> rpc_pb2.PutRequest:
-    """Raises VerbError. `reads_stdin`: a missing value is read from there."""
-    words = given.arguments
-    keeps_value = given["ignore-value"]
+def put_request(args: ParsedArgs, reads_stdin: bool = False) -> rpc_pb2.PutRequest:
+    """Raises CommandError. `reads_stdin`: a missing value is read from there."""
+    words = args.positional
+    keeps_value = args["ignore-value"]
     if not words or len(words) > 2 or (len(words) == 1 and not keeps_value and not reads_stdin):
-        raise VerbError("put needs a key and a value", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("put needs a key and a value", code=EXIT_BAD_ARGUMENTS)
     if keeps_value and len(words) == 2:
-        raise VerbError("--ignore-value keeps the value, but another one is given", code=EXIT_BAD_ARGUMENTS)
-    lease = lease_id(given["lease"])
+        raise CommandError("--ignore-value keeps the value, but another one is given", code=EXIT_BAD_ARGUMENTS)
+    lease = lease_id(args["lease"])
     value = b"" if keeps_value else os.fsencode(words[1]) if len(words) == 2 else _from_stdin()
     return rpc_pb2.PutRequest(
         key=os.fsencode(words[0]),
         value=value,
         lease=lease,
-        prev_kv=given["prev-kv"],
+        prev_kv=args["prev-kv"],
         ignore_value=keeps_value,
-        ignore_lease=given["ignore-lease"],
+        ignore_lease=args["ignore-lease"],
     )
 
 
@@ -90,28 +90,28 @@ def _from_stdin() -> bytes:
         sys.stderr.write("Type the value; end it with Ctrl-D at the beginning of a line.\n")
     value = read_all()
     if not value:
-        raise VerbError("put needs a value", "Write it behind the key, or send it to stdin", EXIT_BAD_ARGUMENTS)
+        raise CommandError("put needs a value", "Write it behind the key, or send it to stdin", EXIT_BAD_ARGUMENTS)
     return value
 
 
-def delete_request(given: Given) -> rpc_pb2.DeleteRangeRequest:
-    """Raises VerbError."""
-    key, end = interval(given, "del")
-    return rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=given["prev-kv"])
+def delete_request(args: ParsedArgs) -> rpc_pb2.DeleteRangeRequest:
+    """Raises CommandError."""
+    key, end = interval(args, "del")
+    return rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=args["prev-kv"])
 
 
-def interval(given: Given, command: str) -> tuple[bytes, bytes]:
-    """`key` and `range_end` of a request. Raises VerbError."""
-    words = [os.fsencode(each) for each in given.arguments]
+def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
+    """`key` and `range_end` of a request. Raises CommandError."""
+    words = [os.fsencode(each) for each in args.positional]
     if not words or len(words) > 2:
-        raise VerbError(f"{command} needs a key, or the two ends of an interval", code=EXIT_BAD_ARGUMENTS)
-    is_prefix, is_open = given["prefix"], given["from-key"]
+        raise CommandError(f"{command} needs a key, or the two ends of an interval", code=EXIT_BAD_ARGUMENTS)
+    is_prefix, is_open = args["prefix"], args["from-key"]
     if is_prefix and is_open:
         raise _contradiction("--prefix", "--from-key")
     if len(words) == 2:
         if is_prefix or is_open:
             flag = "--prefix" if is_prefix else "--from-key"
-            raise VerbError(f"{flag} takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"{flag} takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
         return words[0], words[1]
     key = words[0]
     if is_prefix:
@@ -120,20 +120,20 @@ def interval(given: Given, command: str) -> tuple[bytes, bytes]:
 
 
 def lease_id(text: str) -> int:
-    """Raises VerbError."""
+    """Raises CommandError."""
     digits = text[1:] if text[:1] in ("-", "+") else text
     try:
         number = int(text, 16) if digits.isalnum() and not digits.lower().startswith("0x") else None
     except ValueError:
         number = None
     if number is None or not -(2**63) <= number < 2**63:
-        raise VerbError(f"{text!r} is not the id of a lease", "Ids are hexadecimal, as in `raftkv lease list`", 128)
+        raise CommandError(f"{text!r} is not the id of a lease", "Ids are hexadecimal, as in `raftkv lease list`", 128)
     return number
 
 
-def _contradiction(one: str, other: str) -> VerbError:
-    return VerbError(f"{one} and {other} exclude each other", "Give only one of them", EXIT_BAD_ARGUMENTS)
+def _contradiction(one: str, other: str) -> CommandError:
+    return CommandError(f"{one} and {other} exclude each other", "Give only one of them", EXIT_BAD_ARGUMENTS)
 
 
-def _no_such_value(flag: str, value: str, known: str) -> VerbError:
-    return VerbError(f"--{flag}={value}: there is no such value", f"Choose {known}", EXIT_BAD_VALUE)
+def _no_such_value(flag: str, value: str, known: str) -> CommandError:
+    return CommandError(f"--{flag}={value}: there is no such value", f"Choose {known}", EXIT_BAD_VALUE)

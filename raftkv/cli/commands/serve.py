@@ -10,9 +10,9 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv.cli.command import EXIT_OK
 from raftkv.cli.commands import version
-from raftkv.cli.helptext import serve_help
+from raftkv.cli.commands.serve_flags import serve_help
+from raftkv.cli.framework.program import EXIT_OK
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.flags import read_flags
 from raftkv.config.loader import load_from

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.cli.arguments import Parser
-from raftkv.cli.base.connection import SHARED, SHARED_FLAGS
-from raftkv.cli.base.failures import complain, read_to_the_end
-from raftkv.cli.base.flags import TEXT, Flag, first_argument
-from raftkv.cli.command import EXIT_OK, program_name
-from raftkv.cli.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
+from raftkv.cli.commands.encryption import add_encrypt_flag, add_identity_flag, identities_of, recipients_of
+from raftkv.cli.framework.connection import GLOBAL, GLOBAL_FLAGS
+from raftkv.cli.framework.failures import complain, read_to_the_end
+from raftkv.cli.framework.flags import TEXT, Flag, first_argument
+from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.output import gotext
-from raftkv.cli.progress import progress_bar
+from raftkv.cli.output.progress import progress_bar
 from raftkv.cli.target import add_target_flags, targets_of, use_environment
 from raftkv.cli.tls import given_tls_flags
 from raftkv.errors import StartError, UsageError
@@ -98,7 +98,7 @@ _EPILOG: Final = "Other flags that etcdctl takes for every command are accepted,
 _OUTPUT_FLAGS: Final = ("-w", "-o", "--write-out", "--output")
 _FORMATS: Final = ("simple", "table", "json", "fields")
 
-OFFLINE_IGNORED: Final = (*SHARED_FLAGS, Flag("timeout", "", TEXT), Flag("initial-memory-map-size", "", TEXT))
+OFFLINE_IGNORED: Final = (*GLOBAL_FLAGS, Flag("timeout", "", TEXT), Flag("initial-memory-map-size", "", TEXT))
 """Flags without effect on commands that call no server. Runbooks repeat those of `save`; the others tune bbolt."""
 
 
@@ -156,7 +156,7 @@ def make_parser() -> Parser:
 
 def all_flags() -> dict[str, Flag]:
     """The flags of all verbs. Any of them may come before the verb."""
-    return make_parser().flags() | dict(SHARED)
+    return make_parser().flags() | dict(GLOBAL)
 
 
 _MEMBER_FLAGS: Final[Mapping[str, tuple[str, str]]] = {
@@ -356,8 +356,8 @@ def _save_offline(arguments: argparse.Namespace, destination: Path | int, name: 
     from raftkv.tools.snapshot.save import save_offline
 
     of_calls = ("command-timeout", "dial-timeout", "insecure-transport", "allow-stale")
-    given = (f"--{flag}" for flag in of_calls if getattr(arguments, flag.replace("-", "_")) is not None)
-    _report_without_effect(given, "with --data-dir")
+    args = (f"--{flag}" for flag in of_calls if getattr(arguments, flag.replace("-", "_")) is not None)
+    _report_without_effect(args, "with --data-dir")
     with explained(f"the snapshot could not be written to {name}"), progress_bar("saving") as progress:
         saved = save_offline(
             arguments.data_dir,
@@ -514,8 +514,8 @@ def new_member(arguments: argparse.Namespace) -> Config:
     from raftkv.config import load
     from raftkv.tools.snapshot.restore import check_new
 
-    given = {flag: getattr(arguments, flag.replace("-", "_")) for flag in _MEMBER_FLAGS}
-    config = load([f"--{flag}={value}" for flag, value in given.items() if value is not None], {})
+    args = {flag: getattr(arguments, flag.replace("-", "_")) for flag in _MEMBER_FLAGS}
+    config = load([f"--{flag}={value}" for flag, value in args.items() if value is not None], {})
     check_new(config)
     return config
 

@@ -13,7 +13,7 @@ from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.summary import as_json, level_of
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 EXIT_CODES: Final = {Level.HEALTHY: 0, Level.ATTENTION: 6, Level.DOWN: EXIT_DOWN}
 
@@ -24,7 +24,7 @@ def status(session: Session) -> int:
     now_s = time.time()
     found = findings(view, now_s, caller_of(session))
     out = session.out
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         out.json(as_json(view, found))
     else:
         out.line(as_text(view, found))

@@ -10,11 +10,11 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_VALUE, VerbError
-from raftkv.cli.base.session import call
-from raftkv.cli.commands.signals import Stopped, stoppable
+from raftkv.cli.framework.failures import EXIT_BAD_VALUE, CommandError
+from raftkv.cli.framework.session import call
+from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.gotext import size
-from raftkv.cli.output.programs import text
+from raftkv.cli.output.native_json import text
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
 from raftkv.client._methods import MEMBER_LIST, REQUESTS
@@ -23,7 +23,7 @@ from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 ETCD: Final = "Only changes are shown: etcd and earlier raftkv do not say who asks, and for what."
 LONGEST_S: Final = 60.0
@@ -59,11 +59,11 @@ def top(session: Session) -> None:
     session.no_arguments()
     seconds, depth, limit, count = (session.flag(name) for name in ("interval", "depth", "limit", "count"))
     if not SHORTEST_S <= seconds <= LONGEST_S:
-        raise VerbError(f"--interval must be between {SHORTEST_S:g}s and {LONGEST_S:g}s", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--interval must be between {SHORTEST_S:g}s and {LONGEST_S:g}s", code=EXIT_BAD_VALUE)
     if not 1 <= depth <= DEEPEST:
-        raise VerbError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
     if limit < 1 or count < 0:
-        raise VerbError("--limit must be at least 1, and --count at least 0", code=EXIT_BAD_VALUE)
+        raise CommandError("--limit must be at least 1, and --count at least 0", code=EXIT_BAD_VALUE)
     out = session.out
     measured = islice(_measure(session, seconds, depth), count or (None if out.is_pretty else 1))
     with stoppable():
@@ -72,7 +72,7 @@ def top(session: Session) -> None:
                 _show(measured, limit)
                 return
             for each in measured:
-                if out.form is Format.PROGRAMS:
+                if out.form is Format.NATIVE_JSON:
                     out.json(_as_json(each))
                 else:
                     out.lines(_lines(each, limit))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
-from raftkv.cli.commands.stdin import read_line
 from raftkv.cli.commands.txn_text import comparison, operation
+from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
+from raftkv.cli.framework.stdin import read_line
 from raftkv.client._methods import READ_TXN, TXN
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.cli.output.stream import Output
 
 T = TypeVar("T")
@@ -31,12 +31,12 @@ def txn(session: Session) -> None:
     failure = _read(operation)
     request = rpc_pb2.TxnRequest(compare=compare, success=success, failure=failure)
     only_reads = all(each.HasField("request_range") for each in (*success, *failure))
-    answer = session.call(READ_TXN if only_reads else TXN, request)
-    out.answer(answer, lambda: _print(out, answer))
+    response = session.call(READ_TXN if only_reads else TXN, request)
+    out.response(response, lambda: _print(out, response))
 
 
 def _read(parse: Callable[[str], T]) -> list[T]:
-    """The lines up to an empty one. Raises VerbError."""
+    """The lines up to an empty one. Raises CommandError."""
     found: list[T] = []
     while True:
         line = read_line()
@@ -45,24 +45,24 @@ def _read(parse: Callable[[str], T]) -> list[T]:
             hint = (
                 "Write three lists: comparisons, operations if all hold, operations otherwise. An empty line ends each"
             )
-            raise VerbError(text, hint, EXIT_BAD_INPUT)
+            raise CommandError(text, hint, EXIT_BAD_INPUT)
         stripped = line.decode(errors="surrogateescape").strip()
         if not stripped:
             return found
         found.append(parse(stripped))
 
 
-def _print(out: Output, answer: rpc_pb2.TxnResponse) -> None:
-    out.line("SUCCESS" if answer.succeeded else "FAILURE")
-    for response in answer.responses:
+def _print(out: Output, response: rpc_pb2.TxnResponse) -> None:
+    out.line("SUCCESS" if response.succeeded else "FAILURE")
+    for result in response.responses:
         out.line()
-        if response.HasField("response_range"):
-            kvs = list(response.response_range.kvs)
-        elif response.HasField("response_put"):
+        if result.HasField("response_range"):
+            kvs = list(result.response_range.kvs)
+        elif result.HasField("response_put"):
             out.line("OK")
-            kvs = [response.response_put.prev_kv] if response.response_put.HasField("prev_kv") else []
+            kvs = [result.response_put.prev_kv] if result.response_put.HasField("prev_kv") else []
         else:
-            out.line(str(response.response_delete_range.deleted))
-            kvs = list(response.response_delete_range.prev_kvs)
+            out.line(str(result.response_delete_range.deleted))
+            kvs = list(result.response_delete_range.prev_kvs)
         for kv in kvs:
             out.kv(kv)

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
-from raftkv.cli.base.flags import NUMBER, by_name, read
 from raftkv.cli.commands.requests import delete_request, get_request, lease_id, put_request
 from raftkv.cli.commands.tables.keys import DEL, GET, PUT
+from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
+from raftkv.cli.framework.flags import NUMBER, by_name, read
 from raftkv.pb import rpc_pb2
 
 _QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
@@ -45,10 +45,10 @@ _EXAMPLE: Final = 'Write for example: mod("key") > "0". You can compare version,
 
 
 def comparison(line: str) -> rpc_pb2.Compare:
-    """Raises VerbError."""
+    """Raises CommandError."""
     match = _COMPARISON.fullmatch(line)
     if match is None or match[3] not in _RESULTS:
-        raise VerbError(f"this is no comparison: {line}", _EXAMPLE, EXIT_BAD_INPUT)
+        raise CommandError(f"this is no comparison: {line}", _EXAMPLE, EXIT_BAD_INPUT)
     target, operand = match[1], unquoted(match[4])
     result = rpc_pb2.Compare(key=unquoted(match[2]), result=_RESULTS[match[3]])
     if target in ("val", "value"):
@@ -63,24 +63,24 @@ def comparison(line: str) -> rpc_pb2.Compare:
         try:
             setattr(result, name, NUMBER.parse(operand.decode(errors="replace")))
         except ValueError:
-            raise VerbError(f"{target} is compared with a number: {line}", _EXAMPLE, EXIT_BAD_INPUT) from None
+            raise CommandError(f"{target} is compared with a number: {line}", _EXAMPLE, EXIT_BAD_INPUT) from None
     else:
-        raise VerbError(f"{target!r} cannot be compared: {line}", _EXAMPLE, EXIT_BAD_INPUT)
+        raise CommandError(f"{target!r} cannot be compared: {line}", _EXAMPLE, EXIT_BAD_INPUT)
     return result
 
 
 def operation(line: str) -> rpc_pb2.RequestOp:
-    """Raises VerbError."""
+    """Raises CommandError."""
     name, *argv = words_of(line) or [line]
     if name not in _FLAGS:
-        raise VerbError(f"{name!r} is no operation of a transaction", "Write get, put or del", EXIT_BAD_INPUT)
+        raise CommandError(f"{name!r} is no operation of a transaction", "Write get, put or del", EXIT_BAD_INPUT)
     with _explained(line):
-        given = read(argv, _FLAGS[name], name)
+        args = read(argv, _FLAGS[name], name)
         if name == "get":
-            return rpc_pb2.RequestOp(request_range=get_request(given))
+            return rpc_pb2.RequestOp(request_range=get_request(args))
         if name == "put":
-            return rpc_pb2.RequestOp(request_put=put_request(given))
-        return rpc_pb2.RequestOp(request_delete_range=delete_request(given))
+            return rpc_pb2.RequestOp(request_put=put_request(args))
+        return rpc_pb2.RequestOp(request_delete_range=delete_request(args))
 
 
 @contextmanager
@@ -88,8 +88,8 @@ def _explained(line: str) -> Iterator[None]:
     """The same flags and values may stand in a command. There they end it with another exit code."""
     try:
         yield
-    except VerbError as error:
-        raise VerbError(f"{error.text}, in: {line}", error.hint, EXIT_BAD_INPUT) from None
+    except CommandError as error:
+        raise CommandError(f"{error.text}, in: {line}", error.hint, EXIT_BAD_INPUT) from None
 
 
 def words_of(line: str) -> list[str]:
@@ -125,4 +125,4 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
             return bytes((int(code, 8),))
     except (ValueError, OverflowError):  # digits are missing, or there is no such character or byte
         pass
-    raise VerbError(f"\\{code.decode(errors='replace')} means nothing in double quotes", code=EXIT_BAD_INPUT)
+    raise CommandError(f"\\{code.decode(errors='replace')} means nothing in double quotes", code=EXIT_BAD_INPUT)

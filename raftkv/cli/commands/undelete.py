@@ -6,15 +6,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, VerbError
 from raftkv.cli.commands.requests import interval
 from raftkv.cli.commands.revision_times import revision_at
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
 from raftkv.cli.output.stream import Format
 from raftkv.client import Compacted, Key, NotFound, Op, OutcomeUnknown
 from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Client, KeyValue
 
 MAX_OPERATIONS: Final = 128
@@ -32,24 +32,24 @@ class _Tally:
 
 
 def undelete(session: Session) -> None:
-    given, client, tally = session.given, session.client, _Tally()
-    start, end = interval(given, "undelete")
-    if given.has("at") == given.has("rev"):
+    args, client, tally = session.args, session.client, _Tally()
+    start, end = interval(args, "undelete")
+    if args.has("at") == args.has("rev"):
         hint = "Give --at or --rev, from before the deletion. `raftkv history KEY` shows when a key was deleted"
-        raise VerbError("undelete needs one moment at which the keys were there", hint, EXIT_BAD_ARGUMENTS)
-    revision = given["rev"]
-    if given.has("rev") and revision <= 0:
-        raise VerbError(f"{revision} is not a revision", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("undelete needs one moment at which the keys were there", hint, EXIT_BAD_ARGUMENTS)
+    revision = args["rev"]
+    if args.has("rev") and revision <= 0:
+        raise CommandError(f"{revision} is not a revision", code=EXIT_BAD_ARGUMENTS)
     try:
-        if given.has("at"):
-            revision = revision_at(session, given["at"])
+        if args.has("at"):
+            revision = revision_at(session, args["at"])
         leases = frozenset(client.leases.list())
         for page in client.pages(start=start, end=end or start + b"\0", revision=revision):
             missing = _missing(client, page)
             tally.there += len(page) - len(missing)
             kept = [kv for kv in missing if not kv.lease or kv.lease in leases]
             tally.ended += len(missing) - len(kept)
-            if given["dry-run"]:
+            if args["dry-run"]:
                 tally.back += len(kept)
                 continue
             for part in _parts(kept):
@@ -57,16 +57,16 @@ def undelete(session: Session) -> None:
     except Compacted:
         moment = f"revision {revision}" if revision else "the revision of that time"
         hint = "Take the keys from a backup: docs/operations/backup.md, 'Bring back deleted keys'"
-        done = f" Keys put back before: {tally.back:,}." if tally.back and not given["dry-run"] else ""
-        raise VerbError(f"{moment} is compacted, so its keys are gone.{done}", hint, EXIT_FAILED) from None
+        done = f" Keys put back before: {tally.back:,}." if tally.back and not args["dry-run"] else ""
+        raise CommandError(f"{moment} is compacted, so its keys are gone.{done}", hint, EXIT_FAILED) from None
     except OutcomeUnknown as failure:
         hint = f"Run it again with --rev={revision}: it puts back only what is still missing"
-        raise VerbError(described(failure), hint, EXIT_FAILED) from failure
-    if session.out.form is Format.PROGRAMS:
+        raise CommandError(described(failure), hint, EXIT_FAILED) from failure
+    if session.out.form is Format.NATIVE_JSON:
         counts = {"put_back": tally.back, "exist": tally.there, "leases_ended": tally.ended}
         session.out.json({"revision": revision, **counts})
         return
-    verb = "would be put back" if given["dry-run"] else "put back"
+    verb = "would be put back" if args["dry-run"] else "put back"
     keys = "1 key" if tally.back == 1 else f"{tally.back:,} keys"
     session.out.line(f"{keys} {verb}, as stored at revision {revision}.")
     if tally.there:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.base.connection import ask_password
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, VerbError
-from raftkv.cli.commands.stdin import read_line
+from raftkv.cli.framework.connection import ask_password
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
+from raftkv.cli.framework.stdin import read_line
 from raftkv.cli.output.gotext import yes_or_no
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError
@@ -33,7 +33,7 @@ from raftkv.client._methods import (
 from raftkv.pb import auth_pb2, rpc_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.cli.output.stream import Output
 
 _ROOT: Final = "root"
@@ -50,14 +50,14 @@ def enable(session: Session) -> None:
     """The user root gets the role root if it does not have it."""
     session.no_arguments()
     try:
-        answer = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+        response = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
     except EtcdError as rejection:
         if str(rejection) != _ROOT_HAS_NO_ROLE:
             raise
         _add_root_role(session)
         session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=_ROOT, role=_ROOT))
-        answer = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
-    session.out.confirm(answer, "Authentication Enabled")
+        response = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+    session.out.confirm(response, "Authentication Enabled")
 
 
 def _add_root_role(session: Session) -> None:
@@ -76,9 +76,9 @@ def disable(session: Session) -> None:
 def auth_status(session: Session) -> None:
     session.no_arguments()
     out = session.out
-    answer = session.call(AUTH_STATUS, rpc_pb2.AuthStatusRequest())
-    lines = (f"Authentication Status: {yes_or_no(answer.enabled)}", f"AuthRevision: {answer.authRevision}")
-    out.answer(answer, lambda: out.lines(lines))
+    response = session.call(AUTH_STATUS, rpc_pb2.AuthStatusRequest())
+    lines = (f"Authentication Status: {yes_or_no(response.enabled)}", f"AuthRevision: {response.authRevision}")
+    out.response(response, lambda: out.lines(lines))
 
 
 # --- user -------------------------------------------------------------------------------------------------------------
@@ -92,7 +92,7 @@ def add_user(session: Session) -> None:
         if not password:
             name, colon, password = name.partition(":")
             if colon and not name:
-                raise VerbError("the name of the user is empty", code=EXIT_BAD_ARGUMENTS)
+                raise CommandError("the name of the user is empty", code=EXIT_BAD_ARGUMENTS)
             password = password if colon else _new_password(session, name)
     request = rpc_pb2.AuthUserAddRequest(
         name=name, password=password, options=auth_pb2.UserAddOptions(no_password=session.flag("no-password"))
@@ -112,9 +112,9 @@ def _new_password(session: Session, name: str) -> str:
         return (os.fsdecode(read_line()).split() or [""])[0]
     password = ask_password(f"Password of {name}: ", _FROM_STDIN)
     if not password:
-        raise VerbError("the password is empty", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("the password is empty", code=EXIT_BAD_ARGUMENTS)
     if ask_password(f"Type password of {name} again for confirmation: ", _FROM_STDIN) != password:
-        raise VerbError("the two passwords differ", "Nothing was changed. Try again", EXIT_BAD_ARGUMENTS)
+        raise CommandError("the two passwords differ", "Nothing was changed. Try again", EXIT_BAD_ARGUMENTS)
     return password
 
 
@@ -126,13 +126,13 @@ def delete_user(session: Session) -> None:
 def get_user(session: Session) -> None:
     name = session.one_argument("the name of the user")
     out = session.out
-    answer = session.call(USER_GET, rpc_pb2.AuthUserGetRequest(name=name))
+    response = session.call(USER_GET, rpc_pb2.AuthUserGetRequest(name=name))
     if not session.flag("detail"):
-        out.answer(answer, lambda: out.lines((f"User: {name}", " ".join(("Roles:", *answer.roles)))))
+        out.response(response, lambda: out.lines((f"User: {name}", " ".join(("Roles:", *response.roles)))))
         return
-    roles = {role: session.call(ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=role)) for role in answer.roles}
-    if out.form is Format.PROGRAMS:
-        from raftkv.cli.output.programs import of_message
+    roles = {role: session.call(ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=role)) for role in response.roles}
+    if out.form is Format.NATIVE_JSON:
+        from raftkv.cli.output.native_json import of_message
 
         out.json({"user": name, "roles": [{"role": role} | of_message(each) for role, each in roles.items()]})
         return
@@ -144,30 +144,30 @@ def get_user(session: Session) -> None:
 
 def list_users(session: Session) -> None:
     session.no_arguments()
-    answer = session.call(USER_LIST, rpc_pb2.AuthUserListRequest())
-    session.out.answer(answer, lambda: session.out.lines(answer.users))
+    response = session.call(USER_LIST, rpc_pb2.AuthUserListRequest())
+    session.out.response(response, lambda: session.out.lines(response.users))
 
 
 def grant_role(session: Session) -> None:
     user, role = _two(session)
-    answer = session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
-    _say(session, answer, f"Role {role} is granted to user {user}")
+    response = session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
+    _say(session, response, f"Role {role} is granted to user {user}")
 
 
 def revoke_role(session: Session) -> None:
     user, role = _two(session)
-    answer = session.call(USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role))
-    _say(session, answer, f"Role {role} is revoked from user {user}")
+    response = session.call(USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role))
+    _say(session, response, f"Role {role} is revoked from user {user}")
 
 
 def _two(session: Session) -> tuple[str, str]:
     if len(session.arguments) != 2:
-        raise VerbError("the name of a user and of a role are needed", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("the name of a user and of a role are needed", code=EXIT_BAD_ARGUMENTS)
     return session.arguments[0], session.arguments[1]
 
 
-def _say(session: Session, answer: Any, text: str) -> None:
-    session.out.answer(answer, lambda: session.out.line(text))
+def _say(session: Session, response: Any, text: str) -> None:
+    session.out.response(response, lambda: session.out.line(text))
 
 
 # --- role -------------------------------------------------------------------------------------------------------------
@@ -190,22 +190,22 @@ def get_role(session: Session) -> None:
 
 def list_roles(session: Session) -> None:
     session.no_arguments()
-    answer = session.call(ROLE_LIST, rpc_pb2.AuthRoleListRequest())
-    session.out.answer(answer, lambda: session.out.lines(answer.roles))
+    response = session.call(ROLE_LIST, rpc_pb2.AuthRoleListRequest())
+    session.out.response(response, lambda: session.out.lines(response.roles))
 
 
-def _print_role(out: Output, name: str, answer: rpc_pb2.AuthRoleGetResponse) -> None:
+def _print_role(out: Output, name: str, response: rpc_pb2.AuthRoleGetResponse) -> None:
     def simple() -> None:
         out.line(f"Role {name}")
         for title, others in (("KV Read:", auth_pb2.Permission.WRITE), ("KV Write:", auth_pb2.Permission.READ)):
             out.line(title)
-            if name == _ROOT and not answer.perm:
+            if name == _ROOT and not response.perm:
                 out.line("\t[, <open ended>")
-            for permission in answer.perm:
+            for permission in response.perm:
                 if permission.permType != others:
                     out.line(b"\t" + _interval(permission.key, permission.range_end))
 
-    out.answer(answer, simple)
+    out.response(response, simple)
 
 
 def _interval(key: bytes, end: bytes) -> bytes:
@@ -219,36 +219,36 @@ def _interval(key: bytes, end: bytes) -> bytes:
 def grant_permission(session: Session) -> None:
     if len(session.arguments) not in (3, 4):
         text = "a role, a kind of permission and a key are needed"
-        raise VerbError(text, "Write for example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "Write for example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
     role, kind = session.arguments[:2]
     if kind.upper() not in _PERMISSIONS:
-        raise VerbError(f"{kind!r} is no permission", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
+        raise CommandError(f"{kind!r} is no permission", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
     key, end = _permission_interval(session, session.arguments[2:])
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.Type.Value(kind.upper()), key=key, range_end=end)
-    answer = session.call(ROLE_GRANT, rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
-    _say(session, answer, f"Role {role} updated")
+    response = session.call(ROLE_GRANT, rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+    _say(session, response, f"Role {role} updated")
 
 
 def revoke_permission(session: Session) -> None:
     if len(session.arguments) not in (2, 3):
-        raise VerbError("a role and a key are needed", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("a role and a key are needed", code=EXIT_BAD_ARGUMENTS)
     role = session.arguments[0]
     key, end = _permission_interval(session, session.arguments[1:])
-    answer = session.call(ROLE_REVOKE, rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end))
+    response = session.call(ROLE_REVOKE, rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end))
     shown = os.fsencode(session.arguments[1])
     what = b"key %s" % shown
     if end:
         what = b"range [%s, <open ended>" % shown if end == TO_THE_END else b"range [%s, %s)" % (shown, end)
     text = b"Permission of %s is revoked from role %s" % (what, os.fsencode(role))
-    session.out.answer(answer, lambda: session.out.line(text))
+    session.out.response(response, lambda: session.out.line(text))
 
 
 def _permission_interval(session: Session, words: tuple[str, ...]) -> tuple[bytes, bytes]:
     is_prefix, is_open = session.flag("prefix"), session.flag("from-key")
     if is_prefix and is_open:
-        raise VerbError("--prefix and --from-key exclude each other", "Give only one", EXIT_BAD_ARGUMENTS)
+        raise CommandError("--prefix and --from-key exclude each other", "Give only one", EXIT_BAD_ARGUMENTS)
     if (is_prefix or is_open) and len(words) == 2:
-        raise VerbError("--prefix and --from-key take one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--prefix and --from-key take one key, and two are given", code=EXIT_BAD_ARGUMENTS)
     key = os.fsencode(words[0])
     if len(words) == 2:
         return key or TO_THE_END, os.fsencode(words[1])

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.command import EXIT_OK, program_name
+from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.system.compiled import IS_COMPILED
 from raftkv.version import CLUSTER_VERSION, ETCD_VERSION, RAFTKV_VERSION
 
@@ -22,7 +22,7 @@ _GO_ARCH: Final[Mapping[str, str]] = {"x86_64": "amd64", "aarch64": "arm64", "AM
 def make_parser() -> Parser:
     # Here, because a server prints its version too.
     from raftkv.cli.arguments import Parser
-    from raftkv.cli.base.connection import SHARED_FLAGS
+    from raftkv.cli.framework.connection import GLOBAL_FLAGS
 
     parser = Parser(
         prog=f"{program_name()} version",
@@ -30,7 +30,7 @@ def make_parser() -> Parser:
         "raftkv is compiled.",
     )
     parser.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
-    parser.ignore(SHARED_FLAGS, switches_take_values=True)  # scripts for etcdctl give these to every command
+    parser.ignore(GLOBAL_FLAGS, switches_take_values=True)  # scripts for etcdctl give these to every command
     return parser
 
 

@@ -8,12 +8,19 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_INPUT, EXIT_ENDED, VerbError, complain, exit_code
-from raftkv.cli.base.flags import Given, by_name, read
-from raftkv.cli.commands.signals import end_at_interrupt, failing_together, start_beside
-from raftkv.cli.commands.stdin import read_line
 from raftkv.cli.commands.tables.keys import WATCH
 from raftkv.cli.commands.txn_text import words_of
+from raftkv.cli.framework.failures import (
+    EXIT_BAD_ARGUMENTS,
+    EXIT_BAD_INPUT,
+    EXIT_ENDED,
+    CommandError,
+    complain,
+    exit_code,
+)
+from raftkv.cli.framework.flags import ParsedArgs, by_name, read
+from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.cli.framework.stdin import read_line
 from raftkv.cli.output.gotext import quoted
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, Refused
@@ -22,7 +29,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Event, Watch, WatchAnswer
 
 LOOK_S: Final = 0.2
@@ -42,37 +49,37 @@ def watch(session: Session) -> None:
     if session.flag("interactive"):
         with failing_together():
             _interactive(session)
-    wanted = _wanted(session.given)
-    _follow(session, session.given, wanted, _begun(session, session.given, wanted))
+    wanted = _wanted(session.args)
+    _follow(session, session.args, wanted, _begun(session, session.args, wanted))
 
 
-def _wanted(given: Given) -> Wanted:
-    """Raises VerbError. ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may name what to watch."""
-    words, command = given.arguments[: given.before_dashes], given.arguments[given.before_dashes :]
-    if given.has_dashes and not command:
-        raise VerbError("there is no command after --", code=EXIT_BAD_ARGUMENTS)
+def _wanted(args: ParsedArgs) -> Wanted:
+    """Raises CommandError. ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may name what to watch."""
+    words, command = args.positional[: args.before_dashes], args.positional[args.before_dashes :]
+    if args.has_dashes and not command:
+        raise CommandError("there is no command after --", code=EXIT_BAD_ARGUMENTS)
     key, end = os.environ.get("ETCDCTL_WATCH_KEY", ""), os.environ.get("ETCDCTL_WATCH_RANGE_END", "")
     if end and not key:
-        raise VerbError("ETCDCTL_WATCH_RANGE_END is set without ETCDCTL_WATCH_KEY", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("ETCDCTL_WATCH_RANGE_END is set without ETCDCTL_WATCH_KEY", code=EXIT_BAD_ARGUMENTS)
     if key and words:
         text = f"the key {words[0]!r} is given, and ETCDCTL_WATCH_KEY names another one"
-        raise VerbError(text, "Leave one of them out", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "Leave one of them out", EXIT_BAD_ARGUMENTS)
     words = words or ((key, end) if end else (key,) if key else ())
     if not words or len(words) > 2:
-        raise VerbError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)
+        raise CommandError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)
     first = os.fsencode(words[0])
     if len(words) == 2:
-        if given["prefix"]:
-            raise VerbError("--prefix takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+        if args["prefix"]:
+            raise CommandError("--prefix takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
         return Wanted(first, os.fsencode(words[1]), command)
-    if given["prefix"]:
+    if args["prefix"]:
         return Wanted(first or TO_THE_END, after_prefix(first), command)
     return Wanted(first, b"", command)
 
 
-def _begun(session: Session, given: Given, wanted: Wanted) -> Watch:
-    """Raises VerbError if the server refuses the watch, and Unavailable."""
-    revision, previous = given["rev"], given["prev-kv"]
+def _begun(session: Session, args: ParsedArgs, wanted: Wanted) -> Watch:
+    """Raises CommandError if the server refuses the watch, and Unavailable."""
+    revision, previous = args["rev"], args["prev-kv"]
     if wanted.range_end:
         changes = session.client.watch(start=wanted.key, end=wanted.range_end, revision=revision, previous=previous)
     else:
@@ -83,23 +90,23 @@ def _begun(session: Session, given: Given, wanted: Wanted) -> Watch:
         raise _ended(rejection) from rejection
 
 
-def _ended(failure: EtcdError) -> VerbError:
+def _ended(failure: EtcdError) -> CommandError:
     text = described(failure)
-    return VerbError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_ENDED))
+    return CommandError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_ENDED))
 
 
-def _follow(session: Session, given: Given, wanted: Wanted, changes: Watch, is_asked: bool = False) -> None:
-    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises VerbError if the server has ended
+def _follow(session: Session, args: ParsedArgs, wanted: Wanted, changes: Watch, is_asked: bool = False) -> None:
+    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises CommandError if the server has ended
     the watch."""
     try:
         while True:
-            answer = changes.next_answer(LOOK_S if is_asked else None)
-            if answer is None:
+            response = changes.next_answer(LOOK_S if is_asked else None)
+            if response is None:
                 continue
-            if answer.events or is_asked or given["progress-notify"]:
-                _print(session, answer)
-            for event in answer.events:
-                _run(wanted.command, event, answer.revision)
+            if response.events or is_asked or args["progress-notify"]:
+                _print(session, response)
+            for event in response.events:
+                _run(wanted.command, event, response.revision)
     except EtcdError as failure:
         raise _ended(failure) from failure
     finally:
@@ -109,10 +116,10 @@ def _follow(session: Session, given: Given, wanted: Wanted, changes: Watch, is_a
 _printing: Final = threading.Lock()
 
 
-def _print(session: Session, answer: WatchAnswer) -> None:
+def _print(session: Session, response: WatchAnswer) -> None:
     out = session.out
-    header = rpc_pb2.ResponseHeader(**answer.header._asdict())
-    message = rpc_pb2.WatchResponse(header=header, events=[_message(event) for event in answer.events])
+    header = rpc_pb2.ResponseHeader(**response.header._asdict())
+    message = rpc_pb2.WatchResponse(header=header, events=[_message(event) for event in response.events])
 
     def simple() -> None:
         for event in message.events:
@@ -126,9 +133,9 @@ def _print(session: Session, answer: WatchAnswer) -> None:
             out.change(event)
 
     with _printing:
-        if not answer.events and out.form is not Format.PROGRAMS:
-            out.line(f"progress notify: {answer.revision}")
-        out.answer(message, simple, pretty)
+        if not response.events and out.form is not Format.NATIVE_JSON:
+            out.line(f"progress notify: {response.revision}")
+        out.response(message, simple, pretty)
         out.flush()
 
 
@@ -151,9 +158,9 @@ def _run(command: Sequence[str], event: Event, revision: int) -> None:
         # Without stdin: the first change's command would take what is meant for the others, or for `watch -i`.
         code = subprocess.run(command, stdin=subprocess.DEVNULL, env=os.environ | variables, check=False).returncode
     except OSError as failure:
-        raise VerbError(f"cannot run {command[0]}: {failure.strerror}") from None
+        raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
     if code:
-        raise VerbError(f"{command[0]} has failed with exit code {code}", "The watch has ended")
+        raise CommandError(f"{command[0]} has failed with exit code {code}", "The watch has ended")
 
 
 # --- interactive ------------------------------------------------------------------------------------------------------
@@ -169,28 +176,28 @@ def _interactive(session: Session) -> None:
             complain(_NO_KEY)
         elif words[:1] == ["watch"]:
             try:
-                given = read(words[1:], by_name(WATCH.flags), "watch")
-            except VerbError as why:
-                raise VerbError(why.text, why.hint, EXIT_BAD_ARGUMENTS) from None
-            wanted = _wanted(given)
+                args = read(words[1:], by_name(WATCH.flags), "watch")
+            except CommandError as why:
+                raise CommandError(why.text, why.hint, EXIT_BAD_ARGUMENTS) from None
+            wanted = _wanted(args)
             try:
-                changes = _begun(session, given, wanted)
-            except VerbError as why:
+                changes = _begun(session, args, wanted)
+            except CommandError as why:
                 complain(why.text, why.hint)
                 continue
             watches.append(changes)
-            start_beside(_follow_typed, session, given, wanted, changes)
+            start_beside(_follow_typed, session, args, wanted, changes)
         elif words[:1] == ["progress"]:
             for changes in watches:
                 changes.request_progress()
         else:
             complain(f"{line.strip()!r} is no command. Write watch or progress")
-    raise VerbError("stdin has ended", code=EXIT_BAD_INPUT)
+    raise CommandError("stdin has ended", code=EXIT_BAD_INPUT)
 
 
-def _follow_typed(session: Session, given: Given, wanted: Wanted, changes: Watch) -> None:
+def _follow_typed(session: Session, args: ParsedArgs, wanted: Wanted, changes: Watch) -> None:
     """The other watches go on when this one ends."""
     try:
-        _follow(session, given, wanted, changes, is_asked=True)
-    except VerbError as why:
+        _follow(session, args, wanted, changes, is_asked=True)
+    except CommandError as why:
         complain(why.text, why.hint)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import EXIT_BAD_VALUE, EXIT_FAILED, VerbError
-from raftkv.cli.base.session import call
+from raftkv.cli.framework.connection import endpoints_of_member
+from raftkv.cli.framework.failures import EXIT_BAD_VALUE, EXIT_FAILED, CommandError
+from raftkv.cli.framework.session import call
 from raftkv.cli.output.gotext import size
-from raftkv.cli.output.programs import text
+from raftkv.cli.output.native_json import text
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import TO_THE_END, after_prefix
@@ -19,7 +19,7 @@ from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described, remedy
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 NOT_ETCD: Final = "only raftkv says who watches, and this server is etcd or an earlier raftkv"
 MAX_ASKED: Final = 2**31 - 1
@@ -34,7 +34,7 @@ def watchers(session: Session) -> int:
     session.no_arguments()
     limit = session.flag("limit")
     if limit < 0:
-        raise VerbError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
     found: list[Found] = []
     total = code = 0
     for name, response in _ask_members(session, limit):
@@ -46,7 +46,7 @@ def watchers(session: Session) -> int:
     found.sort(key=lambda each: (-each[1].revisions_behind, -each[1].queued_bytes, each[1].key, each[1].address))
     found = found[:limit] if limit else found
     out = session.out
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         out.json({"count": total, "watchers": [_as_json(*each) for each in found]})
     elif out.is_pretty:
         _show(found)
@@ -60,7 +60,7 @@ def watchers(session: Session) -> int:
 
 
 def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.WatchersResponse | None]]:
-    """A member knows only its own clients. What fails is told on stderr. Raises VerbError, PermissionDenied."""
+    """A member knows only its own clients. What fails is told on stderr. Raises CommandError, PermissionDenied."""
     members = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True)).members
     request = inspect_pb2.WatchersRequest(limit=min(limit, MAX_ASKED))
     found: list[tuple[str, inspect_pb2.WatchersResponse | None]] = []
@@ -75,7 +75,7 @@ def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.Wa
             raise
         except EtcdError as failure:
             if failure.code is Code.UNIMPLEMENTED:
-                raise VerbError(NOT_ETCD, HINT) from None
+                raise CommandError(NOT_ETCD, HINT) from None
             why = described(failure)
             sys.stderr.write(f"raftkv: {member.name} does not say who watches there: {why}\n        {remedy(why)}\n")
             found.append((member.name, None))

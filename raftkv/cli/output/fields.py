@@ -49,62 +49,62 @@ def _kvs(kvs: Iterable[kv_pb2.KeyValue], is_hex: bool, prefix: str = "") -> Line
         yield from _kv(kv, is_hex, prefix)
 
 
-def _nothing(_answer: Any, _is_hex: bool) -> Lines:
+def _nothing(_response: Any, _is_hex: bool) -> Lines:
     yield from ()
 
 
-def _get(answer: rpc_pb2.RangeResponse, is_hex: bool) -> Lines:
-    yield from _kvs(answer.kvs, is_hex)
-    yield f'"More" : {yes_or_no(answer.more)}'
-    yield f'"Count" : {answer.count}'
+def _get(response: rpc_pb2.RangeResponse, is_hex: bool) -> Lines:
+    yield from _kvs(response.kvs, is_hex)
+    yield f'"More" : {yes_or_no(response.more)}'
+    yield f'"Count" : {response.count}'
 
 
-def _put(answer: rpc_pb2.PutResponse, is_hex: bool) -> Lines:
-    if answer.HasField("prev_kv"):
-        yield from _kv(answer.prev_kv, is_hex, "Prev")
+def _put(response: rpc_pb2.PutResponse, is_hex: bool) -> Lines:
+    if response.HasField("prev_kv"):
+        yield from _kv(response.prev_kv, is_hex, "Prev")
 
 
-def _delete(answer: rpc_pb2.DeleteRangeResponse, is_hex: bool) -> Lines:
-    yield f'"Deleted" : {answer.deleted}'
-    yield from _kvs(answer.prev_kvs, is_hex, "Prev")
+def _delete(response: rpc_pb2.DeleteRangeResponse, is_hex: bool) -> Lines:
+    yield f'"Deleted" : {response.deleted}'
+    yield from _kvs(response.prev_kvs, is_hex, "Prev")
 
 
-def _txn(answer: rpc_pb2.TxnResponse, is_hex: bool) -> Lines:
-    yield f'"Succeeded" : {yes_or_no(answer.succeeded)}'
-    for response in answer.responses:
-        name = response.WhichOneof("response")
+def _txn(response: rpc_pb2.TxnResponse, is_hex: bool) -> Lines:
+    yield f'"Succeeded" : {yes_or_no(response.succeeded)}'
+    for result in response.responses:
+        name = result.WhichOneof("response")
         if name:
-            yield from lines_of(getattr(response, name), is_hex)
+            yield from lines_of(getattr(result, name), is_hex)
 
 
-def _watch(answer: rpc_pb2.WatchResponse, is_hex: bool) -> Lines:
-    for event in answer.events:
+def _watch(response: rpc_pb2.WatchResponse, is_hex: bool) -> Lines:
+    for event in response.events:
         yield f'"Type" : {kv_pb2.Event.EventType.Name(event.type)}'
         if event.HasField("prev_kv"):
             yield from _kv(event.prev_kv, is_hex, "Prev")
         yield from _kv(event.kv, is_hex)
 
 
-def _grant(answer: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse, is_hex: bool) -> Lines:
-    yield f'"ID" : {_lease_id(answer.ID, is_hex)}'
-    yield f'"TTL" : {answer.TTL}'
+def _grant(response: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse, is_hex: bool) -> Lines:
+    yield f'"ID" : {_lease_id(response.ID, is_hex)}'
+    yield f'"TTL" : {response.TTL}'
 
 
-def _time_to_live(answer: rpc_pb2.LeaseTimeToLiveResponse, is_hex: bool) -> Lines:
-    yield f'"ID" : {_lease_id(answer.ID, is_hex)}'
-    yield f'"TTL" : {answer.TTL}'
-    yield f'"GrantedTTL" : {answer.grantedTTL}'
-    for key in answer.keys:
+def _time_to_live(response: rpc_pb2.LeaseTimeToLiveResponse, is_hex: bool) -> Lines:
+    yield f'"ID" : {_lease_id(response.ID, is_hex)}'
+    yield f'"TTL" : {response.TTL}'
+    yield f'"GrantedTTL" : {response.grantedTTL}'
+    for key in response.keys:
         yield f'"Key" : {quoted(key)}'
 
 
-def _leases(answer: rpc_pb2.LeaseLeasesResponse, is_hex: bool) -> Lines:
-    for lease in answer.leases:
+def _leases(response: rpc_pb2.LeaseLeasesResponse, is_hex: bool) -> Lines:
+    for lease in response.leases:
         yield f'"ID" : {_lease_id(lease.ID, is_hex)}'
 
 
-def _members(answer: rpc_pb2.MemberListResponse, is_hex: bool) -> Lines:
-    for member in answer.members:
+def _members(response: rpc_pb2.MemberListResponse, is_hex: bool) -> Lines:
+    for member in response.members:
         yield f'"ID" : {_id(member.ID, is_hex)}'
         yield f'"Name" : {quoted(member.name)}'
         for url in member.peerURLs:
@@ -115,47 +115,47 @@ def _members(answer: rpc_pb2.MemberListResponse, is_hex: bool) -> Lines:
         yield ""
 
 
-def _alarms(answer: rpc_pb2.AlarmResponse, is_hex: bool) -> Lines:
-    for alarm in answer.alarms:
+def _alarms(response: rpc_pb2.AlarmResponse, is_hex: bool) -> Lines:
+    for alarm in response.alarms:
         yield f'"MemberID" : {_id(alarm.memberID, is_hex)}'
         yield f'"AlarmType" : {rpc_pb2.AlarmType.Name(alarm.alarm)}'
         yield ""
 
 
-def _role(answer: rpc_pb2.AuthRoleGetResponse, _is_hex: bool) -> Lines:
-    for permission in answer.perm:
+def _role(response: rpc_pb2.AuthRoleGetResponse, _is_hex: bool) -> Lines:
+    for permission in response.perm:
         yield f'"PermType" :  {auth_pb2.Permission.Type.Name(permission.permType)}'
         yield f'"Key" : {quoted(permission.key)}'
         yield f'"RangeEnd" : {quoted(permission.range_end)}'
 
 
-def _roles(answer: rpc_pb2.AuthRoleListResponse, _is_hex: bool) -> Lines:
-    yield '"Roles" :' + "".join(f" {quoted(role)}" for role in answer.roles)
+def _roles(response: rpc_pb2.AuthRoleListResponse, _is_hex: bool) -> Lines:
+    yield '"Roles" :' + "".join(f" {quoted(role)}" for role in response.roles)
 
 
-def status_lines(endpoint: str, answer: rpc_pb2.StatusResponse, is_hex: bool) -> Lines:
-    yield from _header(answer.header, is_hex)
-    yield f'"Version" : {quoted(answer.version)}'
-    yield f'"StorageVersion" : {quoted(answer.storageVersion)}'
-    yield f'"DBSize" : {answer.dbSize}'
-    yield f'"DBSizeInUse" : {answer.dbSizeInUse}'
-    yield f'"DBSizeQuota" : {answer.dbSizeQuota}'
-    yield f'"Leader" : {answer.leader}'
-    yield f'"IsLearner" : {yes_or_no(answer.isLearner)}'
-    yield f'"RaftIndex" : {answer.raftIndex}'
-    yield f'"RaftAppliedIndex" : {answer.raftAppliedIndex}'
-    yield f'"Errors" : [{" ".join(answer.errors)}]'
+def status_lines(endpoint: str, response: rpc_pb2.StatusResponse, is_hex: bool) -> Lines:
+    yield from _header(response.header, is_hex)
+    yield f'"Version" : {quoted(response.version)}'
+    yield f'"StorageVersion" : {quoted(response.storageVersion)}'
+    yield f'"DBSize" : {response.dbSize}'
+    yield f'"DBSizeInUse" : {response.dbSizeInUse}'
+    yield f'"DBSizeQuota" : {response.dbSizeQuota}'
+    yield f'"Leader" : {response.leader}'
+    yield f'"IsLearner" : {yes_or_no(response.isLearner)}'
+    yield f'"RaftIndex" : {response.raftIndex}'
+    yield f'"RaftAppliedIndex" : {response.raftAppliedIndex}'
+    yield f'"Errors" : [{" ".join(response.errors)}]'
     yield f'"Endpoint" : {quoted(endpoint)}'
-    yield f'"DowngradeTargetVersion" : {quoted(answer.downgradeInfo.targetVersion)}'
-    yield f'"DowngradeEnabled" : {yes_or_no(answer.downgradeInfo.enabled)}'
+    yield f'"DowngradeTargetVersion" : {quoted(response.downgradeInfo.targetVersion)}'
+    yield f'"DowngradeEnabled" : {yes_or_no(response.downgradeInfo.enabled)}'
     yield ""
 
 
-def hash_lines(endpoint: str, answer: rpc_pb2.HashKVResponse, is_hex: bool) -> Lines:
-    yield from _header(answer.header, is_hex)
+def hash_lines(endpoint: str, response: rpc_pb2.HashKVResponse, is_hex: bool) -> Lines:
+    yield from _header(response.header, is_hex)
     yield f'"Endpoint" : {quoted(endpoint)}'
-    yield f'"Hash" : {answer.hash}'
-    yield f'"HashRevision" : {answer.hash_revision}'
+    yield f'"Hash" : {response.hash}'
+    yield f'"HashRevision" : {response.hash_revision}'
     yield ""
 
 

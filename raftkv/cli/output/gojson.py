@@ -44,31 +44,31 @@ def _single(field: FieldDescriptor, value: Any) -> Any:
     return b64encode(value).decode() if field.type == field.TYPE_BYTES else value
 
 
-def _lease_grant(answer: Any) -> Object:
-    return fields_of(answer.header) | {"ID": answer.ID, "TTL": answer.TTL, "Error": answer.error}
+def _lease_grant(response: Any) -> Object:
+    return fields_of(response.header) | {"ID": response.ID, "TTL": response.TTL, "Error": response.error}
 
 
-def _keep_alive(answer: Any) -> Object:
-    return fields_of(answer.header) | {"ID": answer.ID, "TTL": answer.TTL}
+def _keep_alive(response: Any) -> Object:
+    return fields_of(response.header) | {"ID": response.ID, "TTL": response.TTL}
 
 
-def _time_to_live(answer: Any) -> Object:
-    return fields_of(answer.header) | {
-        "id": answer.ID,
-        "ttl": answer.TTL,
-        "granted-ttl": answer.grantedTTL,
-        "keys": [b64encode(key).decode() for key in answer.keys] or None,
+def _time_to_live(response: Any) -> Object:
+    return fields_of(response.header) | {
+        "id": response.ID,
+        "ttl": response.TTL,
+        "granted-ttl": response.grantedTTL,
+        "keys": [b64encode(key).decode() for key in response.keys] or None,
     }
 
 
-def _leases(answer: Any) -> Object:
-    return fields_of(answer.header) | {"leases": [{"id": each.ID} for each in answer.leases]}
+def _leases(response: Any) -> Object:
+    return fields_of(response.header) | {"leases": [{"id": each.ID} for each in response.leases]}
 
 
-def _txn(answer: Any) -> Object:
-    result = fields_of(answer)
-    if answer.responses:
-        result["responses"] = [{"Response": _operation(each)} for each in answer.responses]
+def _txn(response: Any) -> Object:
+    result = fields_of(response)
+    if response.responses:
+        result["responses"] = [{"Response": _operation(each)} for each in response.responses]
     return result
 
 
@@ -77,14 +77,14 @@ def _operation(response: Any) -> Object:
     return {name: of_message(getattr(response, name))} if name else {}
 
 
-def _watch(answer: Any) -> Object:
+def _watch(response: Any) -> Object:
     return {
-        "Header": fields_of(answer.header),
-        "Events": [fields_of(each) for each in answer.events] or None,
-        "CompactRevision": answer.compact_revision,
-        "Canceled": answer.canceled,
-        "Created": answer.created,
-        "CancelReason": answer.cancel_reason,
+        "Header": fields_of(response.header),
+        "Events": [fields_of(each) for each in response.events] or None,
+        "CompactRevision": response.compact_revision,
+        "Canceled": response.canceled,
+        "Created": response.created,
+        "CancelReason": response.cancel_reason,
     }
 
 
@@ -99,12 +99,12 @@ _SPECIAL: Final[Mapping[type, Callable[[Any], Object]]] = {
 """etcdctl prints these from types of its own."""
 
 
-def with_hex_ids(answer: Any) -> Object:
+def with_hex_ids(response: Any) -> Object:
     """The answer of a `member` command with --hex."""
-    result: Object = {"header": _hex_ids(fields_of(answer.header), "cluster_id", "member_id")}
-    if isinstance(answer, rpc_pb2.MemberAddResponse):
-        result["member"] = _hex_ids(fields_of(answer.member), "ID")
-    result["members"] = [_hex_ids(fields_of(each), "ID") for each in answer.members]
+    result: Object = {"header": _hex_ids(fields_of(response.header), "cluster_id", "member_id")}
+    if isinstance(response, rpc_pb2.MemberAddResponse):
+        result["member"] = _hex_ids(fields_of(response.member), "ID")
+    result["members"] = [_hex_ids(fields_of(each), "ID") for each in response.members]
     return result
 
 

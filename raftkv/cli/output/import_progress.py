@@ -104,7 +104,7 @@ class Terminal:
 
 
 def display_for(out: Output) -> Display:
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         return Objects(out)
     return Terminal() if out.is_pretty and sys.stderr.isatty() else Lines(out)
 

@@ -22,7 +22,7 @@ class Format(Enum):
     """For people: tables and colours. Chosen on a terminal."""
     SIMPLE = "simple"
     """The lines of etcdctl. Chosen in a pipe."""
-    PROGRAMS = "programs"
+    NATIVE_JSON = "native-json"
     """-o json"""
     JSON = "json"
     """-w json, as all that follow."""
@@ -43,7 +43,7 @@ class Output:
     def is_pretty(self) -> bool:
         return self.form is Format.PRETTY
 
-    def answer(self, message: Message, simple: Callable[[], None], pretty: Callable[[], None] | None = None) -> None:
+    def response(self, message: Message, simple: Callable[[], None], pretty: Callable[[], None] | None = None) -> None:
         """Print an answer of the server in the format that was asked for."""
         if self.is_pretty:
             (pretty or simple)()
@@ -54,7 +54,7 @@ class Output:
 
     def confirm(self, message: Message, text: str) -> None:
         """Say that something was done. etcdctl does so in the same words in every format."""
-        if self.form is Format.PROGRAMS:
+        if self.form is Format.NATIVE_JSON:
             self._print(message)
         else:
             self.line(text)
@@ -72,8 +72,8 @@ class Output:
             from raftkv.cli.output.fields import lines_of
 
             self.lines(lines_of(message, self.is_hex))
-        elif self.form is Format.PROGRAMS:
-            from raftkv.cli.output.programs import of_response
+        elif self.form is Format.NATIVE_JSON:
+            from raftkv.cli.output.native_json import of_response
 
             self.json(of_response(message))
         else:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.connection import DEFAULT_ENDPOINTS, SHARED, variable
+from raftkv.cli.framework.connection import DEFAULT_ENDPOINTS, GLOBAL, variable
 from raftkv.errors import StartError
 from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
@@ -14,7 +14,7 @@ from raftkv.tools.devcluster.hints import DEFAULT_DIR, program, typed
 from raftkv.tools.devcluster.processes import State
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
 
 _REPEATED: Final = ("cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport", "user", "auth-jwt-token")
 
@@ -65,7 +65,7 @@ def _flags(session: Session) -> Iterator[str]:
 
 
 def _without_flag(name: str) -> object:
-    flag = SHARED[name]
+    flag = GLOBAL[name]
     text = os.environ.get(variable(flag))
     try:
         return flag.kind.parse(text) if text else flag.unset

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.connection import endpoints_of_member
-from raftkv.cli.base.failures import VerbError
-from raftkv.cli.base.session import call
+from raftkv.cli.framework.connection import endpoints_of_member
+from raftkv.cli.framework.failures import CommandError
+from raftkv.cli.framework.session import call
 from raftkv.cli.status.caller import start_command
 from raftkv.cli.status.pages import read_pages
 from raftkv.client import EtcdError, PermissionDenied
@@ -27,7 +27,7 @@ from raftkv.tools.remedies import described, remedy
 if TYPE_CHECKING:
     import ssl
 
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Client
 
 EXIT_DOWN: Final = 7
@@ -36,7 +36,7 @@ LONGEST_S: Final = 3.0
 
 
 def look(session: Session) -> View:
-    """Raises VerbError if no member answers, and PermissionDenied if a login is needed."""
+    """Raises CommandError if no member answers, and PermissionDenied if a login is needed."""
     given = session.endpoints
     responses, silent = _ask_all(session, given)
     if not responses:
@@ -47,7 +47,7 @@ def look(session: Session) -> View:
     ours = [each for each in responses if each.status.header.cluster_id == cluster_id]
     lists = [each for each in ours if each.members]
     if not lists:
-        raise VerbError("only learners answer, and these do not know the cluster", "Name a voter in --endpoints")
+        raise CommandError("only learners answer, and these do not know the cluster", "Name a voter in --endpoints")
     # The member with the newest log has the newest list.
     members = max(lists, key=lambda each: each.status.raftAppliedIndex).members
     by_id = {each.status.header.member_id: each for each in ours}
@@ -67,11 +67,11 @@ def look(session: Session) -> View:
     return view_of(cluster_id, members, by_id, silence, strangers, silent)
 
 
-def _no_response(session: Session, silent: Sequence[NoResponse]) -> VerbError:
+def _no_response(session: Session, silent: Sequence[NoResponse]) -> CommandError:
     reasons = "; ".join(_why(*each) for each in silent)
     leaderless = ", ".join(each.endpoint for each in silent if "no leader" in each.why)
     if leaderless:  # etcd, or a member whose pages are at another address
-        return VerbError(
+        return CommandError(
             f"there is no leader at {leaderless}, so it takes no writes and no logins: the quorum is lost, or it is "
             "cut off from the other members",
             "Start the members that are down, with their data. To ask the others too, name them in --endpoints",
@@ -85,7 +85,7 @@ def _no_response(session: Session, silent: Sequence[NoResponse]) -> VerbError:
             f"No member listens there. Start the members{start}, or name others with --endpoints. A member of a "
             "cluster listens as soon as a majority runs"
         )
-    return VerbError(f"no member answers. {reasons}", hint)
+    return CommandError(f"no member answers. {reasons}", hint)
 
 
 def _why(url: str, text: str) -> str:
@@ -95,7 +95,7 @@ def _why(url: str, text: str) -> str:
 def _ask_all(session: Session, endpoints: Sequence[str]) -> tuple[list[Answer], list[NoResponse]]:
     if not endpoints:
         return [], []
-    given = session.given
+    given = session.args
     timeout_s = min(given["command-timeout"], LONGEST_S)
     clients = [session.client_of(each).with_timeout(timeout_s) for each in endpoints]  # may ask for a password
 

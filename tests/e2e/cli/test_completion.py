@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.completion.command import _lines, split
+from raftkv.cli.commands.completion.command import _lines, split
 from tests.support.forked_cli import ForkedCli, raftkv_script
 from tests.support.processes import Server, clean_environment
 from tests.support.terminal import on_terminal
@@ -113,7 +113,7 @@ def test_bash_runs_nothing_that_a_key_holds(quote: str, left_out: str, monkeypat
     """It inserts what it gets as it is, and Enter would run what is in $(...)."""
     names = ["a$(echo x)", "a`echo x`", "a$HOME", 'a"b', r"a\b", "a'b", "a!b"]
     monkeypatch.setattr(
-        "raftkv.cli.completion.candidates.candidates", lambda _commands, _words: [(name, "") for name in names]
+        "raftkv.cli.commands.completion.candidates.candidates", lambda _commands, _words: [(name, "") for name in names]
     )
     words = [f"{quote}{name}{quote}" for name in _lines({}, "bash", f"raftkv get {quote}a", ":=")]
     script = f"printf '%s\\n' {' '.join(words)}"

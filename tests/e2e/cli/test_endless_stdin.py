@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.cli.base.failures import VerbError
-from raftkv.cli.commands import stdin
+from raftkv.cli.framework import stdin
+from raftkv.cli.framework.failures import CommandError
 
 
 class Endless(io.RawIOBase):
@@ -29,7 +29,7 @@ class Endless(io.RawIOBase):
 def test_endless_input_is_rejected(monkeypatch: pytest.MonkeyPatch, read: Callable[[], bytes]) -> None:
     monkeypatch.setattr(stdin, "MAX_BYTES", 2 << 20)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless())))
-    with pytest.raises(VerbError, match="stdin has more than"):
+    with pytest.raises(CommandError, match="stdin has more than"):
         read()
 
 

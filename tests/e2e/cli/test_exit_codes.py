@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.base.failures import complain
+from raftkv.cli.framework.failures import complain
 
 
 def raftkv(*argv: str, cwd: Path, **environ: str) -> subprocess.CompletedProcess[str]:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.base.connection import SHARED, login_of, password_in, with_environment
-from raftkv.cli.base.failures import VerbError
-from raftkv.cli.base.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, Given, by_name, read
+from raftkv.cli.framework.connection import GLOBAL, login_of, password_in, with_environment
+from raftkv.cli.framework.failures import CommandError
+from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, ParsedArgs, by_name, read
 from raftkv.cli.target import credentials_of
 
 TABLE = by_name(
@@ -23,13 +23,13 @@ TABLE = by_name(
 )
 
 
-def given(*words: str) -> Given:
+def given(*words: str) -> ParsedArgs:
     return read(words, TABLE, "verb")
 
 
 def test_flags_may_stand_anywhere() -> None:
     read_ = given("a", "--prefix", "b", "--rev", "7", "-w", "json", "c")
-    assert read_.arguments == ("a", "b", "c")
+    assert read_.positional == ("a", "b", "c")
     assert (read_["prefix"], read_["rev"], read_["write-out"], read_["wait"]) == (True, 7, "json", 5.0)
 
 
@@ -49,12 +49,12 @@ def test_several_switches_in_one_word() -> None:
 
 def test_the_value_of_a_switch_needs_an_equals_sign() -> None:
     assert not given("--prefix=false")["prefix"]
-    assert given("--prefix", "false").arguments == ("false",)
+    assert given("--prefix", "false").positional == ("false",)
 
 
 def test_after_two_dashes_nothing_is_a_flag() -> None:
     read_ = given("a", "--", "--prefix", "-x")
-    assert (read_.arguments, read_.before_dashes, read_.has_dashes) == (("a", "--prefix", "-x"), 1, True)
+    assert (read_.positional, read_.before_dashes, read_.has_dashes) == (("a", "--prefix", "-x"), 1, True)
     assert not read_["prefix"]
 
 
@@ -101,7 +101,7 @@ def test_durations(text: str, seconds: float) -> None:
     ],
 )
 def test_what_is_wrong(words: tuple[str, ...], message: str) -> None:
-    with pytest.raises(VerbError) as refused:
+    with pytest.raises(CommandError) as refused:
         given(*words)
     assert str(refused.value) == message
     assert refused.value.exit_code == 1
@@ -119,7 +119,7 @@ def test_what_is_wrong(words: tuple[str, ...], message: str) -> None:
 def test_a_password_in_a_flag_wins_over_the_variables(
     words: list[str], environ: dict[str, str], login: tuple[str, str]
 ) -> None:
-    assert login_of(with_environment(read(words, SHARED, "get"), environ)) == login
+    assert login_of(with_environment(read(words, GLOBAL, "get"), environ)) == login
 
 
 def test_control_d_instead_of_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,9 +128,9 @@ def test_control_d_instead_of_a_password(monkeypatch: pytest.MonkeyPatch) -> Non
 
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("getpass.getpass", end)
-    with pytest.raises(VerbError, match="or write --user NAME:PASSWORD"):
-        login_of(read(["--user=ann"], SHARED, "get"))
-    with pytest.raises(VerbError, match="no password was typed"):
+    with pytest.raises(CommandError, match="or write --user NAME:PASSWORD"):
+        login_of(read(["--user=ann"], GLOBAL, "get"))
+    with pytest.raises(CommandError, match="no password was typed"):
         credentials_of(Namespace(user="ann", password=None))
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.base.failures import VerbError
 from raftkv.cli.commands import undelete
 from raftkv.cli.commands.authors import in_files
+from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.main import run as run_command
 from raftkv.client import Client, Compacted, EtcdError, OutcomeUnknown
 from tests.support.etcd_tools import ToolMissingError, older_etcd_program
@@ -187,7 +187,7 @@ def test_records_of_an_audit_log(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert str(found[1]) == "u1 (a:1) Put"
     assert capsys.readouterr().err == f"raftkv: {packed} has 1 lines that are no records of an audit log\n"
     packed.write_bytes(packed.read_bytes()[:-9])
-    with pytest.raises(VerbError, match="cannot read"):
+    with pytest.raises(CommandError, match="cannot read"):
         in_files([str(packed)], b"k", {1: False})
 
 

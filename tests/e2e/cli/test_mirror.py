@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.base.failures import VerbError
 from raftkv.cli.commands import mirror
 from raftkv.cli.commands.mirror import _Copy
+from raftkv.cli.framework.failures import CommandError
 from raftkv.client import Client
 from tests.support.processes import Server
 
@@ -34,6 +34,6 @@ def test_a_mirror_without_a_reader_promises_no_more_than_it_does(monkeypatch: py
     monkeypatch.setattr(mirror, "new_prefix_of", lambda _session: b"")
     monkeypatch.setattr(mirror, "_destination", find_no_reader)
     session: Any = SimpleNamespace(one_argument=lambda _what: "unused", flag=lambda _name: "")
-    with pytest.raises(VerbError) as failure:
+    with pytest.raises(CommandError) as failure:
         mirror.make_mirror(session)
     assert "deleted meanwhile stays" in failure.value.hint

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 from raftkv.cli.commands.backup import _moment
-from raftkv.cli.timestamps import moment, shown
+from raftkv.cli.output.timestamps import moment, shown
 from raftkv.errors import UsageError
 
 NOW = datetime(2026, 12, 21, 15, 30, 5, tzinfo=UTC)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.base.connection import with_environment
-from raftkv.cli.base.flags import read
-from raftkv.cli.base.session import Session
 from raftkv.cli.commands.tables import VERBS
-from raftkv.cli.commands.verb import Group, flags_of
+from raftkv.cli.framework.command import Group, flags_of
+from raftkv.cli.framework.connection import with_environment
+from raftkv.cli.framework.flags import read
+from raftkv.cli.framework.session import Session
 from raftkv.cli.main import COMMANDS
 from raftkv.cli.status.caller import caller_of
 from raftkv.cli.status.report import as_text
@@ -77,7 +77,7 @@ def check_raftkv(name: str, *argv: str) -> None:
         verb, argv = verb.find(argv[0]), argv[1:]
     given = read(argv, flags_of(verb), name)
     assert (given["endpoints"], given["cacert"], given["user"]) == (("https://a:1",), "my ca.pem", "root")
-    assert len(verb.usage.split()) - verb.usage.count("[") <= len(given.arguments) <= len(verb.usage.split())
+    assert len(verb.usage.split()) - verb.usage.count("[") <= len(given.positional) <= len(verb.usage.split())
 
 
 def check(line: str, supervisor: str | None) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
 from raftkv.cli.commands.txn_text import comparison, operation
+from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
 
 
 def test_backquotes_in_a_comparison() -> None:
@@ -15,21 +15,21 @@ def test_backquotes_in_a_comparison() -> None:
 
 @pytest.mark.parametrize("line", ["'", '"'])
 def test_a_line_without_a_word(line: str) -> None:
-    with pytest.raises(VerbError, match="is no operation of a transaction") as refused:
+    with pytest.raises(CommandError, match="is no operation of a transaction") as refused:
         operation(line)
     assert refused.value.exit_code == EXIT_BAD_INPUT
 
 
 @pytest.mark.parametrize("line", ["get", "get a b c", "put a", "del", "put a b --lease=xyz", "get a --order=X"])
 def test_an_operation_with_wrong_arguments(line: str) -> None:
-    with pytest.raises(VerbError, match=f", in: {line}") as refused:
+    with pytest.raises(CommandError, match=f", in: {line}") as refused:
         operation(line)
     assert refused.value.exit_code == EXIT_BAD_INPUT
 
 
 @pytest.mark.parametrize("number", ["1_0", " 1", "x", "", "9223372036854775808"])
 def test_a_comparison_with_what_is_no_number(number: str) -> None:
-    with pytest.raises(VerbError, match="mod is compared with a number"):
+    with pytest.raises(CommandError, match="mod is compared with a number"):
         comparison(f'mod("a") = "{number}"')
 
 
@@ -40,7 +40,7 @@ def test_words_end_where_they_do_in_etcdctl() -> None:
 
 
 def test_a_comparison_with_a_wrong_lease() -> None:
-    with pytest.raises(VerbError, match="'xyz' is not the id of a lease, in: ") as refused:
+    with pytest.raises(CommandError, match="'xyz' is not the id of a lease, in: ") as refused:
         comparison('lease("a") = "xyz"')
     assert refused.value.exit_code == EXIT_BAD_INPUT
 
@@ -48,6 +48,6 @@ def test_a_comparison_with_a_wrong_lease() -> None:
 @pytest.mark.parametrize("escape", [r"\x3", r"\x", r"\u12", r"\ud800", r"\UFFFFFFFF", r"\U00110000", r"\777", r"\q"])
 def test_an_escape_that_means_nothing(escape: str) -> None:
     for read, line in ((comparison, f'value("a") = "{escape}"'), (operation, f'put "{escape}" b')):
-        with pytest.raises(VerbError, match="means nothing in double quotes") as refused:
+        with pytest.raises(CommandError, match="means nothing in double quotes") as refused:
             read(line)
         assert refused.value.exit_code == EXIT_BAD_INPUT

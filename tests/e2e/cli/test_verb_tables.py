@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.cli.commands.helptext import usage
 from raftkv.cli.commands.tables import VERBS
-from raftkv.cli.commands.verb import Group, Verb, find_by_beginning, flags_of
+from raftkv.cli.framework.command import Group, Verb, find_by_beginning, flags_of
+from raftkv.cli.framework.help import usage
 from raftkv.cli.main import COMMANDS, overview
 
 

@@ -158,7 +158,7 @@ def test_an_output_that_takes_no_more(run: Run, member: Server) -> None:
 def test_an_output_that_takes_no_more_when_the_command_is_ending() -> None:
     program = """
 import threading, time
-from raftkv.cli.commands.signals import failing_together, start_beside
+from raftkv.cli.framework.signals import failing_together, start_beside
 
 has_ended = threading.Event()
 

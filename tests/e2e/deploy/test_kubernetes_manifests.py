@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.cli.base.connection import SHARED_FLAGS
+from raftkv.cli.framework.connection import GLOBAL_FLAGS
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
@@ -99,7 +99,7 @@ def pods() -> list[str]:
 def test_settings_are_known(settings_file: str) -> None:
     """Every variable is one of raftkv's, or is used by one; and raftkv has nothing to say about any of them."""
     told = environment("raftkv-0", settings_file)
-    for_client = {f"ETCDCTL_{flag.name.upper().replace('-', '_')}" for flag in SHARED_FLAGS}
+    for_client = {f"ETCDCTL_{flag.name.upper().replace('-', '_')}" for flag in GLOBAL_FLAGS}
     others = {name for name in told if not name.startswith("ETCD_")} - for_client
     assert others == {"POD", "NAMESPACE", "SCHEME", "DOMAIN"}
     assert {name for name in told if name.startswith("ETCD_")} <= {env_name(name) for name in SPELLINGS}

@@ -46,6 +46,6 @@ def test_no_source_asks_in_another_way() -> None:
     found = {f"{path.relative_to(ROOT)}" for path in ROOT.glob("raftkv/**/*.py") if asks.search(path.read_text())}
     assert found == {
         "raftkv/tools/backup/targets/directory.py",  # for files that a killed process has left
-        "raftkv/cli/completion/candidates.py",
+        "raftkv/cli/commands/completion/candidates.py",
         "raftkv/client/_make_sync.py",
     }

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftkv.cli.commands.tables import cluster, keys, users
-from raftkv.cli.commands.verb import Group, Verb
+from raftkv.cli.framework.command import Group, Verb
 
 KV: Final = keys.KV
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.base.flags import DURATION, LIST, NUMBER, TEXT, Flag
-from raftkv.cli.commands.verb import EVERY_FORMAT, TABLES, WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.command import EVERY_FORMAT, TABLES, WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag
 
 _PEER_URLS: Final = Flag("peer-urls", "where the other members reach it", TEXT, metavar="URL,...")
 _WHOLE_CLUSTER: Final = Flag("cluster", "all members of the cluster, not only those in --endpoints")
@@ -204,7 +204,7 @@ DU: Final = Verb(
     "du",
     "[PREFIX]",
     "Print which prefixes fill the store",
-    "usage:du",
+    "du:du",
     (
         Flag("depth", "parts of a key, between slashes, that make a prefix (2)", NUMBER, default=2),
         Flag("sort", "what to order by", TEXT, "", "size", ("size", "keys", "revisions", "name")),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.base.failures import EXIT_BAD_CONNECTION
-from raftkv.cli.base.flags import LIST, NUMBER, TEXT, Flag
-from raftkv.cli.commands.verb import WITHOUT_PROTOBUF, Group, Verb
+from raftkv.cli.framework.command import WITHOUT_PROTOBUF, Group, Verb
+from raftkv.cli.framework.failures import EXIT_BAD_CONNECTION
+from raftkv.cli.framework.flags import LIST, NUMBER, TEXT, Flag
 
 MAX_WITHOUT_QUESTION: Final = 10
 """`del` asks before it deletes more keys, on a terminal."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.base.flags import TEXT, Flag
-from raftkv.cli.commands.verb import WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.command import WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.flags import TEXT, Flag
 
 _INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)
 _INTERVAL: Final = (

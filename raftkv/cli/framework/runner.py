@@ -7,12 +7,12 @@ import os
 import sys
 from collections.abc import Sequence
 
-from raftkv.cli.base.connection import show_settings, with_environment
-from raftkv.cli.base.failures import VerbError, explained
-from raftkv.cli.base.flags import first_argument, read
-from raftkv.cli.base.session import Session
-from raftkv.cli.command import EXIT_OK, program_name
-from raftkv.cli.commands.verb import Group, Verb, flags_of
+from raftkv.cli.framework.command import Group, Verb, flags_of
+from raftkv.cli.framework.connection import show_settings, with_environment
+from raftkv.cli.framework.failures import CommandError, explained
+from raftkv.cli.framework.flags import first_argument, read
+from raftkv.cli.framework.program import EXIT_OK, program_name
+from raftkv.cli.framework.session import Session
 from raftkv.config.nearest import nearest
 
 
@@ -21,13 +21,13 @@ def run(command: Verb | Group, argv: Sequence[str], words: str = "") -> int:
     words = f"{words} {command.name}".strip()
     if isinstance(command, Group):
         return _run_group(command, argv, words)
-    given = read(argv, flags_of(command), words)
-    if given["help"]:
+    args = read(argv, flags_of(command), words)
+    if args["help"]:
         return _explain(command, words)
-    given = with_environment(given, os.environ)
-    if given["debug"]:
-        show_settings(given)
-    session = Session(given, command.formats)
+    args = with_environment(args, os.environ)
+    if args["debug"]:
+        show_settings(args)
+    session = Session(args, command.formats)
     with explained(command.failure_code):
         module, function = command.run.split(":")
         code = getattr(importlib.import_module(f"raftkv.cli.commands.{module}"), function)(session)
@@ -43,12 +43,12 @@ def _run_group(group: Group, argv: Sequence[str], words: str) -> int:
     if verb is None:
         match = nearest(argv[at], [each.name for each in group.verbs], 0.6)
         hint = f"Did you mean {match}?" if match else f"See `{program_name()} {words} --help`"
-        raise VerbError(f"unknown command {argv[at]!r} of `{program_name()} {words}`", hint)
+        raise CommandError(f"unknown command {argv[at]!r} of `{program_name()} {words}`", hint)
     return run(verb, [*argv[:at], *argv[at + 1 :]], words)
 
 
 def _explain(command: Verb | Group, words: str) -> int:
-    from raftkv.cli.commands.helptext import usage
+    from raftkv.cli.framework.help import usage
 
     sys.stdout.write(usage(command, words))
     return EXIT_OK

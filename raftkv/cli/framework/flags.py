@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_FAILED, VerbError
-from raftkv.cli.command import program_name
+from raftkv.cli.framework.failures import EXIT_FAILED, CommandError
+from raftkv.cli.framework.program import program_name
 from raftkv.config.durations import parse_seconds
 from raftkv.config.nearest import nearest
 
@@ -78,7 +78,7 @@ class Flag(NamedTuple):
         return self.metavar or "|".join(self.choices) or self.kind.metavar
 
 
-class Given:
+class ParsedArgs:
     """A command line that was read."""
 
     def __init__(
@@ -89,7 +89,7 @@ class Given:
         values: Mapping[str, Any],
         table: Mapping[str, Flag],
     ) -> None:
-        self.arguments: Final = arguments
+        self.positional: Final = arguments
         """All that is no flag."""
         self.before_dashes: Final = before_dashes
         """How many of these came before `--`; all if there is none."""
@@ -105,16 +105,16 @@ class Given:
     def has(self, name: str) -> bool:
         return name in self.values
 
-    def with_values(self, values: Mapping[str, Any]) -> Given:
-        return Given(self.arguments, self.before_dashes, self.has_dashes, values, self._table)
+    def with_values(self, values: Mapping[str, Any]) -> ParsedArgs:
+        return ParsedArgs(self.positional, self.before_dashes, self.has_dashes, values, self._table)
 
 
 def by_name(*tables: Iterable[Flag]) -> dict[str, Flag]:
     return {flag.name: flag for table in tables for flag in table}
 
 
-def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> Given:
-    """Raises VerbError. `command`: how messages call it."""
+def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> ParsedArgs:
+    """Raises CommandError. `command`: how messages call it."""
     shorts = {flag.short: flag for flag in table.values() if flag.short}
     arguments: list[str] = []
     values: dict[str, Any] = {}
@@ -122,7 +122,7 @@ def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> Given:
     while words:
         word = words.pop(0)
         if word == "--":
-            return Given((*arguments, *words), len(arguments), True, values, table)
+            return ParsedArgs((*arguments, *words), len(arguments), True, values, table)
         if not word.startswith("-") or word == "-":
             arguments.append(word)
             continue
@@ -143,35 +143,35 @@ def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> Given:
             text = "true"
         elif not equals:
             if not words:
-                raise VerbError(f"--{flag.name} needs a value: --{flag.name}={flag.value_name}", _see(command))
+                raise CommandError(f"--{flag.name} needs a value: --{flag.name}={flag.value_name}", _see(command))
             text = words.pop(0)
         store(values, flag, text, f"--{flag.name}")
-    return Given(tuple(arguments), len(arguments), False, values, table)
+    return ParsedArgs(tuple(arguments), len(arguments), False, values, table)
 
 
 def are_flags(words: Sequence[str], table: Mapping[str, Flag]) -> bool:
     """Whether the words are nothing but flags of the table, with valid values."""
     try:
-        return not read(words, table, "").arguments
-    except VerbError:
+        return not read(words, table, "").positional
+    except CommandError:
         return False
 
 
 def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:
-    """Raises VerbError."""
+    """Raises CommandError."""
     try:
         value = flag.kind.parse(text)
     except ValueError as error:
-        raise VerbError(f"{origin}: {error}", code=EXIT_FAILED) from None
+        raise CommandError(f"{origin}: {error}", code=EXIT_FAILED) from None
     if flag.kind is LIST:
         value = (*values.get(flag.name, ()), *value)
     values[flag.name] = value
 
 
-def _unknown(shown: str, name: str, table: Mapping[str, Flag], command: str) -> VerbError:
+def _unknown(shown: str, name: str, table: Mapping[str, Flag], command: str) -> CommandError:
     match = nearest(name, [each.name for each in table.values() if not each.is_hidden])
     hint = f"Did you mean --{match}?" if match else _see(command)
-    return VerbError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
+    return CommandError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
 
 
 def _see(command: str) -> str:

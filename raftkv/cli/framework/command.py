@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple, TypeVar
 
-from raftkv.cli.base.connection import SHARED_FLAGS
-from raftkv.cli.base.failures import EXIT_FAILED
-from raftkv.cli.base.flags import Flag, by_name
+from raftkv.cli.framework.connection import GLOBAL_FLAGS
+from raftkv.cli.framework.failures import EXIT_FAILED
+from raftkv.cli.framework.flags import Flag, by_name
 
 MESSAGES: Final = frozenset({"simple", "json", "fields", "protobuf"})
 WITHOUT_FIELDS: Final = frozenset({"simple", "json", "protobuf"})
@@ -64,4 +64,4 @@ def find_by_beginning(name: str, commands: Iterable[C]) -> C | None:
 def flags_of(command: Verb | Group) -> dict[str, Flag]:
     """Those of a group are the flags of all its verbs."""
     verbs = command.verbs if isinstance(command, Group) else (command,)
-    return by_name(SHARED_FLAGS, *(verb.flags for verb in verbs), (HELP,))
+    return by_name(GLOBAL_FLAGS, *(verb.flags for verb in verbs), (HELP,))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from raftkv.cli.command import error_text
+from raftkv.cli.framework.program import error_text
 from raftkv.errors import StartError
 from raftkv.tools.remedies import described, remedy
 
@@ -22,7 +22,7 @@ EXIT_ENDED: Final = 5
 EXIT_BAD_ARGUMENTS: Final = 128
 
 
-class VerbError(StartError):
+class CommandError(StartError):
     def __init__(self, text: str, hint: str = "", code: int = EXIT_FAILED) -> None:
         super().__init__(text, hint)
         self.exit_code = code
@@ -49,18 +49,18 @@ def read_to_the_end(hint: str) -> Iterator[None]:
     try:
         yield
     except BrokenPipeError:
-        raise VerbError("the output has no reader any more, so this has stopped", hint) from None
+        raise CommandError("the output has no reader any more, so this has stopped", hint) from None
 
 
 @contextmanager
 def explained(code: int) -> Iterator[None]:
-    """Turns errors of the client into a VerbError."""
+    """Turns errors of the client into a CommandError."""
     try:
         yield
     except (StartError, OSError):
         raise
     except UnicodeEncodeError:
-        raise VerbError("an argument is not UTF-8", "Only keys and values may have other bytes", code) from None
+        raise CommandError("an argument is not UTF-8", "Only keys and values may have other bytes", code) from None
     except Exception as failure:
         from raftkv.client import EtcdError, OutcomeUnknown
 
@@ -68,4 +68,4 @@ def explained(code: int) -> Iterator[None]:
             raise
         text = described(failure)
         hint = _UNKNOWN_OUTCOME if isinstance(failure, OutcomeUnknown) else remedy(text)
-        raise VerbError(text, hint, exit_code(text, code)) from failure
+        raise CommandError(text, hint, exit_code(text, code)) from failure

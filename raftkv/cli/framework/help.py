@@ -7,10 +7,10 @@ import textwrap
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv.cli.base.connection import SHARED_FLAGS
-from raftkv.cli.base.flags import Flag
-from raftkv.cli.command import program_name
-from raftkv.cli.commands.verb import Group, Verb
+from raftkv.cli.framework.command import Group, Verb
+from raftkv.cli.framework.connection import GLOBAL_FLAGS
+from raftkv.cli.framework.flags import Flag
+from raftkv.cli.framework.program import program_name
 
 _FLAG_COLUMN: Final = 30
 """Where the explanations begin."""
@@ -34,7 +34,7 @@ def _of_verb(verb: Verb, words: str) -> str:
         parts.append("Examples:\n" + "".join(f"  {each}\n" for each in examples))
     if verb.flags:
         parts.append("Flags:\n" + _flag_lines(verb.flags))
-    parts.append("Flags of all commands that call a server:\n" + _flag_lines(SHARED_FLAGS))
+    parts.append("Flags of all commands that call a server:\n" + _flag_lines(GLOBAL_FLAGS))
     parts.append(_filled("Each of these has a variable, such as ETCDCTL_ENDPOINTS for --endpoints."))
     return "\n".join(parts)
 

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftkv.cli.command import EXIT_OK, Command
-from raftkv.cli.completion.scripts import SCRIPTS
+from raftkv.cli.commands.completion.scripts import SCRIPTS
+from raftkv.cli.framework.program import EXIT_OK, Command
 from raftkv.errors import UsageError
 
 _USAGE: Final = """\
@@ -53,7 +53,7 @@ def answer(commands: Mapping[str, Command], argv: Sequence[str]) -> int:
 
 
 def _lines(commands: Mapping[str, Command], shell: str, *words: str) -> list[str]:
-    from raftkv.cli.completion.candidates import candidates
+    from raftkv.cli.commands.completion.candidates import candidates
 
     if shell == "bash":
         line, breaks = words

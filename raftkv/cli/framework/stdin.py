@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from raftkv.cli.base.failures import EXIT_BAD_INPUT, VerbError
+from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
 
 MAX_BYTES: Final = 1 << 31
 """No member takes a larger request."""
@@ -13,7 +13,7 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 def read_all() -> bytes:
-    """Raises VerbError if there is too much."""
+    """Raises CommandError if there is too much."""
     pieces: list[bytes] = []
     size_bytes = 0
     while piece := sys.stdin.buffer.read(_PIECE_BYTES):
@@ -27,7 +27,7 @@ def read_all() -> bytes:
 
 
 def read_line() -> bytes:
-    """With its end. Empty at the end of the input. Raises VerbError if it is too long."""
+    """With its end. Empty at the end of the input. Raises CommandError if it is too long."""
     line = sys.stdin.buffer.readline(MAX_BYTES + 1)
     if len(line) > MAX_BYTES:
         raise _too_much()
@@ -45,6 +45,6 @@ def is_agreed(question: str) -> bool:
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
-def _too_much() -> VerbError:
+def _too_much() -> CommandError:
     hint = "No member takes a request as large as that. Is it the right file?"
-    return VerbError(f"stdin has more than {MAX_BYTES >> 30} GiB", hint, EXIT_BAD_INPUT)
+    return CommandError(f"stdin has more than {MAX_BYTES >> 30} GiB", hint, EXIT_BAD_INPUT)

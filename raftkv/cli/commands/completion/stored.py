@@ -6,13 +6,13 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.connection import connect, endpoints_of, login_of, with_environment
-from raftkv.cli.output.programs import hex_id
+from raftkv.cli.framework.connection import connect, endpoints_of, login_of, with_environment
+from raftkv.cli.output.native_json import hex_id
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.flags import Given
+    from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.client import Client
 
 TIMEOUT_S: Final = 1.0
@@ -22,12 +22,12 @@ KEYS_AT_ONCE: Final = 200
 Found = Iterable[tuple[str, str]]
 
 
-def stored(kind: str, typed: str, given: Given) -> Found:
+def stored(kind: str, typed: str, args: ParsedArgs) -> Found:
     """Raises EtcdError."""
-    given = with_environment(given, os.environ)
-    if given["user"] and not given["password"] and ":" not in given["user"]:
+    args = with_environment(args, os.environ)
+    if args["user"] and not args["password"] and ":" not in args["user"]:
         return ()  # it would have to ask for the password
-    with connect(given, endpoints_of(given), login_of(given)) as client:
+    with connect(args, endpoints_of(args), login_of(args)) as client:
         return _KINDS[kind](client.with_timeout(TIMEOUT_S), typed)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from typing import Final
 
-from raftkv.cli.command import program_name
+from raftkv.cli.framework.program import program_name
 from raftkv.config.settings import FeatureGate, Group, Setting, Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 

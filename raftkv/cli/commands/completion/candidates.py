@@ -7,12 +7,12 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.base.connection import SHARED
-from raftkv.cli.base.failures import VerbError
-from raftkv.cli.base.flags import Flag, Given, first_argument, read
-from raftkv.cli.command import Command
 from raftkv.cli.commands.tables import KV, VERBS
-from raftkv.cli.commands.verb import Group, Verb, flags_of
+from raftkv.cli.framework.command import Group, Verb, flags_of
+from raftkv.cli.framework.connection import GLOBAL
+from raftkv.cli.framework.failures import CommandError
+from raftkv.cli.framework.flags import Flag, ParsedArgs, first_argument, read
+from raftkv.cli.framework.program import Command
 
 if TYPE_CHECKING:
     from raftkv.cli.arguments import Parser
@@ -26,10 +26,10 @@ _PERMISSIONS: Final = ("read", "write", "readwrite")
 def candidates(commands: Mapping[str, Command], words: Sequence[str]) -> Candidates:
     """`commands`: all but the verbs. `words`: those after `raftkv`. The last is being typed, and may be empty."""
     *before, typed = words
-    at = first_argument(before, SHARED)
+    at = first_argument(before, GLOBAL)
     if at is None:
-        if typed.startswith("-") or _awaits_value(before, SHARED):
-            return _flags(before, typed, SHARED)
+        if typed.startswith("-") or _awaits_value(before, GLOBAL):
+            return _flags(before, typed, GLOBAL)
         return _commands(commands, typed)
     name = before[at]
     rest = [*before[:at], *before[at + 1 :]]
@@ -64,9 +64,9 @@ def _of_verb(command: Verb | Group, before: Sequence[str], typed: str) -> Candid
         return _flags(before, typed, table)
     if isinstance(command, Group) or not command.takes:
         return []
-    given = _given(before, table)
-    kind = command.takes[min(len(given.arguments), len(command.takes) - 1)]
-    return _named(kind, typed, given)
+    args = _given(before, table)
+    kind = command.takes[min(len(args.positional), len(command.takes) - 1)]
+    return _named(kind, typed, args)
 
 
 def _awaits_value(before: Sequence[str], table: Mapping[str, Flag]) -> bool:
@@ -93,23 +93,23 @@ def _flags(before: Sequence[str], typed: str, table: Mapping[str, Flag]) -> Cand
     return _matching(typed, ((f"--{flag.name}", flag.help) for flag in shown))
 
 
-def _values(flag: Flag, typed: str, given: Given) -> Candidates:
+def _values(flag: Flag, typed: str, args: ParsedArgs) -> Candidates:
     if flag.choices:
         return _matching(typed, ((each, "") for each in flag.choices))
-    return _named(flag.completes, typed, given)
+    return _named(flag.completes, typed, args)
 
 
-def _given(before: Sequence[str], table: Mapping[str, Flag]) -> Given:
+def _given(before: Sequence[str], table: Mapping[str, Flag]) -> ParsedArgs:
     """What was typed so far, without words that are wrong."""
     words = list(before)
     while True:
         try:
             return read(words, table, "")
-        except VerbError:
+        except CommandError:
             words.pop()
 
 
-def _named(kind: str, typed: str, given: Given) -> Candidates:
+def _named(kind: str, typed: str, args: ParsedArgs) -> Candidates:
     """Things of a kind whose names begin with what was typed."""
     if kind == "file":
         return files(typed)
@@ -117,9 +117,9 @@ def _named(kind: str, typed: str, given: Given) -> Candidates:
         return _matching(typed, ((each, "") for each in _PERMISSIONS))
     if not kind:
         return []
-    from raftkv.cli.completion.stored import stored
+    from raftkv.cli.commands.completion.stored import stored
 
-    return _matching(typed, stored(kind, typed, given))
+    return _matching(typed, stored(kind, typed, args))
 
 
 def files(typed: str) -> Candidates:
@@ -134,7 +134,7 @@ def _of_command(commands: Mapping[str, Command], name: str, before: Sequence[str
     if name == "help":
         return _commands(commands, typed)
     if name == "completion":
-        from raftkv.cli.completion.scripts import SCRIPTS
+        from raftkv.cli.commands.completion.scripts import SCRIPTS
 
         return _matching(typed, ((shell, "") for shell in SCRIPTS))
     if name == "serve":

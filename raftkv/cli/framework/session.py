@@ -5,16 +5,16 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftkv.cli.base.connection import connect, endpoints_of, login_of
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.command import program_name
+from raftkv.cli.framework.connection import connect, endpoints_of, login_of
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
+from raftkv.cli.framework.program import program_name
 from raftkv.cli.output.stream import Format, Output
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from raftkv.cli.base.connection import Login
-    from raftkv.cli.base.flags import Given
+    from raftkv.cli.framework.connection import Login
+    from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.client import Client
     from raftkv.client._methods import Method
 
@@ -22,44 +22,44 @@ if TYPE_CHECKING:
 
 
 class Session:
-    def __init__(self, given: Given, formats: frozenset[str]) -> None:
-        """Raises VerbError for a format that the verb does not have."""
-        self.given: Final = given
-        self.out: Final = Output(_form(given, formats), given["hex"])
+    def __init__(self, args: ParsedArgs, formats: frozenset[str]) -> None:
+        """Raises CommandError for a format that the verb does not have."""
+        self.args: Final = args
+        self.out: Final = Output(_form(args, formats), args["hex"])
 
     @property
     def arguments(self) -> tuple[str, ...]:
-        return self.given.arguments
+        return self.args.positional
 
     def flag(self, name: str) -> Any:
-        return self.given[name]
+        return self.args[name]
 
     def one_argument(self, what: str) -> str:
-        """Raises VerbError."""
+        """Raises CommandError."""
         if len(self.arguments) != 1:
-            raise VerbError(f"one argument is needed: {what}", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"one argument is needed: {what}", code=EXIT_BAD_ARGUMENTS)
         return self.arguments[0]
 
     def no_arguments(self) -> None:
-        """Raises VerbError."""
+        """Raises CommandError."""
         if self.arguments:
-            raise VerbError(f"{self.arguments[0]!r} is one argument too many", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"{self.arguments[0]!r} is one argument too many", code=EXIT_BAD_ARGUMENTS)
 
     @cached_property
     def endpoints(self) -> tuple[str, ...]:
-        return endpoints_of(self.given)
+        return endpoints_of(self.args)
 
     @cached_property
     def client(self) -> Client:
         return self.client_of(*self.endpoints)
 
     def client_of(self, *endpoints: str) -> Client:
-        """A client for these members only. Raises VerbError."""
-        return connect(self.given, endpoints, self._login)
+        """A client for these members only. Raises CommandError."""
+        return connect(self.args, endpoints, self._login)
 
     @cached_property
     def _login(self) -> Login:
-        return login_of(self.given)
+        return login_of(self.args)
 
     def call(self, method: Method[R], request: Message) -> R:
         """Raises EtcdError."""
@@ -71,19 +71,19 @@ def call(client: Client, method: Method[R], request: Message) -> R:
     return client.call(method.name, request, method.answer, repeatable=method.repeatable)
 
 
-def _form(given: Given, formats: frozenset[str]) -> Format:
+def _form(args: ParsedArgs, formats: frozenset[str]) -> Format:
     import sys
 
-    output, wanted = given["output"], given["write-out"]
+    output, wanted = args["output"], args["write-out"]
     if output not in ("", "text", "json"):
-        raise VerbError(f"-o {output}: there is no such format", "Choose text or json", EXIT_BAD_VALUE)
+        raise CommandError(f"-o {output}: there is no such format", "Choose text or json", EXIT_BAD_VALUE)
     if output == "json":
-        return Format.PROGRAMS
-    if not given.has("write-out"):
+        return Format.NATIVE_JSON
+    if not args.has("write-out"):
         return Format.PRETTY if sys.stdout.isatty() and program_name() == "raftkv" else Format.SIMPLE
     if wanted not in formats:
         known = ", ".join(sorted(formats))
-        raise VerbError(
+        raise CommandError(
             f"-w {wanted}: this command does not have this format", f"Choose one of {known}", EXIT_BAD_VALUE
         )
     return Format(wanted)

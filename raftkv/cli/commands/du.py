@@ -7,12 +7,12 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, VerbError
-from raftkv.cli.base.session import call
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
+from raftkv.cli.framework.session import call
 from raftkv.cli.output.gotext import size
-from raftkv.cli.output.programs import text
+from raftkv.cli.output.native_json import text
+from raftkv.cli.output.progress import busy, progress_bar
 from raftkv.cli.output.stream import Format
-from raftkv.cli.progress import busy, progress_bar
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import after_prefix
 from raftkv.client._methods import USAGE
@@ -20,7 +20,7 @@ from raftkv.display.escape import visible
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
-    from raftkv.cli.base.session import Session
+    from raftkv.cli.framework.session import Session
     from raftkv.client import Client, KeyValue
 
 NOT_ALL: Final = "The numbers are those of the keys as they are now: {why}."
@@ -53,17 +53,17 @@ _ORDERS: Final[dict[str, Callable[[Row], Any]]] = {
 
 def du(session: Session) -> None:
     if len(session.arguments) > 1:
-        raise VerbError("du takes one prefix at most", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("du takes one prefix at most", code=EXIT_BAD_ARGUMENTS)
     prefix = os.fsencode(session.arguments[0]) if session.arguments else b""
     depth, order = session.flag("depth"), session.flag("sort")
     if not 1 <= depth <= DEEPEST:
-        raise VerbError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
     if order not in _ORDERS:
-        raise VerbError(f"--sort={order}: there is no such order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
+        raise CommandError(f"--sort={order}: there is no such order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
     rows, why_less = _usage(session, prefix, depth)
     rows.sort(key=_ORDERS[order])
     out, total = session.out, _total(prefix, rows)
-    if out.form is Format.PROGRAMS:
+    if out.form is Format.NATIVE_JSON:
         out.json({"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]})
         return
     if why_less:

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.base.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, VerbError
-from raftkv.cli.base.flags import DURATION, LIST, NUMBER, TEXT, Flag, Given, by_name, store
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, CommandError
+from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag, ParsedArgs, by_name, store
 from raftkv.config.nearest import nearest
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ OWN_FORMATS: Final = ("text", "json")
 
 _OUTPUT_HELP: Final = "for programs: json has keys and values as text, and ids as other commands take them"
 
-SHARED_FLAGS: Final = (
+GLOBAL_FLAGS: Final = (
     Flag("endpoints", "members to call; the first that answers is used", LIST, metavar="HOST:PORT,..."),
     Flag("output", _OUTPUT_HELP, TEXT, "o", "", OWN_FORMATS),
     Flag("write-out", "the formats of etcdctl", TEXT, "w", "simple", FORMATS),
@@ -51,7 +51,7 @@ SHARED_FLAGS: Final = (
 )
 """All but `output` are etcdctl's."""
 
-SHARED: Final[Mapping[str, Flag]] = by_name(SHARED_FLAGS)
+GLOBAL: Final[Mapping[str, Flag]] = by_name(GLOBAL_FLAGS)
 DEFAULT_ENDPOINTS: Final = ("127.0.0.1:2379",)
 _PREFIX: Final = "ETCDCTL_"
 _OTHER_VARIABLES: Final = frozenset({"ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"})
@@ -61,58 +61,60 @@ def variable(flag: Flag) -> str:
     return _PREFIX + flag.name.upper().replace("-", "_")
 
 
-def with_environment(given: Given, environ: Mapping[str, str]) -> Given:
-    """With the values of ETCDCTL_* variables for flags that were not given. Raises VerbError."""
-    values: dict[str, Any] = dict(given.values)
-    flags = {variable(flag): flag for flag in SHARED_FLAGS}
+def with_environment(args: ParsedArgs, environ: Mapping[str, str]) -> ParsedArgs:
+    """With the values of ETCDCTL_* variables for flags that were not given. Raises CommandError."""
+    values: dict[str, Any] = dict(args.values)
+    flags = {variable(flag): flag for flag in GLOBAL_FLAGS}
     for name in sorted(each for each in environ if each.startswith(_PREFIX)):
         flag = flags.get(name)
         if flag is None:
-            match = "" if name in _OTHER_VARIABLES else nearest(name.removeprefix(_PREFIX), SHARED)
+            match = "" if name in _OTHER_VARIABLES else nearest(name.removeprefix(_PREFIX), GLOBAL)
             if match:
-                meant = variable(SHARED[match])
+                meant = variable(GLOBAL[match])
                 sys.stderr.write(f"raftkv: {name} is set, but has no effect. Did you mean {meant}?\n")
-        elif flag.name == "password" and ":" in given.values.get("user", ""):
+        elif flag.name == "password" and ":" in args.values.get("user", ""):
             pass  # --user has the password
-        elif flag.name not in given.values and environ[name]:
+        elif flag.name not in args.values and environ[name]:
             store(values, flag, environ[name], name)
-    return given.with_values(values)
+    return args.with_values(values)
 
 
-def endpoints_of(given: Given) -> tuple[str, ...]:
-    """Raises VerbError."""
-    if given["discovery-srv"]:
-        found = _discovered(given)
+def endpoints_of(args: ParsedArgs) -> tuple[str, ...]:
+    """Raises CommandError."""
+    if args["discovery-srv"]:
+        found = _discovered(args)
         if found:
             return found
-    if given.has("endpoints") and not given["endpoints"]:
+    if args.has("endpoints") and not args["endpoints"]:
         # Perhaps a script has not set its variable. The default may be another cluster than the one that is meant.
-        raise VerbError("--endpoints is empty", "Name a member, or leave --endpoints out", EXIT_BAD_CONNECTION)
-    return given["endpoints"] or DEFAULT_ENDPOINTS
+        raise CommandError("--endpoints is empty", "Name a member, or leave --endpoints out", EXIT_BAD_CONNECTION)
+    return args["endpoints"] or DEFAULT_ENDPOINTS
 
 
 def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:
     """The client URLs that it advertises, unless RAFTKV_MEMBER_URL says where members are reached from here.
 
-    Raises VerbError."""
+    Raises CommandError."""
     template = os.environ.get("RAFTKV_MEMBER_URL")
     if not template or not member.name:
         return tuple(member.clientURLs)
     if "{name}" not in template:
         hint = "Write it like http://{name}:2379"
-        raise VerbError("RAFTKV_MEMBER_URL lacks {name}, so it is the same for all members", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError(
+            "RAFTKV_MEMBER_URL lacks {name}, so it is the same for all members", hint, EXIT_BAD_ARGUMENTS
+        )
     return (template.replace("{name}", member.name),)
 
 
-def _discovered(given: Given) -> tuple[str, ...]:
+def _discovered(args: ParsedArgs) -> tuple[str, ...]:
     # Imported late: it loads parts of the server, and few use it.
     from raftkv.server.bootstrap.srv_records import NoRecordsError, look_up
 
-    domain = given["discovery-srv"]
-    suffix = f"-{given['discovery-srv-name']}" if given["discovery-srv-name"] else ""
+    domain = args["discovery-srv"]
+    suffix = f"-{args['discovery-srv-name']}" if args["discovery-srv-name"] else ""
     found: list[str] = []
     why: list[str] = []
-    schemes = {"https": "etcd-client-ssl"} | ({"http": "etcd-client"} if given["insecure-discovery"] else {})
+    schemes = {"https": "etcd-client-ssl"} | ({"http": "etcd-client"} if args["insecure-discovery"] else {})
     for scheme, service in schemes.items():
         try:
             records = sorted(look_up(f"_{service}{suffix}._tcp.{domain}"))
@@ -121,7 +123,7 @@ def _discovered(given: Given) -> tuple[str, ...]:
             continue
         found += [f"{scheme}://{record.host}:{record.port}" for record in records]
     if not found:
-        raise VerbError(f"no SRV record of {domain} names a member: {'; '.join(why) or 'there are none'}")
+        raise CommandError(f"no SRV record of {domain} names a member: {'; '.join(why) or 'there are none'}")
     return tuple(found)
 
 
@@ -130,24 +132,24 @@ class Login(NamedTuple):
     password: str | None
 
 
-def connect(given: Given, endpoints: Sequence[str], login: Login) -> Client:
-    """Raises VerbError."""
+def connect(args: ParsedArgs, endpoints: Sequence[str], login: Login) -> Client:
+    """Raises CommandError."""
     from raftkv.client import Client
 
     try:
-        return Client(**client_arguments(given, endpoints, login))
+        return Client(**client_arguments(args, endpoints, login))
     except UnicodeEncodeError:
         raise  # `explained` has a message for it
     except ValueError as error:
-        raise VerbError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
 
 
-def client_arguments(given: Given, endpoints: Sequence[str], login: Login) -> dict[str, Any]:
-    """What Client and AsyncClient take. Raises VerbError."""
+def client_arguments(args: ParsedArgs, endpoints: Sequence[str], login: Login) -> dict[str, Any]:
+    """What Client and AsyncClient take. Raises CommandError."""
     for name in ("cacert", "cert", "key"):
-        if given.has(name) and not given[name]:
-            raise VerbError(f"--{name} is empty", f"Name a file, or leave --{name} out", EXIT_BAD_ARGUMENTS)
-    uses_tls = bool(given["cacert"] or given["cert"] or given["key"] or not given["insecure-transport"])
+        if args.has(name) and not args[name]:
+            raise CommandError(f"--{name} is empty", f"Name a file, or leave --{name} out", EXIT_BAD_ARGUMENTS)
+    uses_tls = bool(args["cacert"] or args["cert"] or args["key"] or not args["insecure-transport"])
     addresses = [each if "://" in each or not uses_tls else _with_tls(each) for each in endpoints]
     # Files for TLS may come from the environment, and then an http:// address does not need them.
     is_tls = any(each.startswith(("https://", "unixs:")) for each in addresses)
@@ -155,13 +157,13 @@ def client_arguments(given: Given, endpoints: Sequence[str], login: Login) -> di
         "endpoints": addresses,
         "user": login.user,
         "password": login.password,
-        "ca": given["cacert"] if is_tls else None,
-        "cert": given["cert"] if is_tls else None,
-        "key": given["key"] if is_tls else None,
-        "verify": not given["insecure-skip-tls-verify"],
-        "timeout": given["command-timeout"],
-        "connect_timeout": given["dial-timeout"] or None,
-        "token": given["auth-jwt-token"] or None,
+        "ca": args["cacert"] if is_tls else None,
+        "cert": args["cert"] if is_tls else None,
+        "key": args["key"] if is_tls else None,
+        "verify": not args["insecure-skip-tls-verify"],
+        "timeout": args["command-timeout"],
+        "connect_timeout": args["dial-timeout"] or None,
+        "token": args["auth-jwt-token"] or None,
     }
 
 
@@ -169,40 +171,40 @@ def _with_tls(address: str) -> str:
     return address if address.startswith("unix") else f"https://{address}"
 
 
-def login_of(given: Given) -> Login:
-    """Asks for a missing password. Raises VerbError."""
-    name = given["user"]
-    if not name or given["auth-jwt-token"]:
+def login_of(args: ParsedArgs) -> Login:
+    """Asks for a missing password. Raises CommandError."""
+    name = args["user"]
+    if not name or args["auth-jwt-token"]:
         return Login(None, None)
-    if given["password"]:
-        return Login(name, given["password"])
+    if args["password"]:
+        return Login(name, args["password"])
     name, colon, password = name.partition(":")
     return Login(name, password if colon else ask_password("Password: ", "write --user NAME:PASSWORD"))
 
 
 def password_in(file: str) -> str:
-    """The first line of the file. Raises VerbError."""
+    """The first line of the file. Raises CommandError."""
     try:
         return Path(file).read_text("utf-8-sig").partition("\n")[0]
     except (OSError, ValueError) as failure:
-        raise VerbError(f"the password cannot be read from {file}: {failure}", code=EXIT_BAD_ARGUMENTS) from None
+        raise CommandError(f"the password cannot be read from {file}: {failure}", code=EXIT_BAD_ARGUMENTS) from None
 
 
 def ask_password(prompt: str, instead: str) -> str:
-    """`instead`: what to do without a terminal. Raises VerbError."""
+    """`instead`: what to do without a terminal. Raises CommandError."""
     import getpass
 
     if not sys.stdin.isatty():
-        raise VerbError("the password is missing", f"There is no terminal to ask for it: {instead}")
+        raise CommandError("the password is missing", f"There is no terminal to ask for it: {instead}")
     try:
         return getpass.getpass(prompt)
     except EOFError:
         sys.stderr.write("\n")  # the cursor is still behind the question
-        raise VerbError("no password was typed", f"Try again, or {instead}") from None
+        raise CommandError("no password was typed", f"Try again, or {instead}") from None
 
 
-def show_settings(given: Given) -> None:
+def show_settings(args: ParsedArgs) -> None:
     """For --debug."""
-    for flag in SHARED_FLAGS:
-        value = "***" if flag.name in ("password", "user", "auth-jwt-token") and given[flag.name] else given[flag.name]
+    for flag in GLOBAL_FLAGS:
+        value = "***" if flag.name in ("password", "user", "auth-jwt-token") and args[flag.name] else args[flag.name]
         sys.stderr.write(f"{variable(flag)}={value}\n")
