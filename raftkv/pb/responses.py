@@ -70,9 +70,9 @@ def range_stream_response(range_response: bytes) -> bytes:
     return framed(b"\x0a", range_response)
 
 
-def as_prev_kv(frame: bytes) -> bytes:
+def as_prev_kv(encoded_kv: bytes) -> bytes:
     """The frame as field 3: `prev_kvs` of a DeleteRangeResponse, and `prev_kv` of an Event."""
-    return b"\x1a" + frame[1:]
+    return b"\x1a" + encoded_kv[1:]
 
 
 def delete_body(deleted: int, prev_kvs: list[bytes]) -> bytes:

@@ -87,7 +87,7 @@ def simple(conf: ConfState, changes: Iterable[ConfChangeSingle]) -> ConfState:
 
 def enter_joint(conf: ConfState, changes: Iterable[ConfChangeSingle], auto_leave: bool) -> ConfState:
     if conf.voters_outgoing:
-        raise BadConfChange("the configuration is joint already")
+        raise BadConfChange("the configuration is already joint")
     if not conf.voters:
         raise BadConfChange("a cluster without voters cannot enter a joint configuration")
     return _changed(_Draft(conf, conf.voters), changes, auto_leave)
@@ -147,7 +147,7 @@ def encode_conf_change(change: ConfChange) -> bytes:
     if change == ConfChange():
         return b""
     if len(change.changes) > MAX_CHANGES:
-        raise BadConfChange(f"{len(change.changes)} changes at once; the maximum is {MAX_CHANGES}")
+        raise BadConfChange(f"{len(change.changes)} changes in one entry; the maximum is {MAX_CHANGES}")
     parts = [_HEAD.pack(_VERSION, change.transition, len(change.changes))]
     parts.extend(_SINGLE.pack(single.type, single.node_id) for single in change.changes)
     parts.append(change.context)
@@ -163,7 +163,7 @@ def decode_conf_change(data: bytes) -> ConfChange:
         if version != _VERSION:
             raise BadConfChange(f"unknown format version {version}")
         if count > MAX_CHANGES:
-            raise BadConfChange(f"{count} changes at once; the maximum is {MAX_CHANGES}")
+            raise BadConfChange(f"{count} changes in one entry; the maximum is {MAX_CHANGES}")
         end = _HEAD.size + count * _SINGLE.size
         if end > len(data):
             raise BadConfChange(f"{count} changes do not fit into {len(data)} bytes")

@@ -68,7 +68,7 @@ _VOTE_RESPONSES: Final = {
 
 class Raft:
     __slots__ = (
-        "commit_news",
+        "commit_advanced",
         "config",
         "election_elapsed",
         "heartbeat_elapsed",
@@ -140,7 +140,7 @@ class Raft:
         while they wait to be applied: that takes long while the store is defragmented."""
         self.unapplied = Inflights(UNLIMITED, UNLIMITED)
         """Leader only: the data of what this node has not applied, also of earlier leaders' entries."""
-        self.commit_news = False
+        self.commit_advanced = False
         """Leader only: the commit index has risen, and some followers may not know it yet."""
         self.election_elapsed = 0
         """Ticks since a message from the leader; on the leader, ticks since it last checked for a quorum."""
@@ -159,7 +159,7 @@ class Raft:
         """Confirmed reads of this node. Every Ready empties it; max_pending_reads bounds it."""
         self.state_index: Index = 0
         self.state_hash = 0
-        """Last arguments of `RawNode.attest`. Appends and heartbeats carry them."""
+        """Last arguments of `RawNode.set_state_hash`. Appends and heartbeats carry them."""
         self.become_follower(self.term, NOBODY)
 
     @property
@@ -184,7 +184,7 @@ class Raft:
                 if not self._enter_newer_term(message):
                     return
             elif message.term < self.term:
-                self._answer_older_term(message)
+                self._respond_to_older_term(message)
                 return
         elif message.type not in _WITHOUT_TERM:
             raise BadMessage(f"member {message.sender} sent a {message.type.name} message without a term")
@@ -216,7 +216,7 @@ class Raft:
             self.election_elapsed = waited
         return True
 
-    def _answer_older_term(self, message: Message) -> None:
+    def _respond_to_older_term(self, message: Message) -> None:
         """Most messages of older terms are simply late and are dropped. Two kinds come from a node that is stuck."""
         kind = message.type
         if kind in (MessageType.HEARTBEAT, MessageType.APP):
@@ -293,7 +293,7 @@ class Raft:
         self.pending_conf_index = 0
         self.uncommitted.clear()
         self.unapplied.clear()
-        self.commit_news = False
+        self.commit_advanced = False
         self.election_elapsed = self.heartbeat_elapsed = self.save_elapsed = 0
         self._draw_election_timeout()
         self.tracker.votes = {}
@@ -532,7 +532,7 @@ class Raft:
             raise ProposalDropped("too many uncommitted proposals")
         unapplied = self.unapplied.size_bytes
         if size_bytes and unapplied and unapplied + size_bytes > self.config.max_unapplied_bytes:
-            raise ProposalDropped("too many proposals that are not applied")
+            raise ProposalDropped("too many unapplied proposals")
 
     def _append_and_send(self, entries: list[Entry], size_bytes: int) -> None:
         """The followers write while our own disk writes; our copy counts for the quorum once it is on disk."""
@@ -633,7 +633,7 @@ class Raft:
         Called just before messages are sent. Appends and heartbeats carry the commit index too, so under load this
         sends nothing more.
         """
-        self.commit_news = False
+        self.commit_advanced = False
         committed = self.log.committed
         for peer in self.tracker.peers:
             if self.tracker.progress[peer].can_commit_more(committed):
@@ -706,7 +706,7 @@ class Raft:
             return False
         if self.read_only.held:
             self._release_held_reads()
-        self.commit_news = True
+        self.commit_advanced = True
         return True
 
     def _maybe_commit(self) -> bool:
@@ -926,7 +926,7 @@ class Raft:
             # New members get an append even without entries: their refusal says what they need.
             self._send_append(peer, if_empty=not tracker.progress[peer].match)
         if self.read_only.waiting:
-            self._answer_confirmed_reads()
+            self._respond_to_confirmed_reads()
 
     def _maybe_leave_joint(self) -> None:
         """Leader: leave a joint configuration that is marked auto_leave, once it is applied."""
@@ -985,7 +985,7 @@ class Raft:
     def _start_read(self, requester: NodeId, context: bytes) -> None:
         index = self.log.committed
         if self.tracker.is_single_voter:
-            self._answer_read(requester, index, context)  # this node alone is the quorum
+            self._respond_to_read(requester, index, context)  # this node alone is the quorum
             return
         self.read_only.open_round(index, requester, context)
         self.tracker.progress[self.id].read_round = self.read_only.round
@@ -1002,13 +1002,13 @@ class Raft:
         if round_ > progress.read_round and self.role is Role.LEADER:
             progress.read_round = round_
             if self.read_only.waiting:
-                self._answer_confirmed_reads()
+                self._respond_to_confirmed_reads()
 
-    def _answer_confirmed_reads(self) -> None:
+    def _respond_to_confirmed_reads(self) -> None:
         for read in self.read_only.take_confirmed(self.tracker.confirmed_round()):
-            self._answer_read(read.requester, read.index, read.context)
+            self._respond_to_read(read.requester, read.index, read.context)
 
-    def _answer_read(self, requester: NodeId, index: Index, context: bytes) -> None:
+    def _respond_to_read(self, requester: NodeId, index: Index, context: bytes) -> None:
         if requester == self.id:
             self.read_states.append(ReadState(index, context))
         else:

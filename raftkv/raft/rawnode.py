@@ -178,7 +178,7 @@ class RawNode:
         """The snapshot for the member was delivered, or was not. Must be called for every SNAP message."""
         self._raft.on_snapshot_report(node_id, ok)
 
-    def attest(self, index: Index, state_hash: int) -> None:
+    def set_state_hash(self, index: Index, state_hash: int) -> None:
         """Send this with all further appends and heartbeats: after applying index, our state has this hash."""
         self._raft.state_index = index
         self._raft.state_hash = state_hash
@@ -191,7 +191,7 @@ class RawNode:
         hard, soft, log = self._hard, self._soft, raft.log
         return bool(
             raft.messages
-            or raft.commit_news
+            or raft.commit_advanced
             or raft.messages_after_sync
             or raft.read_states
             or log.has_committed
@@ -210,7 +210,7 @@ class RawNode:
         soft = None
         if raft.lead != self._soft.lead or raft.role is not self._soft.role:
             soft = self._soft = raft.soft_state
-        if raft.commit_news:
+        if raft.commit_advanced:
             raft.bcast_commit()
         messages, raft.messages = raft.messages, []
         after_sync, raft.messages_after_sync = raft.messages_after_sync, []

@@ -151,7 +151,7 @@ class Channel:
         If no other call is open, the request is written now and not at the end of this turn of the event loop. That
         saves a turn. Requests beside others are better written together."""
         protocol = self._protocol
-        if protocol is None or protocol.connection.streams or not protocol.begin_flush():
+        if protocol is None or protocol.connection.streams or not protocol.begin_sync():
             return self.unary(path, message, on_done, ctx, timeout_s, metadata)
         try:
             return self.unary(path, message, on_done, ctx, timeout_s, metadata)
@@ -517,7 +517,7 @@ class _ClientProtocol(asyncio.Protocol):
     def _on_ready(self) -> None:
         self._channel.on_ready(self)
 
-    def begin_flush(self) -> bool:
+    def begin_sync(self) -> bool:
         """The caller will call `flush` itself. False if that is planned already."""
         if self._flush_due:
             return False

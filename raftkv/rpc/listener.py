@@ -109,8 +109,8 @@ class Listener:
     def start(
         self, sock: socket.socket, tls: Tls | None = None, *, allow_plaintext: bool = False
     ) -> asyncio.Future[asyncio.Server]:
-        """Listen on a bound socket. With `tls` connections are TLS. With `allow_plaintext` as well, plain text is accepted
-        too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
+        """Listen on a bound socket. With `tls` connections are TLS. With `allow_plaintext` as well, plain text is
+        accepted too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
         if self._housekeeping is None:
             self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
         make_protocol: Callable[[], asyncio.Protocol] = (

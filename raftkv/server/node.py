@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from raftkv.server.maintenance.defragment import Pausable
     from raftkv.server.security.authenticator import SignedTokens
     from raftkv.state.apply import Batch
-    from raftkv.storage.wal import FlushResult
+    from raftkv.storage.wal import SyncResult
 
 MAX_PROGRESS_JITTER: Final = 0.1
 """Spreads the progress notifications of many watchers over time."""
@@ -337,7 +337,7 @@ class Node:
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
 
-    def _on_flushed(self, result: FlushResult) -> None:
+    def _on_flushed(self, result: SyncResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
         self.counters.wal_bytes += result.bytes_written
         self.durations.wal_write.observe(result.write_s)

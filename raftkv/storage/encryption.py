@@ -23,7 +23,7 @@ HEAD_BYTES: Final = max(map(len, _MAGICS))
 """What `is_encrypted` needs of a file."""
 _PRIVATE: Final = "AGE-SECRET-KEY-"
 _MAX_KEY_FILE_BYTES: Final = 1 << 20
-_MAX_QUEUED_PIECES: Final = 4
+_MAX_QUEUED_CHUNKS: Final = 4
 
 
 class EncryptionError(Exception):
@@ -47,7 +47,7 @@ def _library() -> Any:
     try:
         import pyrage
     except ImportError:
-        raise EncryptionError("encryption needs the library pyrage", "Install it with: pip install pyrage") from None
+        raise EncryptionError("encryption requires the pyrage package", "Install it with: pip install pyrage") from None
     return pyrage
 
 
@@ -56,9 +56,7 @@ def _library() -> Any:
 
 def read_recipients(values: Iterable[str]) -> Recipients:
     """Each value is a public key, or the name of a file with some. Raises EncryptionError."""
-    hint = (
-        "Give a public key, age1..., or a file with one on each line. `age-keygen -y FILE` prints that of an identity"
-    )
+    hint = "Pass a public key (age1...) or a file with one key per line. `age-keygen -y FILE` prints the public key"
     found = set()
     for value in map(str.strip, values):
         if _PRIVATE in value.upper():
@@ -70,7 +68,7 @@ def read_recipients(values: Iterable[str]) -> Recipients:
             try:
                 found.add(str(_library().x25519.Recipient.from_str(line)))
             except _library().RecipientError:
-                raise EncryptionError(f"{where} is not an X25519 public key of age", hint) from None
+                raise EncryptionError(f"{where} is not an age X25519 public key", hint) from None
     return tuple(sorted(found))
 
 
@@ -79,31 +77,31 @@ class Identities:
 
     def __init__(self, files: Sequence[str] = ()) -> None:
         """Raises EncryptionError."""
-        hint = "Name a file that age-keygen has written; if a passphrase protects it, decrypt it first"
+        hint = "Pass a file created by age-keygen; if it is protected by a passphrase, decrypt it first"
         if any(_PRIVATE in each.upper() for each in files):
-            raise EncryptionError("that is a private key, not the name of a file", hint)
+            raise EncryptionError("that is a private key, not a file name", hint)
         self.files: Final = tuple(files)
         self._keys: Final[list[Any]] = []
         for where, line in (each for file in files for each in _key_lines(file, hint)):
             try:
                 self._keys.append(_library().x25519.Identity.from_str(line))
             except _library().IdentityError:
-                raise EncryptionError(f"{where} is not an X25519 private key of age", hint) from None
+                raise EncryptionError(f"{where} is not an age X25519 private key", hint) from None
 
     def require(self, recipients: Recipients, name: str) -> None:
         """Raises EncryptionError unless they can decrypt `name`, which is encrypted to these."""
         if not any(str(key.to_public()) in recipients for key in self._keys):
             raise self._no_key(f"{name} is encrypted to {' and '.join(recipients)}")
 
-    def decrypt(self, pieces: Iterable[bytes], write: Write, name: str) -> None:
+    def decrypt(self, chunks: Iterable[bytes], write: Write, name: str) -> None:
         """What was written is complete only if this returns. `name`: for messages.
 
-        Raises EncryptionError, CorruptCiphertext, and what `pieces` and `write` raise."""
+        Raises EncryptionError, CorruptCiphertext, and what `chunks` and `write` raise."""
         if not self._keys:
             raise self._no_key(f"{name} is encrypted")
         library = _library()
         try:
-            _Streams(pieces, write).run(library.decrypt_io, self._keys)
+            _Streams(chunks, write).run(library.decrypt_io, self._keys)
         except _LibraryFailure as failure:
             if "No matching keys" in str(failure):
                 raise self._no_key(f"{name} is encrypted") from None
@@ -111,9 +109,10 @@ class Identities:
 
     def _no_key(self, what: str) -> EncryptionError:
         if not self._keys:
-            return EncryptionError(f"{what}, and no private key was given", "Name its file with --identity")
+            return EncryptionError(f"{what}, and no private key was given", "Pass the key file with --identity")
         return EncryptionError(
-            f"{what}, and no private key in {' or '.join(self.files)} matches", "Name the right file with --identity"
+            f"{what}, and no private key in {' or '.join(self.files)} matches",
+            "Pass the matching key file with --identity",
         )
 
 
@@ -126,7 +125,7 @@ def _key_lines(file: str, hint: str) -> list[tuple[str, str]]:
         with Path(file).open("rb") as opened:
             data = opened.read(_MAX_KEY_FILE_BYTES)
     except OSError as failure:
-        raise EncryptionError(f"the file {file!r} cannot be read: {failure.strerror}", hint) from None
+        raise EncryptionError(f"cannot read {file!r}: {failure.strerror}", hint) from None
     # PowerShell redirects output as UTF-16.
     text = data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8-sig", "replace")
     lines = enumerate(map(str.strip, text.splitlines()), 1)
@@ -139,10 +138,10 @@ def _key_lines(file: str, hint: str) -> list[tuple[str, str]]:
 # --- streams ----------------------------------------------------------------------------------------------------------
 
 
-def encrypt(pieces: Iterable[bytes], write: Write, recipients: Recipients) -> None:
-    """Raises what `pieces` and `write` raise. Then the output lacks its end, so that it cannot be decrypted."""
+def encrypt(chunks: Iterable[bytes], write: Write, recipients: Recipients) -> None:
+    """Raises what `chunks` and `write` raise. Then the output lacks its end, so that it cannot be decrypted."""
     library = _library()
-    _Streams(pieces, write).run(library.encrypt_io, [library.x25519.Recipient.from_str(each) for each in recipients])
+    _Streams(chunks, write).run(library.encrypt_io, [library.x25519.Recipient.from_str(each) for each in recipients])
 
 
 class _LibraryFailure(Exception):
@@ -153,9 +152,9 @@ class _Streams:
     """The input and the output of one call of pyrage. It turns their exceptions into text, and ignores that of the last
     write, so a full disk would pass for success. They are kept here and raised again."""
 
-    def __init__(self, pieces: Iterable[bytes], write: Write) -> None:
-        self._pieces = filter(None, pieces)
-        self._piece = io.BytesIO()
+    def __init__(self, chunks: Iterable[bytes], write: Write) -> None:
+        self._chunks = filter(None, chunks)
+        self._chunk = io.BytesIO()
         self._write = write
         self._failure: BaseException | None = None
 
@@ -170,10 +169,10 @@ class _Streams:
 
     def read(self, size: int) -> bytes:
         try:
-            if data := self._piece.read(size):
+            if data := self._chunk.read(size):
                 return data
-            self._piece = io.BytesIO(next(self._pieces, b""))
-            return self._piece.read(size)
+            self._chunk = io.BytesIO(next(self._chunks, b""))
+            return self._chunk.read(size)
         except BaseException as failure:
             self._failure = self._failure or failure
             raise
@@ -199,7 +198,7 @@ class Encryptor:
     `abort`."""
 
     def __init__(self, write: Write, recipients: Recipients) -> None:
-        self._queue: Final[Queue[bytes | None]] = Queue(_MAX_QUEUED_PIECES)
+        self._queue: Final[Queue[bytes | None]] = Queue(_MAX_QUEUED_CHUNKS)
         self._is_aborted = False
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, args=(write, recipients), name="encrypt", daemon=True)
@@ -236,7 +235,7 @@ class Encryptor:
             for _ in queued:  # the producer must not block on a full queue
                 pass
 
-    def _unless_aborted(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        yield from pieces
+    def _unless_aborted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        yield from chunks
         if self._is_aborted:
             raise _Aborted

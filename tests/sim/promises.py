@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.raft import Message, MessageType
 from raftkv.server.transport.protocol import unseal
-from raftkv.storage.backend.space.reservation import Room
+from raftkv.storage.backend.space.reservation import SpaceTracker
 from raftkv.storage.wal.reader import LogReader
 from tests.sim.laws import Broken
 from tests.sim.replacement import replaced
@@ -104,16 +104,16 @@ class Promises:
 
     def watch_commits(self) -> AbstractContextManager[None]:
         """A commit must not take more room than was reserved for it. On a full disk that would kill the member."""
-        note_end = Room.note_end
+        note_end = SpaceTracker.note_end
 
-        def checked(room: Room, size_bytes: int) -> None:
-            took_bytes, reserved_bytes = size_bytes - room._size_bytes, room._growth(0, 0)
-            if room._size_bytes and took_bytes > reserved_bytes:
+        def checked(tracker: SpaceTracker, size_bytes: int) -> None:
+            took_bytes, reserved_bytes = size_bytes - tracker._size_bytes, tracker._growth(0, 0)
+            if tracker._size_bytes and took_bytes > reserved_bytes:
                 text = f"a commit took {took_bytes} bytes of new pages, and only {reserved_bytes} were reserved"
                 self._world.complaints.append(text)
-            note_end(room, size_bytes)
+            note_end(tracker, size_bytes)
 
-        return replaced([(Room, "note_end", checked)])
+        return replaced([(SpaceTracker, "note_end", checked)])
 
     def check_store(self, node: Node) -> None:
         """After a start the tables of the store must agree."""

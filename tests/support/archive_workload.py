@@ -1,7 +1,7 @@
 """What the member of a full archive was told, request by request, and how it may go on.
 
-The archives of earlier releases were written by this, and tests play it again beside them: what `write_before_restart` and
-`write_before_kill` write must never change. New content goes into a part of its own.
+The archives of earlier releases were written by this, and tests play it again beside them: what `write_before_restart`
+and `write_before_kill` write must never change. New content goes into a part of its own.
 """
 
 from __future__ import annotations

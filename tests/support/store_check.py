@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from raftkv.state.mvcc.blocks import COUNTERS
-from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, frame, parse_event
-from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, encode_kv, parse_event
+from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.userkeys import FIRST_KEY
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import ReadTxn
@@ -115,7 +115,7 @@ def _check_events(
     unseen = {(short, revision) for short, revisions in history.items() for revision in revisions}
     unseen |= {(short_key(key), record[: len(pack_revision(0, 0))]) for key, record in records.items()}
     for revision, stored in txn.cursor(tables.events):
-        event = unpack(stored)
+        event = decompress_event(stored)
         main, _ = unpack_revision(revision)
         state = parse_event(event)
         if (short_key(state.key), revision) not in unseen:
@@ -140,7 +140,7 @@ def _check_events(
 def _canonical(state: KeyState, is_delete: bool, main: int) -> bytes:
     if is_delete:
         return delete_event(state.key, main)
-    return frame(state.key, state.create, main, state.version, state.value, state.lease)
+    return encode_kv(state.key, state.create, main, state.version, state.value, state.lease)
 
 
 def _check_history(records: dict[bytes, bytes], history: dict[bytes, list[bytes]]) -> Iterator[str]:

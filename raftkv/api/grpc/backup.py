@@ -168,7 +168,7 @@ class EntryStream:
     def _send(self, entries: bytes, last: int) -> None:
         service = self._service
         # A torn store has revisions of an entry that is not complete yet, and so not in the backup.
-        is_current = last == service.applier.index and not service.backend.is_torn
+        is_current = last == service.applier.index and not service.backend.is_partially_applied
         piece = backup_pb2.LogPiece(
             cluster_id=service.cluster_id,
             index=self._index,

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.grpc.snapshot_sender import NOT_COPIED, SnapshotSender
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.snapshot import SnapshotProcess
-from raftkv.state.etcdfiles.snapshot_pipe import ArrivingSnapshot
+from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
-    from raftkv.storage.backend import HotCopy
+    from raftkv.storage.backend import SnapshotReader
 
 MAX_AT_ONCE: Final = 8
 """Each snapshot takes a process."""
@@ -49,11 +49,11 @@ class EtcdSnapshotStream:
     def __init__(self, sender: SnapshotSender, call: Call) -> None:
         self._sender = sender
         self._call = call
-        self._copy: HotCopy | None = None
+        self._copy: SnapshotReader | None = None
         """Pins the snapshot for the child."""
         self._process: SnapshotProcess | None = None
         """None before it has started, and from its end on."""
-        self._arriving = ArrivingSnapshot()
+        self._arriving = SnapshotPipeParser()
         self._is_watching = False
         """Whether the event loop reads the pipe."""
         self._is_closed = False
@@ -70,7 +70,7 @@ class EtcdSnapshotStream:
             text = f"{MAX_AT_ONCE} snapshots are already in progress; retry later"
             self._call.fail(Code.RESOURCE_EXHAUSTED, text)
             return
-        self._copy = sender.begin_copy(self._call)
+        self._copy = sender.begin_snapshot(self._call)
         if self._copy is not None:
             sender.processes += 1
             starting = sender.loop.run_in_executor(None, SnapshotProcess, self._copy)
@@ -109,7 +109,7 @@ class EtcdSnapshotStream:
         piece = os.read(self._process.fd, READ_BYTES)
         arriving = self._arriving
         ready = arriving.add(piece)
-        if not self._sender.backend.is_whole(arriving.txn_id):
+        if not self._sender.backend.is_consistent(arriving.txn_id):
             self._call.fail(Code.INTERNAL, f"{NOT_COPIED}: a large write is being applied; retry later")
         elif not piece:
             self._stop()

@@ -234,7 +234,7 @@ class KV:
             reject(call, status_of(rejection))
             return
         if scan.is_done and scan.held_bytes <= LARGE_BYTES:
-            call.reply(header + b"".join(scan.pieces()))
+            call.reply(header + b"".join(scan.chunks()))
         else:
             self._finish_long(call, None, self._access(check_txn_access, request), scan, steps, new_scan)
 

@@ -60,7 +60,7 @@ class Scan(Protocol):
 
     def steps(self) -> Steps[None]: ...
 
-    def pieces(self) -> Iterator[bytes]: ...
+    def chunks(self) -> Iterator[bytes]: ...
 
 
 def first_step(scan: Scan) -> Steps[None]:
@@ -129,7 +129,7 @@ class LongRead:
             parts.slow_requests.note("reads", 1, parts.now() - started_s)
             if not self.is_still_permitted():
                 return
-            for piece in scan.pieces():
+            for piece in scan.chunks():
                 pieces.append(piece)
                 if not scan.is_joined:
                     yield None

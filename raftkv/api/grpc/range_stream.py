@@ -149,7 +149,7 @@ class RangeStream:
                     yield from wait_for(share)
             else:
                 return
-            left = (yield from self._count(pages.rest())) if pages.is_cut else 0
+            left = (yield from self._count(pages.rest())) if pages.limit_reached else 0
             if read.is_still_permitted():
                 sending, share = share, None
                 self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)

@@ -21,7 +21,7 @@ from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 if TYPE_CHECKING:
     from raftkv.api.context import Handlers
     from raftkv.rpc.service import Call, StreamReceiver
-    from raftkv.storage.backend import HotCopy
+    from raftkv.storage.backend import SnapshotReader
 
 PIECE_BYTES: Final = 1 << 20
 """The thread reads and hashes this much in one go."""
@@ -57,7 +57,7 @@ class SnapshotStream:
     def __init__(self, sender: SnapshotSender, call: Call) -> None:
         self._sender = sender
         self._call = call
-        self._copy: HotCopy | None = None
+        self._copy: SnapshotReader | None = None
         self._offset = 0
         self._hash = hashlib.sha256()
         self._reading: asyncio.Future[bytes] | None = None
@@ -65,7 +65,7 @@ class SnapshotStream:
         self._began_s = perf_counter()
 
     def on_message(self, _message: bytes) -> None:
-        self._copy = self._sender.begin_copy(self._call)
+        self._copy = self._sender.begin_snapshot(self._call)
         if self._copy is not None:
             self._read()
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
     from raftkv.state.apply import Applier
-    from raftkv.storage.backend import Backend, HotCopy
+    from raftkv.storage.backend import Backend, SnapshotReader
 
 _log = logging.getLogger(__name__)
 
@@ -49,10 +49,10 @@ class SnapshotSender:
         self.processes = 0
         """Child processes that are writing snapshots."""
 
-    def begin_copy(self, call: Call) -> HotCopy | None:
+    def begin_snapshot(self, call: Call) -> SnapshotReader | None:
         """Fails the call if there can be none."""
         try:
-            return self.backend.begin_copy()
+            return self.backend.begin_snapshot()
         except (BackendError, OSError) as failure:
             call.fail(Code.INTERNAL, f"{NOT_COPIED}: {failure}")
             return None

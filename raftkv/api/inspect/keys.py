@@ -135,7 +135,7 @@ class Keys:
         # A compaction keeps the newest change before it, and `changes` shows that. It is read as of the compaction.
         as_of = max(revision, store.compacted_revision)
         store.check_readable(as_of)
-        frame = store.frame_at(self._backend.read(), request.key, as_of)
+        frame = store.encoded_kv_at(self._backend.read(), request.key, as_of)
         kv = None if frame is None else kv_pb2.Event.FromString(frame).kv
         if kv is None or kv.mod_revision > revision:
             store.check_readable(revision)

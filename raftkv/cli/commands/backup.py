@@ -393,11 +393,11 @@ def _restore(arguments: argparse.Namespace) -> int:
 
 
 def _copy_snapshot(path: Path, destination: Path | int, recipients: Recipients) -> None:
-    from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_pieces
+    from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_chunks
 
     writer = SnapshotWriter(destination, recipients)
     try:
-        for piece in file_pieces(path):
+        for piece in file_chunks(path):
             writer.write(piece)
         writer.finish()
     finally:

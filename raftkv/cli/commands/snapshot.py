@@ -229,7 +229,7 @@ def _scratch_place(arguments: argparse.Namespace) -> Path | None:
 @contextmanager
 def _readable(arguments: argparse.Namespace) -> Iterator[Path]:
     """FILE itself, or a temporary file with the piped or decrypted snapshot, which is not read in order."""
-    from raftkv.storage.backend.snapshot.snapshot_file import PIECE_BYTES
+    from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES
 
     identities, file = identities_of(arguments), arguments.file
     if file is None and (sys.stdin is None or sys.stdin.isatty()):
@@ -244,7 +244,7 @@ def _readable(arguments: argparse.Namespace) -> Iterator[Path]:
             source = sys.stdin.buffer if file is None else stack.enter_context(file.open("rb"))
             path = stack.enter_context(unnamed_file(place))
             head = source.read(HEAD_BYTES)
-            pieces = chain([head], iter(partial(source.read, PIECE_BYTES), b""))
+            pieces = chain([head], iter(partial(source.read, CHUNK_BYTES), b""))
             with path.open("wb") as buffered:
                 if is_encrypted(head):
                     identities.decrypt(pieces, buffered.write, name)

@@ -81,7 +81,7 @@ def encode_message(message: Message) -> bytes:
 def decode_message(data: bytes) -> Message:
     """Raises WireError for bytes that encode_message does not write. `RawNode.step` checks what the message says."""
     if len(data) < _HEAD.size:
-        raise WireError(f"a message of {len(data)} bytes is too short; its head alone has {_HEAD.size}")
+        raise WireError(f"a message of {len(data)} bytes is too short; its header alone has {_HEAD.size}")
     (
         version,
         kind,
@@ -105,7 +105,7 @@ def decode_message(data: bytes) -> Message:
     context_end = _HEAD.size + context_size
     snapshot_end = context_end + snapshot_size
     if snapshot_end > len(data) or bool(snapshot_size) != bool(flags & _SNAPSHOT):
-        raise WireError("the context or snapshot of a message is cut off, or its flag is missing")
+        raise WireError("the context or snapshot of a message is truncated, or its flag is missing")
     return Message(
         _TYPES[kind],
         to,

@@ -94,7 +94,7 @@ def decode_entries_at(data: bytes, offset: int) -> tuple[list[Entry], int]:
     """Returns the entries at offset, and the offset after them. Raises WireError."""
     size = len(data)
     if offset + _ENTRIES.size > size:
-        raise WireError("the number of entries is cut off")
+        raise WireError("the number of entries is truncated")
     version, count = _ENTRIES.unpack_from(data, offset)
     check_version(version, "entries")
     offset += _ENTRIES.size
@@ -105,7 +105,7 @@ def decode_entries_at(data: bytes, offset: int) -> tuple[list[Entry], int]:
     for _ in range(count):
         begin = offset + ENTRY_HEADER_SIZE_BYTES
         if begin > size:
-            raise WireError("the header of an entry is cut off")
+            raise WireError("the header of an entry is truncated")
         term, index, kind, length = unpack(data, offset)
         offset = begin + length
         if length > MAX_ENTRY_SIZE_BYTES or offset > size:
@@ -180,6 +180,6 @@ def decode_snapshot(data: bytes) -> Snapshot:
     check_version(version, "snapshot")
     end = _SNAPSHOT.size + conf_size
     if end > len(data):
-        raise WireError("the configuration of a snapshot is cut off")
+        raise WireError("the configuration of a snapshot is truncated")
     conf = decode_conf_state(data[_SNAPSHOT.size : end])
     return Snapshot(index, term, conf, data[end:])

@@ -39,7 +39,7 @@ from raftkv.storage.backend import (
     LimitError,
     Meta,
     last_applied,
-    settle_received,
+    resolve_received,
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
@@ -188,7 +188,7 @@ def _open_or_explain(config: Config, store_dir: Path, lock: DirectoryLock, found
     except WalFullError as failure:
         raise StartError(str(failure), "Make room on the disk: the log needs 64 MiB, the store as much") from failure
     except LimitError as limit:
-        raise StartError(limit.refused, f"{limit.remedy[0].upper()}{limit.remedy[1:]}") from limit
+        raise StartError(limit.reason, f"{limit.remedy[0].upper()}{limit.remedy[1:]}") from limit
     except (WalError, BackendError, OSError, MemoryError) as failure:
         reason = str(failure) or "there is not enough memory"
         raise StartError(f"the data in {config.data_dir} cannot be opened: {reason}", remedy_for(failure)) from failure
@@ -207,7 +207,7 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     if ids is None:
         raise StartError(f"the log in {config.wal_dir} was not written by this raftkv", "Use the version that wrote it")
     # The log decides whether a received copy of another member's store replaces this one.
-    settle_received(store_dir, (contents.base.index, contents.base.term))
+    resolve_received(store_dir, (contents.base.index, contents.base.term))
     if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the log after a crash
         # Checked before the store is reset to its last checkpoint, which does not show this any more.
         _reject_short_log(contents, last_applied(store_dir), config)

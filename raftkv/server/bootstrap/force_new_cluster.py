@@ -73,7 +73,7 @@ def force_new_cluster(
     # The log is written first. If a crash left only the store changed, an old membership change would be applied to the
     # new cluster. If it leaves only the log changed, nothing is lost that the store would keep.
     wal.stage(hard_state, rest, whole=True)
-    wal.flush()
+    wal.sync()
     txn = backend.begin_write()
     members.keep_only(txn, member_id)
     txn.put(Meta.CONF_STATE, encode_conf_state(ConfState(voters=(member_id,))), db=backend.tables.meta)

@@ -20,7 +20,7 @@ from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
 from raftkv.server.transport import CopyFacts, PeerCallError, fetch_copy
 from raftkv.server.transport.transfers import TransferTable
-from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedStore
+from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -82,7 +82,7 @@ class Installer:
         self._spawn = spawn
         self._on_failed = on_failed
         self._tls = tls
-        self._received: ReceivedStore | None = None
+        self._received: ReceivedSnapshot | None = None
         """The copy, once it is complete and on disk and offered to the core."""
         self._fetch_task: tuple[int, asyncio.Task[None]] | None = None
         """The member that a copy is being fetched from, and the task."""
@@ -164,16 +164,16 @@ class Installer:
     async def _fetch(self, message: Message, url: str) -> None:
         assert message.snapshot is not None
         loop = asyncio.get_running_loop()
-        receiving: list[ReceivedStore] = []
+        receiving: list[ReceivedSnapshot] = []
         given_up = threading.Event()
         began_s = told_s = loop.time()
         transfers = self.transfers.of(message.sender)
         transfers.in_flight += 1
 
-        def begin(facts: CopyFacts) -> ReceivedStore:
+        def begin(facts: CopyFacts) -> ReceivedSnapshot:
             fields = {"from": f"{message.sender:x}", "index": facts.applied, "size_bytes": facts.size_bytes}
             _log.info("fetching a copy of the store: the leader's log is too short", extra={"kv": fields})
-            received = ReceivedStore(self._store_dir, facts.size_bytes)
+            received = ReceivedSnapshot(self._store_dir, facts.size_bytes)
             if given_up.is_set():
                 received.discard()
                 raise BackendError("the transfer was cancelled")
@@ -226,13 +226,13 @@ class Installer:
         finally:
             transfers.in_flight -= 1
 
-    def _finish(self, received: ReceivedStore, facts: CopyFacts) -> None:
+    def _finish(self, received: ReceivedSnapshot, facts: CopyFacts) -> None:
         """In a thread: check the copy, write this member's identity into it, and sync it."""
         identity = self._identity
         expect = Expected(facts.applied, facts.term, identity.cluster_id, facts.conf_state, identity.member_id)
         received.finish(expect)
 
-    def _offer_to_core(self, message: Message, received: ReceivedStore, facts: CopyFacts) -> None:
+    def _offer_to_core(self, message: Message, received: ReceivedSnapshot, facts: CopyFacts) -> None:
         if self._stopped:
             return  # the next start removes it, because the log has no record of it
         message.snapshot = Snapshot(facts.applied, facts.term, decode_conf_state(facts.conf_state))
@@ -253,11 +253,13 @@ class Installer:
         )
         self._spawn(self._wait_and_exchange(received, snapshot, done))
 
-    async def _wait_and_exchange(self, received: ReceivedStore, snapshot: Snapshot, done: Callable[[], None]) -> None:
+    async def _wait_and_exchange(
+        self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]
+    ) -> None:
         async with self._exchange_lock:  # a defragmentation may be under way
             await self._exchange(received, snapshot, done)
 
-    async def _exchange(self, received: ReceivedStore, snapshot: Snapshot, done: Callable[[], None]) -> None:
+    async def _exchange(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
         for each in self._pausables:
             each.pause()
         try:
@@ -294,5 +296,5 @@ class Installer:
         self._stopped = True
 
 
-async def _discard(received: ReceivedStore) -> None:
+async def _discard(received: ReceivedSnapshot) -> None:
     await asyncio.get_running_loop().run_in_executor(None, received.discard)

@@ -105,7 +105,7 @@ class ApplyStage:
             busy_s += perf_counter() - started_s
             yield
         self._respond([done.applied])
-        self._watchers.pass_over(done.revision, done.spans)
+        self._watchers.publish_spans(done.revision, done.spans)
         self._announce()
         self._metrics.on_long_entry(self.index, busy_s + perf_counter() - started_s)
 
@@ -123,6 +123,6 @@ class ApplyStage:
 
     def _announce(self) -> None:
         index = self._applier.index
-        self._raft.core.attest(index, self._applier.state_hash)
+        self._raft.core.set_state_hash(index, self._applier.state_hash)
         self._raft.reads.on_applied(index)
         self.applied.emit(index)

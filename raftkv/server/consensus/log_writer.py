@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.hooks import Hook
-from raftkv.storage.wal import FlushResult, KernelSync, LogPosition, WalError
+from raftkv.storage.wal import KernelSync, LogPosition, SyncResult, WalError
 
 if TYPE_CHECKING:
     import asyncio
@@ -39,7 +39,7 @@ class LogWriter:
         """Entries from other members that are not staged yet. Only counted on a full disk."""
         self.lacks_space = False
         """The last entries from another member were dropped."""
-        self.flushed: Final[Hook[[FlushResult]]] = Hook()
+        self.flushed: Final[Hook[[SyncResult]]] = Hook()
         self.saved: Final[Hook[[Sequence[Ready]]]] = Hook()
         """These are durable, and in the log in memory."""
 
@@ -67,7 +67,7 @@ class LogWriter:
             self._syncing, self._staged = self._staged, []
             self._syncer.kick()
 
-    def _on_flushed(self, result: FlushResult) -> None:
+    def _on_flushed(self, result: SyncResult) -> None:
         saved, self._syncing = self._syncing, []
         try:
             for ready in saved:  # before the core is told, which then forgets its own copy of the entries
@@ -85,14 +85,14 @@ class LogWriter:
         """Wait for the fsync in flight. `flush`: then write what is staged, so that the next start has it. Blocks."""
         if self._syncer.stop() and self._staged and flush:
             try:
-                self._wal.flush()
+                self._wal.sync()
             except WalError as failure:
                 self._on_failed(failure)
 
     # --- disk space ---------------------------------------------------------------------------------------------------
 
     def has_space_for(self, size_bytes: int) -> bool:
-        return not self._wal.preallocate_failed or size_bytes <= self._wal.room_bytes
+        return not self._wal.preallocate_failed or size_bytes <= self._wal.available_bytes
 
     def accepts(self, entries: Sequence[Entry]) -> bool:
         """Whether there is space for entries from another member. If not, the caller drops the message as if the

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from raftkv.storage.wal import UNSUPPORTED, KernelSync
 
 if TYPE_CHECKING:
-    from raftkv.storage.wal import FlushResult, Wal
+    from raftkv.storage.wal import SyncResult, Wal
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class WalSyncer:
         self,
         loop: asyncio.AbstractEventLoop,
         wal: Wal,
-        on_flushed: Callable[[FlushResult], None],
+        on_flushed: Callable[[SyncResult], None],
         on_failed: Callable[[Exception], None],
         kernel: KernelSync | None,
     ) -> None:
@@ -92,7 +92,7 @@ class WalSyncer:
         self.busy = True
         if self._kernel is not None and not self._thread_jobs:
             try:
-                descriptor = self._wal.begin_flush()
+                descriptor = self._wal.begin_sync()
             except Exception as failure:
                 self._fail(failure)
                 return
@@ -146,7 +146,7 @@ class WalSyncer:
         assert self._syncing is not None
         since, self._syncing = self._syncing[1], None
         try:
-            result = self._wal.end_flush(perf_counter() - since, error)
+            result = self._wal.end_sync(perf_counter() - since, error)
         except Exception as failure:
             self._fail(failure)
             return
@@ -188,7 +188,7 @@ class WalSyncer:
                 return
 
     def _flush(self) -> Callable[[], None]:
-        return partial(self._report, self._wal.flush())
+        return partial(self._report, self._wal.sync())
 
     def _maintain(self) -> Callable[[], None]:
         self._wal.maintain()
@@ -206,7 +206,7 @@ class WalSyncer:
 
     # --- after every flush --------------------------------------------------------------------------------------------
 
-    def _report(self, result: FlushResult) -> None:
+    def _report(self, result: SyncResult) -> None:
         self.busy = False
         if not self._stopped:
             self._on_flushed(result)

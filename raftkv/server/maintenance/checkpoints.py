@@ -82,7 +82,7 @@ class Checkpoints:
         """Log flushed since the last checkpoint began; counted from outside."""
 
     def on_tick(self, now: float) -> None:
-        if self._paused or self._checkpoint is not None or self._backend.is_torn:
+        if self._paused or self._checkpoint is not None or self._backend.is_partially_applied:
             return
         if now - self._last_s < INTERVAL_S and self.log_bytes < LOG_BYTES and not self._much_was_applied:
             return

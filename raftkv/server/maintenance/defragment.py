@@ -103,7 +103,7 @@ class Defragmenter:
         """The member stops, or has failed: whatever is paused stays paused, and the store stays as it is."""
         self._halted = True
         if self._job is not None:
-            self._job.give_up()
+            self._job.cancel()
 
     async def settled(self) -> None:
         """Returns when none is under way. Its thread reads the store."""

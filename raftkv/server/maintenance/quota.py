@@ -122,7 +122,7 @@ class Quota:
 
     def _reserve(self) -> None:
         try:
-            self._backend.keep_ahead(AHEAD_BYTES)
+            self._backend.ensure_headroom(AHEAD_BYTES)
             self.disk_is_full = False
         except NoSpaceError:
             self.disk_is_full = True

@@ -30,9 +30,9 @@ class WatchCatchUp:
         if self._hub.publish(events, self._backend.read()):
             self.wake()
 
-    def pass_over(self, revision: int, spans: Sequence[Span]) -> None:
+    def publish_spans(self, revision: int, spans: Sequence[Span]) -> None:
         """A long entry has changed keys in these intervals. Their watchers read its events from the store."""
-        self._hub.pass_over(revision, spans)
+        self._hub.publish_spans(revision, spans)
         self.wake()
 
     def wake(self) -> None:

@@ -23,7 +23,7 @@ from raftkv.storage.backend import SCHEMA_VERSION, BackendError
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
-    from raftkv.storage.backend import Backend, HotCopy
+    from raftkv.storage.backend import Backend, SnapshotReader
 
 _log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ KEEP_LOG_S: Final = 30.0
 class _OpenCopy:
     __slots__ = ("began_s", "copy", "ended", "reader", "reading", "received", "used_s")
 
-    def __init__(self, copy: HotCopy, reader: int, now: float) -> None:
+    def __init__(self, copy: SnapshotReader, reader: int, now: float) -> None:
         self.copy = copy
         self.reader = reader
         self.began_s = self.used_s = now
@@ -128,7 +128,7 @@ class SnapshotServer:
             call.fail(Code.RESOURCE_EXHAUSTED, "too many copies of the store are being read; try again")
             return
         try:
-            copy = self._backend.begin_copy()
+            copy = self._backend.begin_snapshot()
         except (BackendError, OSError) as failure:
             call.fail(Code.UNAVAILABLE, f"the store cannot be copied: {failure}")
             return
@@ -253,7 +253,7 @@ class SnapshotServer:
         self._open.clear()
 
 
-def _read_piece(copy: HotCopy, offset: int, size: int) -> tuple[bytes, int]:
+def _read_piece(copy: SnapshotReader, offset: int, size: int) -> tuple[bytes, int]:
     """In a thread. One read may return less than requested. A piece is only shorter at the end of the copy."""
     parts = []
     while size and (part := copy.read(offset, size)):

@@ -16,7 +16,7 @@ from raftkv.state.auth import PermissionDenied
 
 if TYPE_CHECKING:
     from raftkv.state.auth import AuthStore, Identity
-    from raftkv.state.auth.permissions import KeyRanges, Rights
+    from raftkv.state.auth.permissions import KeyRanges, Permissions
     from raftkv.state.lease import Lessor
     from raftkv.storage.backend import ReadTxn
 
@@ -68,7 +68,7 @@ def check_txn(caller: Caller, request: rpc_pb2.TxnRequest) -> None:
         check_range(caller, compare)
     for op in (*request.success, *request.failure):
         field = op.WhichOneof("request")
-        assert field is not None, "validation refuses an empty operation"
+        assert field is not None, "validation rejects an empty operation"
         _OPERATIONS[field](caller, getattr(op, field))
 
 
@@ -93,7 +93,7 @@ def check_lease_read(caller: Caller, lease_id: int) -> None:
     _check_lease_keys(caller, lease_id, attrgetter("read"))
 
 
-def _check_lease_keys(caller: Caller, lease_id: int, of_kind: Callable[[Rights], KeyRanges]) -> None:
+def _check_lease_keys(caller: Caller, lease_id: int, of_kind: Callable[[Permissions], KeyRanges]) -> None:
     """Passes if the lease does not exist: the request itself reports that.
 
     A lease may have a million keys, and each put on it is checked. So this goes from one range of the user's

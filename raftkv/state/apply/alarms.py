@@ -54,16 +54,16 @@ class Alarms:
         return (member_id, alarm_type) in self._by_member
 
     def activate(
-        self, txn: WriteTxn, member_id: int, alarm_type: int, *, by_hand: bool = False
+        self, txn: WriteTxn, member_id: int, alarm_type: int, *, by_client: bool = False
     ) -> list[tuple[int, int]]:
         """Returns the alarm, even if it was active already. Returns nothing for NONE and unknown types."""
         if alarm_type not in (NOSPACE, CORRUPT):
             return []
         alarm = (member_id, alarm_type)
         if alarm not in self._active:
-            txn.put(pack_alarm(*alarm), b"" if by_hand else _BY_MEMBER, db=self._tables.alarms)
+            txn.put(pack_alarm(*alarm), b"" if by_client else _BY_MEMBER, db=self._tables.alarms)
             self._active = sorted([*self._active, alarm])
-            if not by_hand:
+            if not by_client:
                 self._by_member.add(alarm)
         return [alarm]
 

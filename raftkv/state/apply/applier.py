@@ -190,7 +190,7 @@ class Applier:
             step_work += 1 + budget.used - earlier_work
             if step_work >= STEP_WORK:
                 step_work = 0
-                handlers.settle(scope)
+                handlers.flush(scope)
                 yield
 
     def _apply_long(self, begun: Scope, batch: Batch, results: list[Result], events_crc: int) -> Steps[LongApplied]:
@@ -199,7 +199,7 @@ class Applier:
         The first step only hides further changes from readers, and tells the backend if they see a part of the entry.
         """
         entry, backend, events = begun.entry, self._backend, EventSum(events_crc)
-        txn = backend.hold(torn=bool(results))
+        txn = backend.hold(partially_applied=bool(results))
         yield
         try:
             backend.reserve_batch(*batch_growth((entry,)))
@@ -264,5 +264,5 @@ def _decode_conf_state(raw: bytes | None) -> ConfState:
         return ConfState()
     try:
         return decode_conf_state(raw)
-    except WireError as damage:
-        raise SchemaError(f"meta: the configuration cannot be read: {damage}") from damage
+    except WireError as failure:
+        raise SchemaError(f"meta: the configuration cannot be read: {failure}") from failure

@@ -158,8 +158,8 @@ def decode_batch(data: bytes) -> Batch:
             position += step
             requests.append((kind, data[position : position + size]))
             position += size
-    except error as damage:
-        raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from damage
+    except error as failure:
+        raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from failure
     if not HASHED_RESPONSES <= version <= LOCAL_RESPONSES:
         raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {LOCAL_RESPONSES}: upgrade it")
     if position != len(data):
@@ -186,8 +186,8 @@ def decode_as_user(data: bytes) -> tuple[Identity, int, bytes]:
         revision, kind, size = _AS_USER.unpack_from(data)
         start = _AS_USER.size + size
         user = data[_AS_USER.size : start].decode()
-    except (error, UnicodeDecodeError) as damage:
-        raise MalformedEntry(f"a user's request of {len(data)} bytes has no valid user name") from damage
+    except (error, UnicodeDecodeError) as failure:
+        raise MalformedEntry(f"a user's request of {len(data)} bytes has no valid user name") from failure
     if start > len(data):
         raise MalformedEntry(f"a user's request of {len(data)} bytes ends in the middle of the user's name")
     if kind not in CLIENT_KINDS:

@@ -141,7 +141,7 @@ class Handlers:
         if self._alarms.active(NOSPACE) and _needs_quota(kind, message):
             raise NoSpaceAlarm
 
-    def settle(self, scope: Scope) -> None:
+    def flush(self, scope: Scope) -> None:
         """Write what the writer has buffered, so that its buffers stay small during a long request."""
         self._move_leases(scope)
         scope.writer.finish()
@@ -159,7 +159,7 @@ class Handlers:
     def _delete_range(self, scope: Scope, message: bytes) -> Steps[Response]:
         request = rpc_pb2.DeleteRangeRequest.FromString(message)
         self._prepare_delete(scope, request)
-        body = yield from transactions.delete(scope.writer, request, scope.responder, partial(self.settle, scope))
+        body = yield from transactions.delete(scope.writer, request, scope.responder, partial(self.flush, scope))
         return self._respond(scope, body)
 
     def _txn(self, scope: Scope, message: bytes) -> Steps[Response]:
@@ -170,7 +170,7 @@ class Handlers:
         self._prepare_operations(scope, operations)
         if len(operations) > 1:
             scope.store.transactions += 1
-        body = yield from transactions.run(writer, choice, scope.responder, partial(self.settle, scope))
+        body = yield from transactions.run(writer, choice, scope.responder, partial(self.flush, scope))
         return self._respond(scope, body)
 
     def _prepare_operations(self, scope: Scope, operations: list[transactions.Operation]) -> None:
@@ -276,8 +276,8 @@ class Handlers:
     def _alarm(self, scope: Scope, message: bytes) -> Response:
         request = rpc_pb2.AlarmRequest.FromString(message)
         if request.action == rpc_pb2.AlarmRequest.ACTIVATE:
-            by_hand = not peer_pb2.AlarmOrigin.FromString(message).by_member
-            alarms = self._alarms.activate(scope.txn, request.memberID, request.alarm, by_hand=by_hand)
+            by_client = not peer_pb2.AlarmOrigin.FromString(message).by_member
+            alarms = self._alarms.activate(scope.txn, request.memberID, request.alarm, by_client=by_client)
         elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
             alarms = self._alarms.deactivate(scope.txn, request.memberID, request.alarm)
         else:

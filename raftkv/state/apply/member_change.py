@@ -90,8 +90,8 @@ def decode_member_change(data: bytes) -> tuple[ConfChange, MemberChange]:
     try:
         change = decode_conf_change(data)
         request = MemberChange.FromString(change.context)
-    except (BadConfChange, DecodeError) as damage:
-        raise MalformedEntry(f"a membership change of {len(data)} bytes cannot be read") from damage
+    except (BadConfChange, DecodeError) as failure:
+        raise MalformedEntry(f"a membership change of {len(data)} bytes cannot be read") from failure
     if change == ConfChange():
         return change, request
     operation = _OPERATIONS.get(request.operation)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
     from raftkv.storage.backend import ReadTxn
 
-MAX_WALKS: Final = 8
+SCANS_PER_STEP: Final = 8
 """Most ranges that one step reads, not counting single keys."""
 
 
@@ -45,16 +45,16 @@ class ReadOnlyTxn:
         "_responses",
         "_revision",
         "_scan",
+        "_scans",
         "_step_end_bytes",
         "_store",
         "_succeeded",
         "_view",
-        "_walks",
         "is_done",
     )
 
     is_joined: Final = True
-    """`pieces` returns at once, without more work."""
+    """`chunks` returns at once, without more work."""
 
     def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest, max_bytes: int = UNLIMITED) -> None:
         """`max_bytes`: no further range begins beyond it. The last one may have any size, like a Range."""
@@ -72,7 +72,7 @@ class ReadOnlyTxn:
         """For each complete range, the pieces of its RangeResponse after the header."""
         self._done_bytes = 0
         """Their size."""
-        self._walks, self._step_end_bytes = 0, BYTES_PER_STEP
+        self._scans, self._step_end_bytes = 0, BYTES_PER_STEP
         """The step ends at MAX_WALKS, or when the responses have this size."""
         self.is_done = False
 
@@ -114,36 +114,36 @@ class ReadOnlyTxn:
             raise scans
         self._store.ranges += len(scans)
         for scan in scans:
-            if self._walks == MAX_WALKS or self._done_bytes > self._step_end_bytes:
+            if self._scans == SCANS_PER_STEP or self._done_bytes > self._step_end_bytes:
                 yield from self._end_step()
             self._scan, scan.txn = scan, self.txn
             for _ in scan.steps():
                 yield from self._end_step()
                 scan.txn = self.txn
-            pieces = []
-            for piece in scan.pieces():
-                pieces.append(piece)
+            chunks = []
+            for chunk in scan.chunks():
+                chunks.append(chunk)
                 if not scan.is_joined:
                     yield from self._end_step()
             self._scan = None
-            self._responses.append(pieces)
-            self._done_bytes += sum(map(len, pieces))
-            self._walks += not scan.query.point
+            self._responses.append(chunks)
+            self._done_bytes += sum(map(len, chunks))
+            self._scans += not scan.query.point
         self.is_done = True
 
     def _end_step(self) -> Steps[None]:
         yield
         if self._done_bytes > self._max_bytes:
             raise TooManyRanges(self._max_bytes)
-        self._walks, self._step_end_bytes = 0, self.held_bytes + BYTES_PER_STEP
+        self._scans, self._step_end_bytes = 0, self.held_bytes + BYTES_PER_STEP
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         """The body of the TxnResponse, without its header."""
         assert self.is_done
         if len(self._responses) > 1:
             self._store.transactions += 1
         if self._succeeded:
             yield SUCCEEDED
-        for pieces in self._responses:
-            yield range_op_head(self._revision, sum(map(len, pieces)))
-            yield from pieces
+        for chunks in self._responses:
+            yield range_op_head(self._revision, sum(map(len, chunks)))
+            yield from chunks

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 
-from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.records import HEADER_BYTES, is_live
 from raftkv.state.mvcc.userkeys import walk
 from raftkv.storage.backend import Meta
@@ -63,7 +63,7 @@ def hash_store(txn: ReadTxn, tables: Tables) -> Steps[int]:
 
 def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:
     yield from _with_lengths("current", _newest(txn, tables))
-    yield from _with_lengths("events", ((key, unpack(stored)) for key, stored in txn.cursor(tables.events)))
+    yield from _with_lengths("events", ((key, decompress_event(stored)) for key, stored in txn.cursor(tables.events)))
     for name in _WHOLE_TABLES:
         yield from _with_lengths(name, txn.cursor(getattr(tables, name)))
     # Without their origin, which members of the first release do not store.
@@ -76,7 +76,7 @@ def _newest(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
     """The table `current` with the values, which only the first release stores there."""
     for key, record in walk(txn, tables, b"\x00", None):
         stored = txn.get(record[:REVISION_BYTES], b"", tables.events) if is_live(record) else b""
-        yield key, record[:HEADER_BYTES] + unpack(stored)
+        yield key, record[:HEADER_BYTES] + decompress_event(stored)
 
 
 def _with_lengths(name: str, items: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:

@@ -38,7 +38,7 @@ BYTES_PER_STEP: int = 1 << 20
 Operation: TypeAlias = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest
 ChargeCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
 """Called before an interval is compared, and with its size after a single value was read. May raise an error."""
-Settle: TypeAlias = Callable[[], None]
+Flush: TypeAlias = Callable[[], None]
 """Called after each step of a delete."""
 
 
@@ -238,7 +238,7 @@ def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
 # --- running ----------------------------------------------------------------------------------------------------------
 
 
-def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) -> Steps[bytes]:
+def run(writer: Writer, choice: Choice, responder: Responder, flush: Flush) -> Steps[bytes]:
     """Run the chosen operations. Returns the body of the TxnResponse, without its header."""
     parts = [responses.SUCCEEDED] if choice.succeeded else []
     for each in choice.branch:
@@ -248,13 +248,13 @@ def run(writer: Writer, choice: Choice, responder: Responder, settle: Settle) ->
             if each.ignore_value:  # it has copied a value of any size
                 yield
         elif isinstance(each, rpc_pb2.RangeRequest):
-            pieces = yield from _range(writer, each, responder)
-            parts += (responses.range_op_head(writer.revision, sum(map(len, pieces))), *pieces)
+            chunks = yield from _range(writer, each, responder)
+            parts += (responses.range_op_head(writer.revision, sum(map(len, chunks))), *chunks)
         elif isinstance(each, rpc_pb2.DeleteRangeRequest):
-            body = yield from delete(writer, each, responder, settle)
+            body = yield from delete(writer, each, responder, flush)
             parts += (responses.delete_op_head(writer.revision, len(body)), body)
         else:
-            body = yield from run(writer, each, responder, settle)
+            body = yield from run(writer, each, responder, flush)
             parts += (responses.txn_op_head(len(body)), body)
     return b"".join(parts) if responder.is_building else b""
 
@@ -269,7 +269,7 @@ def _range(writer: Writer, request: rpc_pb2.RangeRequest, responder: Responder) 
         yield
     if request.range_end:  # also after a short one: a transaction may have thousands
         yield
-    return list(scan.pieces()) if responder.take(scan.held_bytes) else []
+    return list(scan.chunks()) if responder.take(scan.held_bytes) else []
 
 
 def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> bytes:
@@ -282,7 +282,7 @@ def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> by
     return _previous(writer, prev, responder) if prev is not None and request.prev_kv else b""
 
 
-def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, settle: Settle) -> Steps[bytes]:
+def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, flush: Flush) -> Steps[bytes]:
     """Delete a key or an interval. Returns the body of the DeleteRangeResponse: the count and, if requested, the
     deleted KeyValues."""
     count, read_bytes = 0, 0
@@ -290,12 +290,12 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
     for deleted in writer.delete_in_steps(request.key, request.range_end):
         count += len(deleted)
         if request.range_end:
-            settle()
+            flush()
             yield
         for revision in deleted if request.prev_kv and responder.is_building else ():
-            frame = _previous(writer, revision, responder)
-            prev_kvs.append(responses.as_prev_kv(frame))
-            read_bytes += len(frame)
+            encoded_kv = _previous(writer, revision, responder)
+            prev_kvs.append(responses.as_prev_kv(encoded_kv))
+            read_bytes += len(encoded_kv)
             if read_bytes >= BYTES_PER_STEP:
                 read_bytes = 0
                 yield
@@ -305,5 +305,5 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
 def _previous(writer: Writer, revision: bytes, responder: Responder) -> bytes:
     if not responder.is_building:
         return b""
-    frame = writer.frame(revision)
-    return frame if responder.take(len(frame)) else b""
+    encoded_kv = writer.encoded_kv(revision)
+    return encoded_kv if responder.take(len(encoded_kv)) else b""

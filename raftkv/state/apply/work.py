@@ -52,7 +52,7 @@ class WorkBudget:
 
 def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> int:
     """An upper bound of the keys in an interval. Values count by the average size of all stored events."""
-    passed = store.most_and_passed(key, range_end)[1]
+    passed = store.count_bounds(key, range_end)[1]
     if not with_values or not passed:
         return passed
     events = txn.stat(store.tables.events)

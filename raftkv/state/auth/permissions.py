@@ -65,7 +65,7 @@ class KeyRanges:
         return self._ends[at] if at >= 0 and self.cover(key, b"") else None
 
 
-class Rights(NamedTuple):
+class Permissions(NamedTuple):
     """What a user may do."""
 
     is_root: bool
@@ -74,10 +74,10 @@ class Rights(NamedTuple):
     write: KeyRanges
 
 
-def merge_permissions(is_root: bool, permissions: Iterable[auth_pb2.Permission]) -> Rights:
+def merge_permissions(is_root: bool, permissions: Iterable[auth_pb2.Permission]) -> Permissions:
     """permissions: those of all roles of the user."""
     granted = list(permissions)
-    return Rights(is_root, _ranges(granted, _READERS), _ranges(granted, _WRITERS))
+    return Permissions(is_root, _ranges(granted, _READERS), _ranges(granted, _WRITERS))
 
 
 def _ranges(permissions: Iterable[auth_pb2.Permission], types: frozenset[int]) -> KeyRanges:

@@ -34,7 +34,7 @@ from raftkv.state.auth.errors import (
     UserExists,
     UserNotFound,
 )
-from raftkv.state.auth.permissions import TO_THE_END, Rights, is_interval, merge_permissions
+from raftkv.state.auth.permissions import TO_THE_END, Permissions, is_interval, merge_permissions
 from raftkv.state.auth.tokens import SimpleTokens
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import Meta, pack_u64, short_key, unpack_u64
@@ -63,7 +63,7 @@ class AuthStore:
         self._users: dict[str, auth_pb2.User] = {}
         self._roles: dict[str, auth_pb2.Role] = {}
         """Messages in both dictionaries are replaced, never modified."""
-        self._rights: dict[str, Rights] = {}
+        self._permissions: dict[str, Permissions] = {}
         """Rights of the users that were checked since the last change."""
         self.enabled = False
         self.revision = FIRST_REVISION
@@ -82,7 +82,7 @@ class AuthStore:
         self.revision = _unpack_revision(txn.get(Meta.AUTH_REVISION, None, tables.meta))
         self._users = {_name_of(each): each for each in _records(txn, tables.auth_users, auth_pb2.User)}
         self._roles = {_name_of(each): each for each in _records(txn, tables.auth_roles, auth_pb2.Role)}
-        self._rights.clear()
+        self._permissions.clear()
         if self.revision != revision or not self.enabled:
             self.tokens.clear()
 
@@ -298,40 +298,40 @@ class AuthStore:
         """Raises UserEmpty, AuthOldRevision or PermissionDenied, in this order."""
         if not self.enabled:
             return
-        rights = self.permissions_for(identity)
-        if not (rights.is_root or rights.read.cover(key, range_end)):
+        granted = self.permissions_for(identity)
+        if not (granted.is_root or granted.read.cover(key, range_end)):
             raise PermissionDenied
 
     def check_write(self, identity: Identity, key: bytes, range_end: bytes = b"") -> None:
         """Raises like `check_read`."""
         if not self.enabled:
             return
-        rights = self.permissions_for(identity)
-        if not (rights.is_root or rights.write.cover(key, range_end)):
+        granted = self.permissions_for(identity)
+        if not (granted.is_root or granted.write.cover(key, range_end)):
             raise PermissionDenied
 
-    def permissions_for(self, identity: Identity) -> Rights:
+    def permissions_for(self, identity: Identity) -> Permissions:
         """With authentication enabled. Raises UserEmpty, AuthOldRevision, or PermissionDenied for an unknown user."""
         user, revision = identity
         if not user:
             raise UserEmpty
         if revision < self.revision:
             raise AuthOldRevision
-        rights = self._rights.get(user)
-        if rights is None:
+        granted = self._permissions.get(user)
+        if granted is None:
             if user not in self._users:
                 raise PermissionDenied
-            rights = self._permissions_of(user)
-        return rights
+            granted = self._permissions_of(user)
+        return granted
 
-    def _permissions_of(self, user: str) -> Rights:
-        rights = self._rights.get(user)
-        if rights is None:
+    def _permissions_of(self, user: str) -> Permissions:
+        granted = self._permissions.get(user)
+        if granted is None:
             names = self._users[user].roles
             roles = (self._roles[each] for each in names if each in self._roles)
             permissions = (permission for role in roles for permission in role.keyPermission)
-            rights = self._rights[user] = merge_permissions(ROOT in names, permissions)
-        return rights
+            granted = self._permissions[user] = merge_permissions(ROOT in names, permissions)
+        return granted
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
@@ -371,7 +371,7 @@ class AuthStore:
         """A user or role has changed, so all computed rights and earlier identities become invalid."""
         self.revision += 1
         txn.put(Meta.AUTH_REVISION, pack_u64(self.revision), db=self._tables.meta)
-        self._rights.clear()
+        self._permissions.clear()
 
 
 _ROOT_ROLE: Final = auth_pb2.Role(
@@ -406,8 +406,8 @@ def _records(txn: ReadTxn, table: Db, of_type: type[_Record]) -> Iterator[_Recor
             try:
                 record.ParseFromString(raw)
                 is_named = _table_key(_name_of(record)) == key
-            except (DecodeError, UnicodeDecodeError) as damage:
-                raise SchemaError(f"auth: a record of {len(raw)} bytes cannot be read") from damage
+            except (DecodeError, UnicodeDecodeError) as failure:
+                raise SchemaError(f"auth: a record of {len(raw)} bytes cannot be read") from failure
             if not is_named:
                 raise SchemaError(f"auth: the record of {record.name!r} is stored under another name")
             yield record

@@ -61,7 +61,7 @@ def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None
         store.finish()
     except SchemaError as error:
         store.discard()
-        raise database.damaged(str(error)) from error
+        raise database.corruption(str(error)) from error
     except BaseException:
         store.discard()
         raise

@@ -26,7 +26,7 @@ from raftkv.storage.backend.errors import CorruptionError
 
 NEWEST: Final = (3, 7)
 """The newest etcd whose files are known."""
-TAKE_ANOTHER: Final = "take a new snapshot from a running member: etcdctl snapshot save"
+TAKE_ANOTHER: Final = "take a new snapshot from a running member: raftkv snapshot save"
 
 _MAX_MAIN: Final = (1 << 63) - 1
 _MAX_SUB: Final = (1 << 32) - 1
@@ -45,15 +45,15 @@ class EtcdDatabase:
     def __init__(self, path: Path) -> None:
         """Raises CorruptionError unless it is the whole database of an etcd that is known, OSError."""
         self.path = path
-        with self._explained():
+        with self._as_corruption():
             self._file = BboltReader(path)
         try:
             names = {name for name, _ in self._buckets()}
             if buckets.KEY not in names or buckets.META not in names:
                 raise CorruptionError(
                     path,
-                    "this is a bbolt file, but not one of etcd: it has no keys",
-                    "name a snapshot of etcd, or its data directory",
+                    "this is a bbolt file, but not an etcd database: it has no key bucket",
+                    "pass an etcd snapshot or data directory",
                 )
             self.version = self.meta(buckets.Meta.STORAGE_VERSION).decode("ascii", "replace")
             """Of the storage format, such as 3.6.0; empty before 3.6."""
@@ -84,12 +84,12 @@ class EtcdDatabase:
         return self._file.read_bytes
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _as_corruption(self) -> Iterator[None]:
         try:
             yield
         except BboltError as error:
             raise CorruptionError(
-                self.path, f"cut off, damaged, or copied while etcd was writing: {error}", TAKE_ANOTHER
+                self.path, f"truncated, corrupt, or copied while etcd was writing: {error}", TAKE_ANOTHER
             ) from error
 
     def _reject_newer(self) -> None:
@@ -98,29 +98,29 @@ class EtcdDatabase:
             known = ".".join(map(str, NEWEST))
             raise CorruptionError(
                 self.path,
-                f"written by etcd {parts[0]}.{parts[1]}, and this raftkv reads the files of etcd 3.4 to {known}",
+                f"written by etcd {parts[0]}.{parts[1]}, but this raftkv supports etcd 3.4 to {known}",
                 "upgrade raftkv, or downgrade that etcd first: etcdctl downgrade",
             )
 
     def _buckets(self) -> Iterator[tuple[bytes, Iterator[tuple[bytes, bytes]]]]:
-        with self._explained():
+        with self._as_corruption():
             for name, bucket in self._file.buckets():
                 yield name, self._read(bucket)
 
     def _read(self, bucket: Bucket) -> Iterator[tuple[bytes, bytes]]:
-        with self._explained():
+        with self._as_corruption():
             yield from bucket.items()
 
     def _items(self, name: bytes) -> Iterator[tuple[bytes, bytes]]:
         """(key, value); nothing if the bucket does not exist: older versions do not have all of them."""
-        with self._explained():
+        with self._as_corruption():
             bucket = self._file.bucket(name)
         if bucket is not None:
             yield from self._read(bucket)
 
-    def damaged(self, found: str) -> CorruptionError:
+    def corruption(self, found: str) -> CorruptionError:
         """The error to raise for something wrong in this file."""
-        return CorruptionError(self.path, f"damaged: {found}", TAKE_ANOTHER)
+        return CorruptionError(self.path, f"corrupt: {found}", TAKE_ANOTHER)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -140,18 +140,18 @@ class EtcdDatabase:
                 try:
                     kv = parse(value)
                 except DecodeError:
-                    raise self.damaged(f"the value of revision {main} is no KeyValue") from None
+                    raise self.corruption(f"the value of revision {main} is not a KeyValue") from None
                 key, create, version = kv.key, kv.create_revision, kv.version
                 if not key or not 0 < create <= main or version <= 0 or kv.mod_revision != main:
-                    raise self.damaged(f"the numbers of the key at revision {main} contradict each other")
+                    raise self.corruption(f"the key at revision {main} has inconsistent revisions or version")
                 if kv.SerializeToString() != value:
-                    raise self.damaged(f"the value of revision {main} is not encoded as etcd does it")
+                    raise self.corruption(f"the value of revision {main} is not in etcd's canonical encoding")
                 yield main, sub, key, create, version, kv.lease, value
             else:
                 main, sub, _ = self._revision(raw)
                 key = self._key_value(main, value).key
                 if not key or (before and raw.startswith(before)):
-                    raise self.damaged(f"revision {main} has no key, or both a value and a tombstone")
+                    raise self.corruption(f"revision {main} has no key, or both a value and a tombstone")
                 yield main, sub, key, 0, 0, 0, b""
         self.revision = main
 
@@ -159,17 +159,17 @@ class EtcdDatabase:
         try:
             return kv_pb2.KeyValue.FromString(raw)
         except DecodeError:
-            raise self.damaged(f"the value of revision {main} is no KeyValue") from None
+            raise self.corruption(f"the value of revision {main} is not a KeyValue") from None
 
     def _revision(self, raw: bytes, min_main: int = 1) -> tuple[int, int, bool]:
         """(main, sub, whether it is a tombstone)."""
         try:
             main, separator, sub = REVISION.unpack(raw[:REVISION_BYTES])
         except struct.error:
-            raise self.damaged(f"a revision has {len(raw)} bytes") from None
+            raise self.corruption(f"a revision has {len(raw)} bytes") from None
         mark = raw[REVISION_BYTES:]
         if separator != b"_" or mark not in (b"", TOMBSTONE) or not min_main <= main <= _MAX_MAIN or sub > _MAX_SUB:
-            raise self.damaged(f"{raw.hex()} is not a revision")
+            raise self.corruption(f"{raw.hex()} is not a revision")
         return main, sub, mark == TOMBSTONE
 
     def compaction(self) -> tuple[int, int]:
@@ -196,7 +196,7 @@ class EtcdDatabase:
         if not raw:
             return 0
         if len(raw) != U64.size:
-            raise self.damaged(f"{raw.hex()} is not a number of 8 bytes")
+            raise self.corruption(f"{raw.hex()} is not a number of 8 bytes")
         return int.from_bytes(raw, "big")
 
     def voters(self) -> frozenset[int]:
@@ -207,20 +207,20 @@ class EtcdDatabase:
                 return frozenset(map(int, (*state.get("voters", ()), *state.get("voters_outgoing", ()))))
             return frozenset(each.id for each in self.members() if not each.is_learner)
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-            raise self.damaged("the list of its members cannot be read") from None
+            raise self.corruption("its member list cannot be read") from None
 
     def members(self) -> list[Member]:
         """As of `position`. After a restore with etcdctl 3.4 these are still the members of the old cluster."""
         try:
             return [parse_member(raw) for _, raw in self._items(buckets.MEMBERS)]
         except ValueError:
-            raise self.damaged("the list of its members cannot be read") from None
+            raise self.corruption("its member list cannot be read") from None
 
     def removed_members(self) -> list[int]:
         try:
             return [_member_id(int(raw, 16)) for raw, _ in self._items(buckets.MEMBERS_REMOVED)]
         except ValueError:
-            raise self.damaged("the list of its removed members cannot be read") from None
+            raise self.corruption("the list of its removed members cannot be read") from None
 
     def leases(self) -> Iterator[etcdfiles_pb2.Lease]:
         for _, raw in self._items(buckets.LEASE):
@@ -248,7 +248,7 @@ class EtcdDatabase:
         try:
             record.ParseFromString(raw)
         except DecodeError:
-            raise self.damaged(f"{len(raw)} bytes are no {kind.__name__}") from None
+            raise self.corruption(f"{len(raw)} bytes are not a valid {kind.__name__}") from None
         return record
 
     def summary(self) -> Summary:
@@ -264,7 +264,7 @@ class EtcdDatabase:
                     main, _, is_tombstone = self._revision(key)
                     counter.add(main, self._key_value(main, value), is_tombstone)
             if self.read_bytes > max_bytes:
-                raise self.damaged("several buckets have the same pages")
+                raise self.corruption("several buckets have the same pages")
         return Summary(int(crc), main, counter.live_keys)
 
 
@@ -280,7 +280,7 @@ def parse_member(raw: bytes) -> Member:
             bool(record.get("isLearner")),
         )
     except (TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-        raise ValueError("not the record of a member") from error
+        raise ValueError("not a member record") from error
 
 
 def _member_id(number: int) -> int:

@@ -24,10 +24,12 @@ from raftkv.state.etcdfiles.wal import USE_SNAPSHOT, EtcdLog
 from raftkv.storage.backend.errors import CorruptionError, LockedError
 from raftkv.system.paths import exists, files_with_suffix, is_file
 
-_COPY_OLD_KEYS: Final = "raftkv has the v3 API only; copy the keys with a program that reads them through the v2 API"
-_OLD_KEYS: Final = b"/1/"
+_COPY_V2_KEYS: Final = (
+    "raftkv supports only the v3 API; copy the keys with a program that reads them through the v2 API"
+)
+_V2_KEYS: Final = b"/1/"
 """Where the store of etcd 2 has the keys of users."""
-_OLD_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
+_V2_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
 
 
 class EtcdDirectory:
@@ -47,7 +49,7 @@ class EtcdDirectory:
             self._lock = lock_database(
                 path,
                 f"{data_dir}: a running etcd uses this directory; stop it first, or take a snapshot of it: "
-                "etcdctl snapshot save",
+                "raftkv snapshot save",
             )
             opened.callback(os.close, self._lock)
             self.database = EtcdDatabase(path)
@@ -59,9 +61,9 @@ class EtcdDirectory:
                 self._use_received(path)
                 self.last = self._last_committed()
                 """The last entry that is known to be committed."""
-                self._reject_old_keys(path.parent)
+                self._reject_v2_only(path.parent)
             except DecodeError as error:
-                raise CorruptionError(wal_dir, f"an entry of the log cannot be read: {error}", USE_SNAPSHOT) from error
+                raise CorruptionError(wal_dir, f"a WAL entry cannot be read: {error}", USE_SNAPSHOT) from error
             opened.pop_all()
 
     def __enter__(self) -> Self:
@@ -93,10 +95,10 @@ class EtcdDirectory:
         """
         log, applied = self.log, self.applied
         if applied > log.last:
-            found = f"it has applied log entry {applied}, and the log ends at {log.last}: they do not belong together"
+            found = f"it has applied log entry {applied}, but the WAL ends at {log.last}: they do not belong together"
             raise CorruptionError(self.database.path, found, USE_SNAPSHOT)
         if log.first > applied + 1:
-            found = f"it ends at log entry {applied}, and the log begins at {log.first}: entries are missing"
+            found = f"it ends at log entry {applied}, but the WAL starts at {log.first}: entries are missing"
             raise CorruptionError(self.database.path, found, USE_SNAPSHOT)
         last = max(applied, min(log.commit, log.last))
         # Rather from the log: the database may still list members of a cluster that it was restored from.
@@ -112,20 +114,20 @@ class EtcdDirectory:
                 break
         return last
 
-    def _reject_old_keys(self, snap_dir: Path) -> None:
+    def _reject_v2_only(self, snap_dir: Path) -> None:
         """Raises CorruptionError if this etcd was used through the v2 API only: the result would be an empty store."""
         if next(self.database.history(), None) is not None:
             return
-        has_old = any(_OLD_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_with_suffix(snap_dir, ".snap")[-1:])
+        has_old = any(_V2_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_with_suffix(snap_dir, ".snap")[-1:])
         for entry in self.log.entries(self.log.first, self.last):
             if entry.type == Entry.NORMAL:
                 request = InternalRaftRequest.FromString(entry.data)
                 if request.HasField("v2"):
-                    has_old = has_old or request.range.startswith(_OLD_KEYS)
+                    has_old = has_old or request.range.startswith(_V2_KEYS)
                 elif request.HasField("put") or request.HasField("txn"):
                     return
         if has_old:
-            raise CorruptionError(snap_dir.parents[1], "this etcd has keys of the v2 API only", _COPY_OLD_KEYS)
+            raise CorruptionError(snap_dir.parents[1], "this etcd has only v2 API keys", _COPY_V2_KEYS)
 
     @property
     def left_out(self) -> int:
@@ -148,17 +150,17 @@ def _check(data_dir: Path, path: Path, wal_dir: Path) -> None:
     has_wal = has_log(wal_dir)
     if not is_file(path):
         if has_wal:
-            raise CorruptionError(data_dir, "this is a directory of etcd 2: it has no member/snap/db", _COPY_OLD_KEYS)
+            raise CorruptionError(data_dir, "this is an etcd 2 data directory: it has no member/snap/db", _COPY_V2_KEYS)
         raise CorruptionError(
             data_dir,
-            "this is no data directory of etcd: it has no member/snap/db",
-            "name the directory that etcd has as --data-dir",
+            "this is not an etcd data directory: it has no member/snap/db",
+            "pass the directory that etcd uses as --data-dir",
         )
     if not has_wal:
         raise CorruptionError(
             wal_dir,
-            "there is no log of etcd",
-            "if that etcd has a --wal-dir, name it with --etcd-wal-dir; if the log is lost, restore member/snap/db "
+            "no etcd WAL found",
+            "if that etcd uses --wal-dir, pass it as --etcd-wal-dir; if the WAL is lost, restore member/snap/db "
             "alone, with --skip-hash-check",
         )
 

@@ -14,8 +14,8 @@ from raftkv.state.etcdfiles import buckets
 from raftkv.state.etcdfiles.bbolt.writer import Bucket, Item, SmallBucket
 from raftkv.state.etcdfiles.buckets import REVISION, REVISION_BYTES, TOMBSTONE
 from raftkv.state.membership.members import Member
-from raftkv.state.mvcc.codec import DELETE_TYPE, FRAME_TAG, event_key, key_only, key_value
-from raftkv.state.mvcc.compression import PACKED, event_bytes, unpack
+from raftkv.state.mvcc.codec import DELETE_TYPE, KV_TAG, event_key, key_only, key_value
+from raftkv.state.mvcc.compression import COMPRESSED, decompress_event, event_bytes
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import (
     Meta,
@@ -37,7 +37,7 @@ FORMAT: Final = b"3.6.0"
 same."""
 _SUB: Final = b"_\0\0\0\0"
 """Between the 8 bytes of a main revision and the 4 bytes of raftkv's sub revision, which has 8 bytes in etcd."""
-_FRAME_HEAD_BYTES: Final = 2
+_KV_HEAD_BYTES: Final = 2
 """An event has at least so many more bytes than its KeyValue."""
 _BATCH: Final = 1000
 
@@ -73,7 +73,7 @@ class KeyBucket:
 
     def sizes(self) -> Iterator[Sequence[int]]:
         """At most a few bytes more than the truth. Reads only the start of a long value."""
-        more = REVISION_BYTES - _FRAME_HEAD_BYTES
+        more = REVISION_BYTES - _KV_HEAD_BYTES
         events = self._views.cursor(self._events).iternext(keys=False)
         while batch := [event_bytes(event) + more for event in islice(events, _BATCH)]:
             yield batch
@@ -82,12 +82,12 @@ class KeyBucket:
         for revision, event in self._txn.cursor(self._events):
             key = revision[:8] + _SUB + revision[8:]
             first = event[0]
-            if first == FRAME_TAG:
+            if first == KV_TAG:
                 yield key, event[2:] if event[1] < 0x80 else key_value(event)  # as key_value, in less time
             elif first == DELETE_TYPE:
                 yield key + TOMBSTONE, key_only(event_key(event))
-            elif first == PACKED:
-                yield key, key_value(unpack(event))
+            elif first == COMPRESSED:
+                yield key, key_value(decompress_event(event))
             else:
                 raise SchemaError(f"events: an event begins with {first:#04x}")
 

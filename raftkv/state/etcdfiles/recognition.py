@@ -20,7 +20,7 @@ CONVERTED_NOTE: Final = (
 """Never change it: stored directories are recognised by it."""
 LOG_FILE: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 """Its sequence and the index of its first entry."""
-_LOG_BEGINS: Final = b"\x08\x04"
+_FIRST_RECORD_PREFIX: Final = b"\x08\x04"
 """The first record of each file of the log: type 4. It begins behind its length, which has 8 bytes."""
 
 
@@ -51,7 +51,7 @@ def is_etcd_log(wal_dir: Path) -> bool:
             return False
         first = min(path for path in wal_dir.iterdir() if path.suffix == ".wal")
         with first.open("rb") as file:
-            return file.read(10)[8:] == _LOG_BEGINS
+            return file.read(10)[8:] == _FIRST_RECORD_PREFIX
     except OSError:
         return False
 

@@ -11,10 +11,10 @@ import os
 import subprocess
 from typing import TYPE_CHECKING, Final
 
-from raftkv.storage.backend.snapshot.child_process import end_of_child, start_child
+from raftkv.storage.backend.snapshot.child_process import start_child, wait_for_child
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend import HotCopy
+    from raftkv.storage.backend import SnapshotReader
 
 FORMAT_KEY: Final = "raftkv-snapshot-format"
 """Metadata of a Snapshot call: which of these formats the client wants."""
@@ -29,7 +29,7 @@ PIPE_BYTES: Final = 1 << 20
 class SnapshotProcess:
     """The child process. Read from `fd` to the end, or `kill` it; then call `finish`."""
 
-    def __init__(self, copy: HotCopy) -> None:
+    def __init__(self, copy: SnapshotReader) -> None:
         """Starts it, which may take some milliseconds. `copy` pins the snapshot, so it must stay open to the end.
         Raises OSError."""
         # Imported here, because a member that starts needs none of it.
@@ -56,4 +56,4 @@ class SnapshotProcess:
     def finish(self) -> None:
         """In a thread. Waits for the end, and raises what went wrong: BackendError or OSError."""
         os.close(self.fd)
-        end_of_child("the snapshot", self._child)
+        wait_for_child("the snapshot", self._child)

@@ -25,9 +25,9 @@ def write_snapshot(store_fd: str, target_fd: str) -> None:
             writer = FileWriter(etcd_buckets(store))
             target.write(NUMBER.pack(writer.plan()))
             sha256 = hashlib.sha256()
-            for piece in writer.pages():
-                sha256.update(piece)
-                target.write(piece)
+            for chunk in writer.pages():
+                sha256.update(chunk)
+                target.write(chunk)
         except BboltError as failure:
             raise BackendError(f"the store does not fit into etcd's format: {failure}") from failure
         target.write(sha256.digest())

@@ -15,7 +15,7 @@ NUMBER: Final = Struct("<Q")
 _DIGEST_BYTES: Final = hashlib.sha256().digest_size
 
 
-class ArrivingSnapshot:
+class SnapshotPipeParser:
     """Takes apart what comes through the pipe."""
 
     __slots__ = ("_buffer", "_returned_bytes", "size_bytes", "txn_id")
@@ -28,10 +28,10 @@ class ArrivingSnapshot:
         self.size_bytes = -1
         """Of the file; -1: not known yet."""
 
-    def add(self, piece: bytes) -> bytes:
-        """Returns what `piece` adds to the file, without the checksum."""
+    def add(self, chunk: bytes) -> bytes:
+        """Returns what `chunk` adds to the file, without the checksum."""
         buffer = self._buffer
-        buffer += piece
+        buffer += chunk
         if self.size_bytes < 0:
             if len(buffer) >= NUMBER.size:
                 (self.txn_id,) = NUMBER.unpack_from(buffer)

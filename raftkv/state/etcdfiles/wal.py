@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 USE_SNAPSHOT: Final = (
     "take a snapshot from a running member instead, or restore its member/snap/db alone with --skip-hash-check, "
-    "without the newest writes"
+    "which loses the newest writes"
 )
 
 _LENGTH: Final = Struct("<Q")
@@ -164,7 +164,7 @@ def _segments_from(directory: Path, index: int) -> Sequence[_Segment]:
     chosen = segments[begin:]
     for before, after in pairwise(chosen):
         if after.sequence != before.sequence + 1:
-            raise CorruptionError(after.path, "the file of the log before this one is missing", USE_SNAPSHOT)
+            raise CorruptionError(after.path, "the previous WAL segment is missing", USE_SNAPSHOT)
     return chosen
 
 
@@ -189,18 +189,18 @@ class _SegmentReader:
                 record_bytes, padding = _record_bytes(length)
                 end = offset + _LENGTH.size + record_bytes + padding
                 if end > size:
-                    self._end_torn(offset, "it continues behind the end of the file")
+                    self._require_torn_tail(offset, "it extends past the end of the file")
                     return
                 raw = file.read(record_bytes + padding)
                 record = self._decoded(raw, record_bytes)
                 if record is None:
-                    self._end_torn(offset, "its checksum is wrong", raw)
+                    self._require_torn_tail(offset, "its checksum is wrong", raw)
                     return
                 if record.type != _Type.CRC:
                     yield offset, record
                 offset = end
             if head:
-                self._end_torn(offset, "the file ends in its length")
+                self._require_torn_tail(offset, "the file ends inside its length field")
 
     def _decoded(self, raw: bytes, record_bytes: int) -> Record | None:
         """None if it is damaged."""
@@ -219,14 +219,14 @@ class _SegmentReader:
         self.crc = crc
         return record
 
-    def _end_torn(self, offset: int, found: str, raw: bytes | None = None) -> None:
+    def _require_torn_tail(self, offset: int, found: str, raw: bytes | None = None) -> None:
         """Returns if the record can be one that was being written when etcd stopped. Raises CorruptionError otherwise.
 
         `raw`: its bytes, if all are there. Then a part of it, a whole sector, must still be zeros.
         """
         if self._is_last and (raw is None or _has_empty_sector(offset + _LENGTH.size, raw)):
             return
-        raise CorruptionError(self._path, f"the record at offset {offset:,} is damaged: {found}", USE_SNAPSHOT)
+        raise CorruptionError(self._path, f"the record at offset {offset:,} is corrupt: {found}", USE_SNAPSHOT)
 
 
 def _record_bytes(length: int) -> tuple[int, int]:

@@ -109,7 +109,7 @@ class Lessor:
         if ttl_s > MAX_TTL_S:
             raise LeaseTTLTooLarge(f"a TTL of {ttl_s} s is too long; the maximum is {MAX_TTL_S} s")
         if lease_id in self._leases:
-            raise LeaseExists(f"lease {lease_id:x} exists already")
+            raise LeaseExists(f"lease {lease_id:x} already exists")
         lease = Lease(lease_id, max(ttl_s, 1))
         txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, 0), db=self._tables.leases)
         self._leases[lease_id] = lease
@@ -187,20 +187,20 @@ class Lessor:
         while keys := [user_key for _, user_key in islice(entries, LISTED_KEYS)]:
             yield keys
 
-    def count_keys(self, txn: ReadTxn, lease_id: int, most: int | None = None) -> int:
-        """Number of attached keys, at most `most`. 0 if the lease does not exist."""
+    def count_keys(self, txn: ReadTxn, lease_id: int, limit: int | None = None) -> int:
+        """Number of attached keys, at most `limit`. 0 if the lease does not exist."""
         if lease_id not in self._leases:
             return 0
-        return sum(1 for _ in islice(self._entries(txn, lease_id), most))
+        return sum(1 for _ in islice(self._entries(txn, lease_id), limit))
 
     def first_key(self, txn: ReadTxn, lease_id: int, start: bytes = b"") -> bytes | None:
         """The first attached key that is not before `start`. None if there is none."""
-        first, beginning = None, b""
+        first, prefix = None, b""
         for entry, key in self._entries(txn, lease_id, start[:SHORT_KEY_PREFIX_BYTES]):
-            if first is not None and entry[:_ORDERED_BYTES] != beginning:
+            if first is not None and entry[:_ORDERED_BYTES] != prefix:
                 break  # long keys with the same beginning may be out of order, but all others are greater
             if key >= start and (first is None or key < first):
-                first, beginning = key, entry[:_ORDERED_BYTES]
+                first, prefix = key, entry[:_ORDERED_BYTES]
         return first
 
     def ttl_s(self, lease_id: int) -> int:

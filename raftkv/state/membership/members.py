@@ -86,8 +86,8 @@ class Member:
         record = peer_pb2.MemberRecord()
         try:
             record.ParseFromString(raw)
-        except Exception as damage:
-            raise SchemaError(f"members: a record of {len(raw)} bytes cannot be read") from damage
+        except Exception as failure:
+            raise SchemaError(f"members: a record of {len(raw)} bytes cannot be read") from failure
         return cls.from_record(record)
 
 

@@ -113,11 +113,11 @@ class Blocks:
     def total(self) -> int:
         return sum(self.live)
 
-    def most(self, start: bytes, end: bytes | None) -> int:
+    def max_keys(self, start: bytes, end: bytes | None) -> int:
         """Live keys in all blocks that overlap [start, end)."""
-        return self.most_and_passed(start, end)[0]
+        return self.count_bounds(start, end)[0]
 
-    def most_and_passed(self, start: bytes, end: bytes | None) -> tuple[int, int]:
+    def count_bounds(self, start: bytes, end: bytes | None) -> tuple[int, int]:
         """(live keys, all entries) in all blocks that overlap [start, end). A walk reads the tombstones too."""
         first = bisect_right(self.starts, start or FIRST_KEY) - 1
         last = len(self.starts) if end is None else bisect_left(self.starts, end)
@@ -214,8 +214,8 @@ class Blocks:
         self.live[at : at + 1] = live
         self.entries[at : at + 1] = entries
         self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
-        for piece in range(at, at + len(starts)):
-            self._store(txn, piece)
+        for chunk in range(at, at + len(starts)):
+            self._store(txn, chunk)
 
     def _store(self, txn: WriteTxn, at: int) -> None:
         counters = COUNTERS.pack(self.live[at], self.entries[at])

@@ -25,7 +25,7 @@ _CONTINUED: Final = tuple(bytes((n | 0x80,)) for n in range(128))
 """Seven bits of a varint that continues."""
 _KEY_HEADS: Final = tuple(b"\x0a" + n for n in _VARINTS)
 _VALUE_HEADS: Final = tuple(b"\x2a" + n for n in _VARINTS)
-_FRAME_HEADS: Final = tuple(b"\x12" + n for n in _VARINTS)
+_KV_HEADS: Final = tuple(b"\x12" + n for n in _VARINTS)
 _NUMBERS_MAX: Final = 3 * 11 + 6
 """Most bytes that tags, lengths and three numbers add to key and value in a small KeyValue."""
 
@@ -34,7 +34,7 @@ _FIRST_VERSION: Final = b"\x20\x01"
 DELETE_TYPE: Final = 0x08
 """First byte of the event of a delete (field 1, type). The event of a put begins with 0x12, as every frame."""
 
-FRAME_TAG: Final = 0x12
+KV_TAG: Final = 0x12
 """First byte of a frame, and so of the event of a put."""
 
 _KEY_TAG: Final = 0x0A
@@ -66,9 +66,9 @@ def number(n: int) -> bytes:
     return varint(n)
 
 
-def frame(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
+def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
     """The frame of a put: the same bytes as from protobuf, so without fields that are zero."""
-    return put_frame(key, b"\x10" + number(create) + b"\x18" + number(mod) + b"\x20" + number(version), value, lease)
+    return encode_put(key, b"\x10" + number(create) + b"\x18" + number(mod) + b"\x20" + number(version), value, lease)
 
 
 def mod_field(mod: int) -> bytes:
@@ -77,7 +77,7 @@ def mod_field(mod: int) -> bytes:
 
 
 def put_numbers(create: int, mod: bytes, version: int) -> bytes:
-    """The `numbers` of `put_frame`. `mod`: from `mod_field`."""
+    """The `numbers` of `encode_put`. `mod`: from `mod_field`."""
     return b"\x10" + number(create) + mod + number(version)
 
 
@@ -86,17 +86,17 @@ def key_only(key: bytes) -> bytes:
     return b"\x0a" + number(len(key)) + key
 
 
-def frame_of(key_value: bytes) -> bytes:
+def wrap_kv(key_value: bytes) -> bytes:
     """The frame of a serialized KeyValue."""
     return b"\x12" + number(len(key_value)) + key_value
 
 
-def put_frame(key: bytes, numbers: bytes, value: bytes, lease: int) -> bytes:
+def encode_put(key: bytes, numbers: bytes, value: bytes, lease: int) -> bytes:
     """The frame of a put. `numbers`: its fields create, mod and version (2, 3, 4), encoded. Hot."""
     key_size, size = len(key), len(value)
     if size and not lease and key_size + size < _SMALL - _NUMBERS_MAX:
         head = _KEY_HEADS[key_size] + key + numbers + _VALUE_HEADS[size]
-        return _FRAME_HEADS[len(head) + size] + head + value
+        return _KV_HEADS[len(head) + size] + head + value
     head = b"\x0a" + number(key_size) + key + numbers
     if size:
         head += b"\x2a" + number(size)
@@ -137,7 +137,7 @@ def parse_event(event: bytes) -> KeyState:
     return KeyState(kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease)
 
 
-def frame_key(event: bytes) -> bytes:
+def key_of(event: bytes) -> bytes:
     """The user key in the frame of a put."""
     begin, end = locate_key(event)
     return event[begin:end]
@@ -146,7 +146,7 @@ def frame_key(event: bytes) -> bytes:
 def event_key(stored: bytes) -> bytes:
     """The user key of a stored event, compressed or not. Raises SchemaError if the bytes are not an event."""
     event = head(stored)
-    key = parse_event(event).key if event is stored else frame_key(event)
+    key = parse_event(event).key if event is stored else key_of(event)
     if not key:
         raise SchemaError("events: an event without a key")
     return key
@@ -182,7 +182,7 @@ def locate_key(event: bytes) -> tuple[int, int]:
     """(begin, end) of the user key in the bytes of an event. Raises SchemaError if they are not an event."""
     try:
         at = 2 if event[0] == DELETE_TYPE else 0
-        if event[at] != FRAME_TAG:
+        if event[at] != KV_TAG:
             raise SchemaError(f"events: field tag {event[at]:#04x} where the KeyValue begins")
         at = _skip_varint(event, at + 1)
         if event[at] != _KEY_TAG:

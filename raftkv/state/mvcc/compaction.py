@@ -105,7 +105,7 @@ class Compaction:
                 break
             max_events -= 1
             bytes_left -= len(event)
-            self._supersede(txn, history, revision, event, gone=revision < tombstones_below)
+            self._supersede(txn, history, revision, event, drop_tombstone=revision < tombstones_below)
             found = cursor.set_range(revision + b"\x00")
         if done:
             self._move(txn, end)
@@ -117,8 +117,11 @@ class Compaction:
         self._position = position
         txn.put(Meta.COMPACT_POSITION, position, True, True, False, self._state.tables.meta)
 
-    def _supersede(self, txn: WriteTxn, history: Cursor, revision: bytes, event: bytes, *, gone: bool) -> None:
-        """Removes the older revisions of the event's key. Removes the event too if it is a tombstone and `gone`."""
+    def _supersede(
+        self, txn: WriteTxn, history: Cursor, revision: bytes, event: bytes, *, drop_tombstone: bool
+    ) -> None:
+        """Removes the older revisions of the event's key. Removes the event too if it is a tombstone and
+        `drop_tombstone`."""
         tables = self._state.tables
         key = event_key(event)
         short = short_key(key)
@@ -127,7 +130,7 @@ class Compaction:
             txn.delete(history.value(), b"", tables.events)
             history.delete()
             self.removed += 1
-        if not (gone and event[0] == DELETE_TYPE):
+        if not (drop_tombstone and event[0] == DELETE_TYPE):
             return
         record = get_record(txn, tables, key)
         if record is not None and record[:REVISION_BYTES] == revision:

@@ -17,7 +17,7 @@ import zstandard
 
 from raftkv.storage.backend.errors import SchemaError
 
-PACKED: Final = 0x13
+COMPRESSED: Final = 0x13
 """First byte of a compressed event. As a protobuf tag it would be invalid (field 2 with wire type 3)."""
 
 _PREFIX: Final = struct.Struct(">BHI")
@@ -25,9 +25,9 @@ _MAX_HEAD_BYTES: Final = (1 << 16) - 1
 _MAX_REST_BYTES: Final = 1 << 30
 """Far above any request. A damaged length must not allocate absurd memory."""
 
-SMALLEST_PACKED_BYTES: Final = 1500
+MIN_COMPRESSED_BYTES: Final = 1500
 """Shorter events stay uncompressed: they share pages with others, and puts would take a quarter longer."""
-LARGEST_PACKED_BYTES: Final = 512 << 10
+MAX_COMPRESSED_BYTES: Final = 512 << 10
 """Longer events stay uncompressed: each one would block the event loop for a millisecond or more, in both
 directions."""
 
@@ -38,7 +38,7 @@ _IN_LEAF_BYTES: Final = 2000
 DENSE_BYTES: Final = 11 << 10
 """From here on the denser level is used. Objects of Kubernetes then need a page or more less, and a fifth more time to
 compress. Smaller ones take one page with both."""
-_QUICK_LEVEL: Final = -1
+_FAST_LEVEL: Final = -1
 _DENSE_LEVEL: Final = 1
 
 
@@ -46,30 +46,30 @@ def _new_compressor(level: int) -> zstandard.ZstdCompressor:
     return zstandard.ZstdCompressor(level=level, write_content_size=False, write_checksum=False)
 
 
-_compress: Final = _new_compressor(_QUICK_LEVEL).compress
+_compress: Final = _new_compressor(_FAST_LEVEL).compress
 _compress_densely: Final = _new_compressor(_DENSE_LEVEL).compress
 _decompress: Final = zstandard.ZstdDecompressor().decompress
 
 
-def pack(event: bytes, head_bytes: int) -> bytes:
+def compress_event(event: bytes, head_bytes: int) -> bytes:
     """The stored form of a put's event. `head_bytes`: offset of its value, or a little before."""
-    if not SMALLEST_PACKED_BYTES <= len(event) <= LARGEST_PACKED_BYTES or head_bytes > _MAX_HEAD_BYTES:
+    if not MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES or head_bytes > _MAX_HEAD_BYTES:
         return event
     rest_bytes = len(event) - head_bytes
     compress = _compress if rest_bytes < DENSE_BYTES else _compress_densely
     compressed = compress(memoryview(event)[head_bytes:])
-    packed = b"".join((_PREFIX.pack(PACKED, head_bytes, rest_bytes), event[:head_bytes], compressed))
-    return packed if 4 * room(len(packed)) <= 3 * room(len(event)) else event
+    stored = b"".join((_PREFIX.pack(COMPRESSED, head_bytes, rest_bytes), event[:head_bytes], compressed))
+    return stored if 4 * disk_bytes(len(stored)) <= 3 * disk_bytes(len(event)) else event
 
 
-def room(size_bytes: int) -> int:
+def disk_bytes(size_bytes: int) -> int:
     """Bytes that a value of this size takes in the file: a part of a page, or whole pages."""
     if size_bytes <= _IN_LEAF_BYTES:
         return size_bytes
     return -(-(size_bytes + 16) // _PAGE_BYTES) * _PAGE_BYTES
 
 
-def unpack(stored: bytes) -> bytes:
+def decompress_event(stored: bytes) -> bytes:
     """The event of a stored form, compressed or not. Raises SchemaError if the bytes are damaged."""
     if stored[:1] != b"\x13":
         return stored
@@ -88,7 +88,7 @@ def unpack(stored: bytes) -> bytes:
 
 def event_bytes(stored: bytes | memoryview) -> int:
     """Size of the event of a stored form, without decompressing it. Raises SchemaError."""
-    if stored[0] != PACKED:
+    if stored[0] != COMPRESSED:
         return len(stored)
     if len(stored) < _PREFIX.size:
         raise SchemaError(f"events: a compressed event of {len(stored)} bytes")

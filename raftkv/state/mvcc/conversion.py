@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.state.mvcc.codec import FRAME_TAG, parse_event, put_head_bytes
-from raftkv.state.mvcc.compression import SMALLEST_PACKED_BYTES, pack
+from raftkv.state.mvcc.codec import KV_TAG, parse_event, put_head_bytes
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
 from raftkv.state.mvcc.state import StoreState
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, LIVE, NODE_ID_BYTES, Meta
@@ -77,10 +77,10 @@ class Conversion:
             txn.put(Meta.CONVERSION_POSITION, position, True, True, False, self._state.tables.meta)
 
     def _event(self, stored: bytes) -> bytes:
-        if not self._state.compress or stored[0] != FRAME_TAG or len(stored) < SMALLEST_PACKED_BYTES:
+        if not self._state.compress or stored[0] != KV_TAG or len(stored) < MIN_COMPRESSED_BYTES:
             return stored
         state = parse_event(stored)
-        return pack(stored, put_head_bytes(stored, state.value, state.lease))
+        return compress_event(stored, put_head_bytes(stored, state.value, state.lease))
 
 
 def _record(stored: bytes) -> bytes:

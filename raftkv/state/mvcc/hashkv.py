@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key, key_only, key_value
-from raftkv.state.mvcc.compression import event_bytes, unpack
+from raftkv.state.mvcc.compression import decompress_event, event_bytes
 from raftkv.state.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record
@@ -106,7 +106,7 @@ class _Sums:
         if event[0] == DELETE_TYPE:
             hashed = etcd_revision(revision) + b"t" + key_only(event_key(event))
         else:
-            hashed = etcd_revision(revision) + key_value(unpack(event))
+            hashed = etcd_revision(revision) + key_value(decompress_event(event))
         self._crc = google_crc32c.extend(self._crc, hashed)
         if not self._any_alive:
             self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
@@ -117,7 +117,7 @@ class _Sums:
     def _add_compacted(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
         """Adds a put at or below the compact revision."""
         key = event_key(event)
-        hashed = etcd_revision(revision) + key_value(unpack(event))
+        hashed = etcd_revision(revision) + key_value(decompress_event(event))
         if self._is_newest(txn, key, revision, self._revision):
             self._crc = google_crc32c.extend(self._crc, hashed)
             self._any_alive = True

@@ -18,8 +18,8 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.state.mvcc.blocks import Blocks
-from raftkv.state.mvcc.codec import delete_event, frame, frame_of, parse_event, put_head_bytes
-from raftkv.state.mvcc.compression import SMALLEST_PACKED_BYTES, pack
+from raftkv.state.mvcc.codec import delete_event, encode_kv, parse_event, put_head_bytes, wrap_kv
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
 from raftkv.state.mvcc.records import LAST_SUB, has_lease, is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY, put_record
 from raftkv.storage.backend.schema import (
@@ -99,9 +99,9 @@ def _write_events(
     left_bytes = _BATCH_BYTES
     for main, sub, key, create, version, lease, key_value in history:
         if version:
-            event = frame_of(key_value)
-            if compress and len(event) >= SMALLEST_PACKED_BYTES:
-                event = _packed(event)
+            event = wrap_kv(key_value)
+            if compress and len(event) >= MIN_COMPRESSED_BYTES:
+                event = _compressed(event)
             record = pack_header(main, sub, create, version, lease) + LIVE
         else:
             event = delete_event(key, main)
@@ -120,11 +120,11 @@ def _write_events(
     short.add(records)
 
 
-def _packed(event: bytes) -> bytes:
+def _compressed(event: bytes) -> bytes:
     state = parse_event(event)
-    if event != frame(*state):
+    if event != encode_kv(*state):
         return event  # it has a field that is not known here
-    return pack(event, put_head_bytes(event, state.value, state.lease))
+    return compress_event(event, put_head_bytes(event, state.value, state.lease))
 
 
 def _write_keys(store: NewStore, sorter: _Sorter, on_leased: Callable[[bytes, int], None]) -> tuple[int, int]:

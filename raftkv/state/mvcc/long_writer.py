@@ -39,18 +39,18 @@ class LongWriter(Writer):
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         prev = super().put(key, value, lease)
-        self._hand_over()
+        self._emit_changes()
         return prev
 
     def _delete(self, key: bytes, old: bytes) -> None:
         super()._delete(key, old)
-        self._hand_over()
+        self._emit_changes()
 
     def _delete_all(self, found: Sequence[tuple[bytes, bytes]]) -> None:
         super()._delete_all(found)
-        self._hand_over()
+        self._emit_changes()
 
-    def _hand_over(self) -> None:
+    def _emit_changes(self) -> None:
         """Forget the newest changes. Their keys are ascending."""
         changes = self._changes
         if changes:

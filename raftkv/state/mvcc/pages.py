@@ -7,11 +7,10 @@ overtake a slow client, as it may overtake one that pages with limits.
 
 from __future__ import annotations
 
-from raftkv.state.mvcc.codec import frame as encode_frame
-from raftkv.state.mvcc.codec import frame_key, parse_event
+from raftkv.state.mvcc.codec import encode_kv, key_of, parse_event
 from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.range_cache import Run
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv
 from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import walk
@@ -28,7 +27,7 @@ class RangePages:
     __slots__ = ("_limit", "_query", "_resume", "_state", "done", "returned", "revision")
 
     def __init__(self, state: StoreState, query: RangeQuery) -> None:
-        assert query.by_key, "pieces are in key order"
+        assert query.by_key, "chunks are in key order"
         assert query.filters is None, "filters are not supported here"
         state.check_readable(query.revision)
         self._state = state
@@ -43,7 +42,7 @@ class RangePages:
         """There are no more pieces."""
 
     @property
-    def is_cut(self) -> bool:
+    def limit_reached(self) -> bool:
         """Done because of the limit. The interval may have more keys; `rest` counts them."""
         return self.returned == self._limit
 
@@ -60,19 +59,19 @@ class RangePages:
         self._state.check_readable(self.revision)
         cache, keys_only = self._state.range_cache, self._query.keys_only
         newer = newer_than(self.revision)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while keys_left > 0 and bytes_left > 0 and not self.done:
             run, border = (None, None) if keys_only else cache.find(self._resume)
             if run is not None and run.newest < newer:
-                pieces.append(self._take(run))
+                chunks.append(self._take(run))
             else:
-                piece, keys_left = self._read(txn, border if run is None else run.end, newer, keys_left, bytes_left)
-                pieces.append(piece)
+                chunk, keys_left = self._read(txn, border if run is None else run.end, newer, keys_left, bytes_left)
+                chunks.append(chunk)
                 if self._resume != border:
                     break  # the slice has enough keys or bytes
-            bytes_left -= len(pieces[-1])
-        return b"".join(pieces)
+            bytes_left -= len(chunks[-1])
+        return b"".join(chunks)
 
     def _take(self, run: Run) -> bytes:
         """The query's part of a cached run."""
@@ -81,14 +80,14 @@ class RangePages:
         if end_key is not None and (run.end is None or end_key < run.end):
             end = run.skip(end_key)
         end = min(end, begin + self._limit - self.returned)
-        piece = run.slice(begin, end) if end > begin else b""
+        chunk = run.slice(begin, end) if end > begin else b""
         self.returned += end - begin
-        if self.is_cut:
-            self._resume = frame_key(run.frame(end - 1)) + b"\x00"
+        if self.limit_reached:
+            self._resume = key_of(run.encoded_kv(end - 1)) + b"\x00"
             self.done = True
         else:
-            self._go_on_from(run.end)
-        return piece
+            self._continue_from(run.end)
+        return chunk
 
     def _read(
         self, txn: ReadTxn, border: bytes | None, newer: bytes, keys_left: int, bytes_left: int
@@ -98,43 +97,43 @@ class RangePages:
         query, tables, start = self._query, self._state.tables, self._resume
         end = border if query.end is None or (border is not None and border < query.end) else query.end
         newest = b""
-        frames: list[bytes] = []
+        encoded_kvs: list[bytes] = []
         for key, record in walk(txn, tables, start, end):
             newest = max(newest, record)
-            frame = self._frame(txn, key, record, newer)
+            encoded_kv = self._encoded_kv(txn, key, record, newer)
             keys_left -= 1
-            if frame:
-                bytes_left -= len(frame)
+            if encoded_kv:
+                bytes_left -= len(encoded_kv)
                 if query.keys_only and record >= newer:
-                    state = parse_event(frame)
-                    frame = encode_frame(key, state.create, state.mod, state.version, b"", 0)
-                frames.append(frame)
-            if self.returned + len(frames) == self._limit or keys_left == 0 or bytes_left <= 0:
+                    state = parse_event(encoded_kv)
+                    encoded_kv = encode_kv(key, state.create, state.mod, state.version, b"", 0)
+                encoded_kvs.append(encoded_kv)
+            if self.returned + len(encoded_kvs) == self._limit or keys_left == 0 or bytes_left <= 0:
                 end = key + b"\x00"
                 break
         if newest < newer and not query.keys_only:
-            self._state.range_cache.add(start, end, frames, newest[:8])
-        self.returned += len(frames)
-        if self.is_cut and end is not None:
+            self._state.range_cache.add(start, end, encoded_kvs, newest[:8])
+        self.returned += len(encoded_kvs)
+        if self.limit_reached and end is not None:
             self._resume = end
             self.done = True
         else:
-            self._go_on_from(end)
-        return b"".join(frames), keys_left
+            self._continue_from(end)
+        return b"".join(encoded_kvs), keys_left
 
-    def _frame(self, txn: ReadTxn, key: bytes, record: bytes, newer: bytes) -> bytes | None:
+    def _encoded_kv(self, txn: ReadTxn, key: bytes, record: bytes, newer: bytes) -> bytes | None:
         """None if the key did not exist. An older frame has its value even if only keys are wanted."""
         tables = self._state.tables
         if record >= newer:
-            return older_frame(txn, tables, key, self.revision)
+            return older_kv(txn, tables, key, self.revision)
         if len(record) == HEADER_BYTES:
             return None
         if self._query.keys_only:
             mod, _, create, version, _ = CURRENT_HEADER.unpack_from(record)
-            return encode_frame(key, create, mod, version, b"", 0)
+            return encode_kv(key, create, mod, version, b"", 0)
         return event_at(txn, tables, record[:REVISION_BYTES])
 
-    def _go_on_from(self, key: bytes | None) -> None:
+    def _continue_from(self, key: bytes | None) -> None:
         """All keys before `key` are read; None: all keys."""
         end = self._query.end
         if key is None or (end is not None and key >= end):

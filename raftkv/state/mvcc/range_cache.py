@@ -14,16 +14,16 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from raftkv.state.mvcc.codec import frame_key
+from raftkv.state.mvcc.codec import key_of
 
 RUN_BYTES: Final = 32 << 10
 """Usual size of a run, and so of what one write removes: a few of Kubernetes' pods."""
-RUN_FRAMES: Final = 4
+MIN_RUN_KEYS: Final = 4
 """A run of large objects still has so many. A list pays for each run, and writes hit it no more often than one of
 pods."""
-SMALLEST_RUN_BYTES: Final = 4 << 10
+MIN_RUN_BYTES: Final = 4 << 10
 """Smaller ones are read from the tables as fast."""
-ADMITTED: Final = 8
+ADMIT_ONE_IN: Final = 8
 """When the cache is full, only one in so many new runs replaces the oldest. Otherwise a list that is larger than the
 cache would always remove the runs that the next list needs first."""
 
@@ -41,7 +41,7 @@ class Run(NamedTuple):
     newest: bytes
     """Main revision (8B) of the newest change in the interval."""
 
-    def frame(self, number: int) -> bytes:
+    def encoded_kv(self, number: int) -> bytes:
         return self.body[self.ends[number - 1] if number else 0 : self.ends[number]]
 
     def slice(self, begin: int, end: int) -> bytes:
@@ -54,13 +54,13 @@ class Run(NamedTuple):
         """Number of the first frame whose key is at least `key`."""
         if key <= self.start:
             return 0
-        return bisect_left(range(len(self.ends)), key, key=lambda number: frame_key(self.frame(number)))
+        return bisect_left(range(len(self.ends)), key, key=lambda number: key_of(self.encoded_kv(number)))
 
 
 class RangeCache:
     """The runs, disjoint and in key order."""
 
-    __slots__ = ("_budget_bytes", "_by_age", "_refused", "_runs", "_starts", "_used", "changes", "held_bytes")
+    __slots__ = ("_budget_bytes", "_by_age", "_rejected", "_runs", "_starts", "_used", "changes", "held_bytes")
 
     def __init__(self, budget_bytes: int) -> None:
         self._budget_bytes = budget_bytes
@@ -69,7 +69,7 @@ class RangeCache:
         """In the same order as `_starts`."""
         self._by_age: dict[bytes, None] = {}
         """Starts of the runs, the oldest run first."""
-        self._refused = 0
+        self._rejected = 0
         self._used = False
         """A list has looked for a run since the last `clear_unused`."""
         self.held_bytes = 0
@@ -90,7 +90,7 @@ class RangeCache:
                 return run, None
         return None, self._starts[at] if at < len(self._starts) else None
 
-    def forget(self, key: bytes) -> None:
+    def invalidate(self, key: bytes) -> None:
         """Call it before a write to `key`."""
         self.changes += 1
         at = bisect_right(self._starts, key) - 1
@@ -99,9 +99,9 @@ class RangeCache:
             if run.end is None or key < run.end:
                 self._remove(at)
 
-    def forget_all(self, first: bytes, last: bytes) -> None:
+    def invalidate_range(self, first: bytes, last: bytes) -> None:
         """Call it before writes to keys from `first` to `last`."""
-        self.forget(first)
+        self.invalidate(first)
         begin, end = bisect_left(self._starts, first), bisect_right(self._starts, last)
         for start in self._starts[begin:end]:
             del self._by_age[start]
@@ -123,34 +123,34 @@ class RangeCache:
             self.clear()
         self._used = False
 
-    def add(self, start: bytes, end: bytes | None, frames: list[bytes], newest: bytes) -> None:
+    def add(self, start: bytes, end: bytes | None, encoded_kvs: list[bytes], newest: bytes) -> None:
         """Adds the frames of all live keys in [start, end), if large as several runs. `newest`: as in Run."""
-        if not self._budget_bytes or sum(map(len, frames)) < SMALLEST_RUN_BYTES:
+        if not self._budget_bytes or sum(map(len, encoded_kvs)) < MIN_RUN_BYTES:
             return
         run, border = self.find(start)
         if run is not None or (border is not None and (end is None or border < end)):
             return  # a list at an old revision read an interval that is cached already
         begin, size = 0, 0
-        for number, frame in enumerate(frames):
-            if size >= RUN_BYTES and number - begin >= RUN_FRAMES:
-                border = frame_key(frame)
-                self._add(start, border, frames[begin:number], newest)
+        for number, encoded_kv in enumerate(encoded_kvs):
+            if size >= RUN_BYTES and number - begin >= MIN_RUN_KEYS:
+                border = key_of(encoded_kv)
+                self._add(start, border, encoded_kvs[begin:number], newest)
                 start, begin, size = border, number, 0
-            size += len(frame)
-        self._add(start, end, frames[begin:], newest)
+            size += len(encoded_kv)
+        self._add(start, end, encoded_kvs[begin:], newest)
 
-    def _add(self, start: bytes, end: bytes | None, frames: list[bytes], newest: bytes) -> None:
-        ends = tuple(accumulate(map(len, frames)))
+    def _add(self, start: bytes, end: bytes | None, encoded_kvs: list[bytes], newest: bytes) -> None:
+        ends = tuple(accumulate(map(len, encoded_kvs)))
         size = ends[-1]
         if self.held_bytes + size > self._budget_bytes:
-            self._refused += 1
-            if self._refused % ADMITTED or size > self._budget_bytes:
+            self._rejected += 1
+            if self._rejected % ADMIT_ONE_IN or size > self._budget_bytes:
                 return
             while self.held_bytes + size > self._budget_bytes:
                 self._remove(bisect_left(self._starts, next(iter(self._by_age))))
         at = bisect_left(self._starts, start)
         self._starts.insert(at, start)
-        self._runs.insert(at, Run(start, end, b"".join(frames), ends, newest))
+        self._runs.insert(at, Run(start, end, b"".join(encoded_kvs), ends, newest))
         self._by_age[start] = None
         self.held_bytes += size
 

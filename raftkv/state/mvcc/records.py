@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, parse_event
-from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.userkeys import get_record, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import Cursor, ReadTxn
@@ -45,7 +45,7 @@ def newer_than(revision: int) -> bytes:
 
 def event_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
     """The event at a revision that another table names. For a put this is its frame."""
-    return unpack(stored_at(txn, tables, revision))
+    return decompress_event(stored_at(txn, tables, revision))
 
 
 def stored_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
@@ -86,10 +86,10 @@ def revisions_of(txn: ReadTxn, tables: Tables, key: bytes, compacted: int) -> It
         found = revision > oldest and history.prev_dup()
 
 
-def older_frame(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
+def older_kv(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
     """The frame of `key` at `revision`, if its record in `current` is newer. None: the key did not exist then."""
     stored = older_stored(txn, tables, key, revision)
-    return None if stored is None else unpack(stored)
+    return None if stored is None else decompress_event(stored)
 
 
 def older_stored(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
@@ -101,13 +101,13 @@ def older_stored(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> byt
     return None if stored[0] == DELETE_TYPE else stored
 
 
-def frame_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
+def encoded_kv_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
     """The frame of `key` at `revision`; None if the key did not exist then."""
     record = get_record(txn, tables, key)
     if record is None:
         return None
     if record >= newer_than(revision):
-        return older_frame(txn, tables, key, revision)
+        return older_kv(txn, tables, key, revision)
     return event_at(txn, tables, record[:REVISION_BYTES]) if is_live(record) else None
 
 

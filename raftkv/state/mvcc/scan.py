@@ -17,12 +17,11 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
-from raftkv.state.mvcc.codec import frame as encode_frame
-from raftkv.state.mvcc.codec import frame_key, live_change, parse_event
-from raftkv.state.mvcc.compression import PACKED
+from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
+from raftkv.state.mvcc.compression import COMPRESSED
 from raftkv.state.mvcc.query import Fields, RangeQuery
 from raftkv.state.mvcc.range_cache import Run
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_frame, older_stored
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv, older_stored
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import walk
@@ -34,7 +33,7 @@ KEYS_PER_STEP: int = 2000
 """Keys or events per step: 1 to 4 ms."""
 BYTES_PER_STEP: Final = 1 << 20
 """Bytes of frames or events per step. The last one may exceed it."""
-CACHED_QUICKER: Final = 8
+CACHE_SPEEDUP: Final = 8
 """A step takes so many times more bytes from the cache, because these are neither looked up nor copied."""
 FEW_EVENTS: Final = 512
 """Up to so many revisions after the read one, reading their events is cheap enough in any case."""
@@ -62,7 +61,7 @@ class RangeScan:
         "_changes",
         "_count",
         "_edges",
-        "_frames",
+        "_encoded_kvs",
         "_joined",
         "_joined_count",
         "_newest",
@@ -93,7 +92,7 @@ class RangeScan:
         self._resume = query.key
         """The key from which the current phase continues."""
         self._resume_event = pack_revision(self._revision + 1, 0)
-        self._frames: list[bytes] = []
+        self._encoded_kvs: list[bytes] = []
         """Frames of the current slice, if the result is in key order."""
         self._joined: list[bytes] = []
         """The frames of earlier slices, each slice as one piece."""
@@ -111,7 +110,7 @@ class RangeScan:
         self._planned = 0
         """Live keys in the interval without its edges, according to the block counters."""
         self.is_done = False
-        """The result is complete: `result` or `pieces` may be called."""
+        """The result is complete: `result` or `chunks` may be called."""
         if query.end is not None and query.end <= query.key:
             self.is_done = True
             return
@@ -127,7 +126,7 @@ class RangeScan:
         if self.is_done:
             return
         if not self.query.count_only:
-            while not (self._collect_plain() if self.query.plain else self._collect_chosen()):
+            while not (self._collect_plain() if self.query.plain else self._collect_filtered()):
                 yield
         while self._edges and not self._count_edges():
             yield
@@ -144,22 +143,22 @@ class RangeScan:
     def expected_bytes(self) -> int:
         """An estimate of the whole result's memory, from the keys found so far and the number of keys ahead."""
         order = self._order
-        found = self._joined_count + len(self._frames) if order is None else order.kept
+        found = self._joined_count + len(self._encoded_kvs) if order is None else order.kept
         if self.is_done or not found:
             return self.held_bytes
-        ahead = self._state.blocks.most(self._resume, self.query.end)
-        most = self.query.fetch or (order.most if order is not None else 0)
-        if most:
-            ahead = min(ahead, most - found)
+        ahead = self._state.blocks.max_keys(self._resume, self.query.end)
+        max_kept = self.query.fetch or (order.max_kept if order is not None else 0)
+        if max_kept:
+            ahead = min(ahead, max_kept - found)
         return self.held_bytes + self.held_bytes * max(ahead, 0) // found
 
     def result(self) -> RangeResult:
         found, more = self._cut()
-        frames = self._frames if self._order is None else self._order.frames()
-        body = b"".join([*self._joined, *frames, range_tail(more, self._count)])
+        encoded_kvs = self._encoded_kvs if self._order is None else self._order.encoded_kvs()
+        body = b"".join([*self._joined, *encoded_kvs, range_tail(more, self._count)])
         return RangeResult(body, self._count, found, more, self._newest)
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         """The body of `result` in pieces, for a result that is too large to be copied at once. Can be called once."""
         _, more = self._cut()
         if self._order is None:
@@ -167,22 +166,22 @@ class RangeScan:
             joined.reverse()  # each piece is freed when it is handed over, which is cheap at the end of a list
             while joined:
                 yield joined.pop()
-            yield b"".join(self._frames)
+            yield b"".join(self._encoded_kvs)
         else:
             count = max(min(KEYS_PER_STEP, BYTES_PER_STEP * self._order.kept // max(self.held_bytes, 1)), 1)
-            frames = self._order.frames()
-            while piece := b"".join(islice(frames, count)):
-                yield piece
+            encoded_kvs = self._order.encoded_kvs()
+            while chunk := b"".join(islice(encoded_kvs, count)):
+                yield chunk
         yield range_tail(more, self._count)
 
     def _cut(self) -> tuple[int, bool]:
         """Cuts the result to the limit. Returns (number of kvs, whether there are more)."""
         limit = self.query.limit
-        found = self._joined_count + len(self._frames) if self._order is None else self._order.found
+        found = self._joined_count + len(self._encoded_kvs) if self._order is None else self._order.found
         if not 0 < limit < found:
             return found, False
         if self._order is None:
-            del self._frames[limit - self._joined_count :]
+            del self._encoded_kvs[limit - self._joined_count :]
         return limit, True
 
     # --- fetching ---
@@ -200,7 +199,7 @@ class RangeScan:
             if run is not None and run.newest < runs_before:
                 end = run.end
                 key = self._take(run)
-                bytes_left -= (self.held_bytes - held_bytes) // CACHED_QUICKER
+                bytes_left -= (self.held_bytes - held_bytes) // CACHE_SPEEDUP
             else:
                 if border is None or (query.end is not None and query.end < border):
                     border = query.end
@@ -209,7 +208,7 @@ class RangeScan:
             if key is not None:
                 return self._stop_early(key, query.fetch)
             if end is None or (query.end is not None and end >= query.end):
-                return self._walked_all(self._joined_count + len(self._frames))
+                return self._reached_end(self._joined_count + len(self._encoded_kvs))
             self._resume = end
         return False
 
@@ -225,12 +224,12 @@ class RangeScan:
         # The one frame beyond the limit only shows that there are more. It stays separate, to be cut off later.
         joined_end = min(end, begin + query.limit - self._joined_count) if query.limit else end
         if joined_end > begin:
-            piece = run.slice(begin, joined_end)
-            self._joined.append(piece)
+            chunk = run.slice(begin, joined_end)
+            self._joined.append(chunk)
             self._joined_count += joined_end - begin
-            self.held_bytes += len(piece)
-        self._frames.extend(map(run.frame, range(max(joined_end, begin), end)))
-        return frame_key(run.frame(end - 1)) if is_enough else None
+            self.held_bytes += len(chunk)
+        self._encoded_kvs.extend(map(run.encoded_kv, range(max(joined_end, begin), end)))
+        return key_of(run.encoded_kv(end - 1)) if is_enough else None
 
     def _read_up_to(
         self, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
@@ -240,7 +239,7 @@ class RangeScan:
         Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
         """
         tables, cache, start = self._state.tables, self._state.range_cache, self._resume
-        get, events, frames = self.txn.get, tables.events, self._frames
+        get, events, encoded_kvs = self.txn.get, tables.events, self._encoded_kvs
         self._join()
         stop = self.query.fetch - self._joined_count
         max_bytes = bytes_left
@@ -249,17 +248,17 @@ class RangeScan:
             if record > newest:
                 newest = record
             if record >= newer:
-                frame = self._older(key)
+                encoded_kv = self._older(key)
             elif len(record) == HEADER_BYTES:
-                frame = None
+                encoded_kv = None
             else:  # as `event_at`, but without a function call for each key
-                frame = get(record[:REVISION_BYTES], None, events)
-                if frame is None or frame[0] == PACKED:
-                    frame = event_at(self.txn, tables, record[:REVISION_BYTES])
-            if frame:
-                frames.append(frame)
-                bytes_left -= len(frame)
-                is_enough = len(frames) == stop
+                encoded_kv = get(record[:REVISION_BYTES], None, events)
+                if encoded_kv is None or encoded_kv[0] == COMPRESSED:
+                    encoded_kv = event_at(self.txn, tables, record[:REVISION_BYTES])
+            if encoded_kv:
+                encoded_kvs.append(encoded_kv)
+                bytes_left -= len(encoded_kv)
+                is_enough = len(encoded_kvs) == stop
             keys_left -= 1
             if is_enough or keys_left == 0 or bytes_left <= 0:
                 last = key
@@ -267,17 +266,17 @@ class RangeScan:
         end = end if last is None else last + b"\x00"
         self.held_bytes += max_bytes - bytes_left
         if newest < newer and cache.changes == self._changes:
-            cache.add(start, end, frames, newest[:8])
+            cache.add(start, end, encoded_kvs, newest[:8])
         return (last if is_enough else None), end, keys_left
 
     def _join(self) -> None:
         """Joins the frames of this slice, which are in their final order. One piece takes less memory."""
-        if self._frames:
-            self._joined.append(b"".join(self._frames))
-            self._joined_count += len(self._frames)
-            self._frames.clear()
+        if self._encoded_kvs:
+            self._joined.append(b"".join(self._encoded_kvs))
+            self._joined_count += len(self._encoded_kvs)
+            self._encoded_kvs.clear()
 
-    def _collect_chosen(self) -> bool:
+    def _collect_filtered(self) -> bool:
         """Takes the keys that pass the filters, in any order. Leaves out values that only the sort needs (RNG-09)."""
         query, order = self.query, self._order
         filters, sort_key = query.filters, query.sort_key
@@ -286,61 +285,61 @@ class RangeScan:
         seen, found = 0, self._joined_count if order is None else order.found
         for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
             is_older = record >= newer
-            frame = self._older(key) if is_older else None
+            encoded_kv = self._older(key) if is_older else None
             keys_left -= 1
-            if frame or not (is_older or len(record) == HEADER_BYTES):
+            if encoded_kv or not (is_older or len(record) == HEADER_BYTES):
                 seen += 1
-                if frame is None and query.wants_value:
-                    frame = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
-                if frame is not None:  # it takes its time even if the answer has no values, or not this key
-                    bytes_left -= len(frame)
-                fields, lease = self._fields(key, record, frame)
+                if encoded_kv is None and query.wants_value:
+                    encoded_kv = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
+                if encoded_kv is not None:  # it takes its time even if the answer has no values, or not this key
+                    bytes_left -= len(encoded_kv)
+                fields, lease = self._fields(key, record, encoded_kv)
                 if filters is None or filters.admit(fields):
                     if query.keys_only:
                         # If no values are needed, etcd 3.7 answers from its index, which has no leases.
                         shown = lease if query.wants_value or self._state.follows_36 else 0
-                        frame = encode_frame(key, fields.create, fields.mod, fields.version, b"", shown)
-                        bytes_left -= len(frame)
-                    elif frame is None:
-                        frame = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
-                        bytes_left -= len(frame)
+                        encoded_kv = encode_kv(key, fields.create, fields.mod, fields.version, b"", shown)
+                        bytes_left -= len(encoded_kv)
+                    elif encoded_kv is None:
+                        encoded_kv = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
+                        bytes_left -= len(encoded_kv)
                     if order is None:
-                        self._frames.append(frame)
+                        self._encoded_kvs.append(encoded_kv)
                     else:
-                        order.add(0 if sort_key is None else sort_key(fields), frame)
+                        order.add(0 if sort_key is None else sort_key(fields), encoded_kv)
                     found += 1
                     if found == query.fetch:
-                        self._end_slice()
+                        self._end_step()
                         return self._stop_early(key, self._count + seen)
             if keys_left <= 0 or bytes_left <= 0:
                 self._count += seen
                 self._resume = key + b"\x00"
-                self._end_slice()
+                self._end_step()
                 if order is None:
                     self._join()
                 return False
-        self._end_slice()
-        return self._walked_all(self._count + seen)
+        self._end_step()
+        return self._reached_end(self._count + seen)
 
-    def _end_slice(self) -> None:
+    def _end_step(self) -> None:
         if self._order is None:
-            self.held_bytes += sum(map(len, self._frames))
+            self.held_bytes += sum(map(len, self._encoded_kvs))
         else:
             self._order.end_run()
             self.held_bytes = self._order.held_bytes
 
-    def _fields(self, key: bytes, record: bytes, frame: bytes | None) -> tuple[Fields, int]:
-        """`frame`: if it was read already. Without it the numbers come from the record, and the value is empty."""
-        if frame is not None:
-            state = parse_event(frame)
+    def _fields(self, key: bytes, record: bytes, encoded_kv: bytes | None) -> tuple[Fields, int]:
+        """`encoded_kv`: if it was read already. Without it the numbers come from the record, and the value is empty."""
+        if encoded_kv is not None:
+            state = parse_event(encoded_kv)
             return Fields(key, state.create, state.mod, state.version, state.value), state.lease
         mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
         return Fields(key, create, mod, version, b""), lease
 
     def _older(self, key: bytes) -> bytes | None:
-        return older_frame(self.txn, self._state.tables, key, self._revision)
+        return older_kv(self.txn, self._state.tables, key, self._revision)
 
-    def _walked_all(self, count: int) -> bool:
+    def _reached_end(self, count: int) -> bool:
         """The walk reached the end of the interval, so nothing is left to count."""
         self._count = count
         self._edges, self._by_counters = [], False

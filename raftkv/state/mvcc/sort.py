@@ -14,19 +14,19 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-LOOSE_FRAME_BYTES: Final = 150
+KV_OVERHEAD_BYTES: Final = 150
 """Memory for a separate frame besides its bytes: the object, its place in a list, and its sort value."""
 MAX_BEST: Final = 10_000
 """Up to this limit, only the best frames are kept. Sorting them again after every slice takes a millisecond or two."""
 
 _value = itemgetter(0)
-_frame = itemgetter(1)
+_encoded_kv = itemgetter(1)
 
 
 class SortedRuns:
     """Sorts by a value of each frame. Frames of equal value stay in key order."""
 
-    __slots__ = ("_descend", "_limit", "_run", "_runs", "found", "held_bytes", "kept", "most")
+    __slots__ = ("_descend", "_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
 
     def __init__(self, descend: bool, limit: int) -> None:
         self._descend = descend
@@ -37,43 +37,43 @@ class SortedRuns:
         """Number of frames added."""
         self.kept = 0
         """Number of frames in memory."""
-        self.most = limit if limit <= MAX_BEST else 0
+        self.max_kept = limit if limit <= MAX_BEST else 0
         """Most frames to keep after a slice; 0: all."""
         self.held_bytes = 0
         """Memory for the frames that are kept."""
 
-    def add(self, value: bytes | int, frame: bytes) -> None:
-        self._run.append((value, frame))
+    def add(self, value: bytes | int, encoded_kv: bytes) -> None:
+        self._run.append((value, encoded_kv))
         self.found += 1
         self.kept += 1
-        self.held_bytes += _cost(value, frame)
+        self.held_bytes += _cost(value, encoded_kv)
 
     def end_run(self) -> None:
         """Call it after each slice. The keys of the next slice are greater."""
         run, self._run = self._run, []
-        if self.most and self._runs:
+        if self.max_kept and self._runs:
             run[:0] = self._runs.pop()
         run.sort(key=_value, reverse=self._descend)
-        if 0 < self.most < len(run):
-            del run[self.most :]
+        if 0 < self.max_kept < len(run):
+            del run[self.max_kept :]
             self.kept = len(run)
-            self.held_bytes = sum(_cost(value, frame) for value, frame in run)
+            self.held_bytes = sum(_cost(value, encoded_kv) for value, encoded_kv in run)
         if run:
             self._runs.append(run)
 
-    def frames(self) -> Iterator[bytes]:
+    def encoded_kvs(self) -> Iterator[bytes]:
         """The frames in order, up to the limit. Can be called once, because each frame is freed when it is handed
         out."""
         self.end_run()
         merged = merge(*map(_drain, self._runs), key=_value, reverse=self._descend)
-        return map(_frame, islice(merged, self._limit or None))
+        return map(_encoded_kv, islice(merged, self._limit or None))
 
 
 class Backwards:
     """Sorts by descending key, which is the walk backwards. With a limit, only frames that may be among the last are
     kept."""
 
-    __slots__ = ("_limit", "_run", "_runs", "found", "held_bytes", "kept", "most")
+    __slots__ = ("_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -81,15 +81,15 @@ class Backwards:
         self._runs: deque[list[bytes]] = deque()
         self.found = 0
         self.kept = 0
-        self.most = limit
+        self.max_kept = limit
         """About so many frames are kept after a slice; 0: all."""
         self.held_bytes = 0
 
-    def add(self, value: bytes | int, frame: bytes) -> None:
-        self._run.append(frame)
+    def add(self, value: bytes | int, encoded_kv: bytes) -> None:
+        self._run.append(encoded_kv)
         self.found += 1
         self.kept += 1
-        self.held_bytes += _cost(value, frame)
+        self.held_bytes += _cost(value, encoded_kv)
 
     def end_run(self) -> None:
         if not self._run:
@@ -99,9 +99,9 @@ class Backwards:
         while self._limit and self.kept - len(self._runs[0]) >= self._limit:
             dropped = self._runs.popleft()
             self.kept -= len(dropped)
-            self.held_bytes -= sum(_cost(0, frame) for frame in dropped)
+            self.held_bytes -= sum(_cost(0, encoded_kv) for encoded_kv in dropped)
 
-    def frames(self) -> Iterator[bytes]:
+    def encoded_kvs(self) -> Iterator[bytes]:
         self.end_run()
         return islice(self._from_the_end(), self._limit or None)
 
@@ -115,8 +115,8 @@ class Backwards:
 Ordering = SortedRuns | Backwards
 
 
-def _cost(value: bytes | int, frame: bytes) -> int:
-    return LOOSE_FRAME_BYTES + len(frame) + (len(value) if isinstance(value, bytes) else 0)
+def _cost(value: bytes | int, encoded_kv: bytes) -> int:
+    return KV_OVERHEAD_BYTES + len(encoded_kv) + (len(value) if isinstance(value, bytes) else 0)
 
 
 def _drain(run: list[tuple[bytes | int, bytes]]) -> Iterator[tuple[bytes | int, bytes]]:

@@ -23,7 +23,7 @@ from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.hashkv import HashResult, hash_kv
 from raftkv.state.mvcc.pages import RangePages
 from raftkv.state.mvcc.query import RangeQuery, interval
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, frame_at, newest_state, newest_states
+from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newest_state, newest_states
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import FIRST_REVISION, StoreState
 from raftkv.state.mvcc.writer import DELETE_BYTES
@@ -85,7 +85,7 @@ class Store(StoreState):
     def join(self, fork: Store, spans: Iterable[tuple[bytes, bytes]]) -> None:
         """Takes over the state of the fork. `spans`: (first key, last key) of the intervals with all changed keys."""
         for first, last in spans:
-            self.range_cache.forget_all(first, last)
+            self.range_cache.invalidate_range(first, last)
         self.compaction.follow(fork.compaction)
         self.blocks = fork.blocks
         for name in _COPIED:
@@ -95,16 +95,16 @@ class Store(StoreState):
 
     def max_keys(self, key: bytes, range_end: bytes) -> int:
         """An upper bound for the number of live keys in an interval. Uses only the block counters."""
-        return self.blocks.most(*interval(key, range_end))
+        return self.blocks.max_keys(*interval(key, range_end))
 
     def delete_bytes(self, key: bytes, range_end: bytes) -> int:
         """About how many bytes deleting an interval adds to the tables. Uses only the block counters."""
         start, end = interval(key, range_end)
-        return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.most(start, end)
+        return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.max_keys(start, end)
 
-    def most_and_passed(self, key: bytes, range_end: bytes) -> tuple[int, int]:
+    def count_bounds(self, key: bytes, range_end: bytes) -> tuple[int, int]:
         """That bound, and the one for all entries: live keys and tombstones, which a walk reads too."""
-        return self.blocks.most_and_passed(*interval(key, range_end))
+        return self.blocks.count_bounds(*interval(key, range_end))
 
     def flush(self, txn: WriteTxn) -> None:
         """Writes the block counters, which are in memory between commits. Call it in each transaction before its
@@ -120,8 +120,8 @@ class Store(StoreState):
             record = txn.get(query.key, None, self.tables.current)
             if record is None or len(record) == HEADER_BYTES:
                 return RangeResult(b"", 0, 0, False, self.current_revision)
-            frame = event_at(txn, self.tables, record[:REVISION_BYTES])
-            return RangeResult(frame + COUNT_OF_ONE, 1, 1, False, self.current_revision)
+            encoded_kv = event_at(txn, self.tables, record[:REVISION_BYTES])
+            return RangeResult(encoded_kv + COUNT_OF_ONE, 1, 1, False, self.current_revision)
         scan = RangeScan(self, txn, query, self.current_revision)
         for _ in scan.steps():
             pass
@@ -145,15 +145,15 @@ class Store(StoreState):
         """The newest state of each live key in an interval, in key order."""
         return newest_states(txn, self.tables, *interval(key, range_end), with_value=with_value)
 
-    def frame(self, txn: ReadTxn, revision: bytes) -> bytes:
+    def encoded_kv(self, txn: ReadTxn, revision: bytes) -> bytes:
         """The frame of a superseded KeyValue. `revision`: the one in its `Change`."""
         return event_at(txn, self.tables, revision)
 
-    def frame_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
+    def encoded_kv_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
         """The frame (12 len KeyValue) of `key` at `revision`; None if it did not exist then, or is compacted (W-53)."""
         if revision < self.compacted_revision:
             return None
-        return frame_at(txn, self.tables, key, revision)
+        return encoded_kv_at(txn, self.tables, key, revision)
 
     def hash_kv(self, read: Callable[[], ReadTxn], revision: int, *, compacted: int | None = None) -> Steps[HashResult]:
         """HashKV at `revision` (0 = current). `read` gives the transaction for each step. Raises CompactedError,

@@ -22,12 +22,12 @@ from raftkv.state.mvcc.codec import (
     KeyState,
     delete_event,
     delete_events,
+    encode_put,
     mod_field,
-    put_frame,
     put_head_bytes,
     put_numbers,
 )
-from raftkv.state.mvcc.compression import SMALLEST_PACKED_BYTES, pack
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
 from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, has_lease, newest_state, newest_states
@@ -81,8 +81,8 @@ class Writer:
         "_changes",
         "_compress",
         "_created",
-        "_forget",
         "_get",
+        "_invalidate",
         "_main",
         "_mod",
         "_put",
@@ -108,7 +108,7 @@ class Writer:
         self._tables = tables
         self._blocks = state.blocks
         self._compress = state.compress
-        self._forget = state.range_cache.forget
+        self._invalidate = state.range_cache.invalidate
         current = txn.cursor(tables.current)
         self._get = current.get
         self._put = current.put
@@ -148,7 +148,8 @@ class Writer:
         return self._main if self._sub else self._state.current_revision
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
-        """Stores `value`. Returns the revision of the previous KeyValue, for `frame`; None if the key did not exist.
+        """Stores `value`. Returns the revision of the previous KeyValue, for `encoded_kv`; None if the key did not
+        exist.
 
         Costs two LMDB puts for a new key, three for a known one.
         """
@@ -166,12 +167,12 @@ class Writer:
             mod, _, create, version, old_lease = _unpack_header(old)
             version += 1
             prev = old[:REVISION_BYTES]
-            frame = put_frame(key, put_numbers(create, self._mod, version), value, lease)
+            encoded_kv = encode_put(key, put_numbers(create, self._mod, version), value, lease)
         else:
             mod, create, version, old_lease, prev = 0, main, 1, 0, None
-            frame = put_frame(key, self._created, value, lease)
+            encoded_kv = encode_put(key, self._created, value, lease)
             self._blocks.change(key, 1, old is None)
-        self._forget(key)
+        self._invalidate(key)
         header = _pack_header(main, sub, create, version, lease)
         if old is not None and len(old) > LARGE_BYTES:
             self._free_pages(key)
@@ -182,13 +183,13 @@ class Writer:
         if old is not None:
             self._put_history(key if is_short else short_key(key), old[:REVISION_BYTES])
         # The header begins with the revision, in the bytes of a key of `events`.
-        stored = frame
-        if self._compress and len(frame) >= SMALLEST_PACKED_BYTES:
-            stored = pack(frame, put_head_bytes(frame, value, lease))
+        stored = encoded_kv
+        if self._compress and len(encoded_kv) >= MIN_COMPRESSED_BYTES:
+            stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease))
         is_new = self._append_event(header[:REVISION_BYTES], stored, True, True, True)
         assert is_new, "a revision is used twice: the store was not loaded after an abort"
         watched = prev if prev is None or mod != main else self._prev_before(key)
-        self._changes.append((key, frame, watched))
+        self._changes.append((key, encoded_kv, watched))
         if lease != old_lease:
             self.lease_moves.append((key, old_lease, lease))
         self.puts += 1
@@ -208,7 +209,7 @@ class Writer:
 
     def delete_in_steps(self, key: bytes, range_end: bytes = b"") -> Iterator[list[bytes]]:
         """Deletes the live keys of the interval in key order, KEYS_PER_STEP at a time. Each step yields the revisions
-        of the deleted keys, for `frame`. Nothing else may be written between two steps.
+        of the deleted keys, for `encoded_kv`. Nothing else may be written between two steps.
 
         If there are no live keys, no new revision is used.
         """
@@ -221,7 +222,7 @@ class Writer:
             return
         start: bytes | None = key
         while start is not None:
-            revisions, start = self._delete_slice(start, range_end)
+            revisions, start = self._delete_step(start, range_end)
             yield revisions
 
     def delete_keys(self, keys: Sequence[bytes]) -> None:
@@ -231,7 +232,7 @@ class Writer:
         found = [(key, get(key) if len(key) <= KEY_CHUNK else get_record(txn, tables, key)) for key in keys]
         self._delete_all([(key, record) for key, record in found if record is not None and len(record) > HEADER_BYTES])
 
-    def _delete_slice(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
+    def _delete_step(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
         """(revisions of the deleted keys, start of the next slice or None)."""
         start, end = interval(key, range_end)
         entries = list(islice(walk(self._txn, self._tables, start, end), KEYS_PER_STEP))
@@ -249,7 +250,7 @@ class Writer:
                 self._delete(*entry)
             return
         keys, records = [key for key, _ in found], [record for _, record in found]
-        self._announce(keys)
+        self._reserve_deletes(keys)
         is_put_now = self._sub and max(records) >= pack_u64(self._main)
         if is_put_now or max(map(len, keys)) > KEY_CHUNK or max(map(len, records)) > LARGE_BYTES:
             for entry in found:
@@ -259,7 +260,7 @@ class Writer:
         headers = list(map(_pack_header, repeat(main, size), count(self._sub), repeat(0), repeat(0), repeat(0)))
         revisions = [record[:REVISION_BYTES] for record in records]
         events = delete_events(keys, main)
-        self._state.range_cache.forget_all(keys[0], keys[-1])
+        self._state.range_cache.invalidate_range(keys[0], keys[-1])
         txn, tables = self._txn, self._tables
         txn.cursor(tables.current).putmulti(zip(keys, headers, strict=True))
         txn.cursor(tables.history).putmulti(zip(keys, revisions, strict=True))
@@ -274,7 +275,7 @@ class Writer:
                 self.lease_moves.append((key, _unpack_header(record)[4], 0))
         self.deletes += size
 
-    def _announce(self, keys: Sequence[bytes]) -> None:
+    def _reserve_deletes(self, keys: Sequence[bytes]) -> None:
         """Lets the backend reserve room for these deletes. Not needed for a few short keys."""
         self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
 
@@ -283,14 +284,14 @@ class Writer:
         self._sub = sub + 1
         header = _pack_header(main, sub, 0, 0, 0)
         event = delete_event(key, main)
-        self._forget(key)
+        self._invalidate(key)
         if len(old) > LARGE_BYTES:
             self._free_pages(key)
         if len(key) <= KEY_CHUNK:
             self._put(key, header)
             self._put_history(key, old[:REVISION_BYTES])
         else:
-            self._announce([key])
+            self._reserve_deletes([key])
             put_record(self._txn, self._tables, key, header)
             self._put_history(short_key(key), old[:REVISION_BYTES])
         is_new = self._append_event(header[:REVISION_BYTES], event, True, True, True)
@@ -314,7 +315,7 @@ class Writer:
         value (W-53)."""
         return next(prev for changed, _, prev in self._changes if changed == key)
 
-    def frame(self, revision: bytes) -> bytes:
+    def encoded_kv(self, revision: bytes) -> bytes:
         """The frame of a KeyValue that `put` or `delete_in_steps` superseded."""
         return event_at(self._txn, self._tables, revision)
 

@@ -32,9 +32,9 @@ from raftkv.storage.backend.handles import Cursor, Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.pins import MAX_PINS, ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
-from raftkv.storage.backend.snapshot.hot_copy import HotCopy
 from raftkv.storage.backend.snapshot.info import StoreInfo, store_info
-from raftkv.storage.backend.snapshot.received import Expected, ReceivedStore, settle_received
+from raftkv.storage.backend.snapshot.reader import SnapshotReader
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
 
 __all__ = [
     "MAX_PINS",
@@ -47,7 +47,6 @@ __all__ = [
     "Db",
     "Defragmentation",
     "Expected",
-    "HotCopy",
     "LimitError",
     "LockedError",
     "Meta",
@@ -55,9 +54,10 @@ __all__ = [
     "PinsOpenError",
     "ReadPin",
     "ReadTxn",
-    "ReceivedStore",
+    "ReceivedSnapshot",
     "Recovered",
     "SchemaError",
+    "SnapshotReader",
     "StoreInfo",
     "Tables",
     "TooManyPinsError",
@@ -65,6 +65,6 @@ __all__ = [
     "forget_commits",
     "install",
     "last_applied",
-    "settle_received",
+    "resolve_received",
     "store_info",
 ]

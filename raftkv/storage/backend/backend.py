@@ -37,13 +37,13 @@ from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME, MetaP
 from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
 from raftkv.storage.backend.schema import Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
-from raftkv.storage.backend.snapshot.hot_copy import HotCopy
-from raftkv.storage.backend.snapshot.received import ReceivedStore
+from raftkv.storage.backend.snapshot.reader import SnapshotReader
+from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 from raftkv.storage.backend.space import reader_table
 from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
-from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, Room
+from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, SpaceTracker
 
 _log = logging.getLogger(__name__)
 
@@ -74,20 +74,20 @@ class Backend:
         "_map_size_bytes",
         "_meta",
         "_page_size",
+        "_partial_txn_id",
         "_path",
         "_pins",
         "_poisoned",
         "_quota_bytes",
         "_read",
-        "_room",
+        "_space",
         "_step_bytes",
-        "_torn_txn_id",
         "_txn_id",
         "_write",
         "before_commit",
         "commit_durations",
         "failed",
-        "is_torn",
+        "is_partially_applied",
         "recovered",
         "reject_pins",
         "size_bytes",
@@ -108,7 +108,7 @@ class Backend:
     _free: tuple[int, int]
     """(transaction id, free pages) when they were last counted."""
     _copy_on_write: CopyOnWrite
-    _room: Room
+    _space: SpaceTracker
     tables: Tables
     size_bytes: int
     recovered: Recovered
@@ -131,7 +131,7 @@ class Backend:
         self._step_bytes = step_bytes
         self._pins = Pins()
         self.reject_pins = False
-        """Set while the open pins must end: `pin` and `begin_copy` raise TooManyPinsError then."""
+        """Set while the open pins must end: `pin` and `begin_snapshot` raise TooManyPinsError then."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
@@ -144,9 +144,9 @@ class Backend:
         """The open write transaction, with everything since the last commit."""
         self._held: WriteTxn | None = None
         """The same, while its changes must not be seen: see `hold`."""
-        self.is_torn = False
+        self.is_partially_applied = False
         """See `hold`. If the held transaction is aborted, this stays True."""
-        self._torn_txn_id = 0
+        self._partial_txn_id = 0
         """The last snapshot that was committed in that state. 0: none."""
 
     # --- open and close -------------------------------------------------------------------------------------
@@ -191,7 +191,7 @@ class Backend:
 
     def _attach(self, record: CheckpointRecord) -> None:
         """Opens the environment. data.mdb is at the snapshot of `record`."""
-        self._torn_txn_id = 0  # another file may have lower numbers
+        self._partial_txn_id = 0  # another file may have lower numbers
         self._fd = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
         try:
             map_size_bytes = self._map_size_bytes or choose_map_size(
@@ -214,9 +214,9 @@ class Backend:
                 self._fd, self._step_bytes, self._env.info()["map_size"], kept_bytes, record.metas.size_bytes
             )
             self._copy_on_write = CopyOnWrite(self._fd, self._directory)
-            self._room = Room(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)
+            self._space = SpaceTracker(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)
             self._note_commit()
-            self._room.reserve_if_there_is()
+            self._space.reserve_if_possible()
             self._meta = environment.open_meta(self._env, self._path)
             # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the one to go
             # back to. Its pages are synced already, since `record` was written or before the store was put in place.
@@ -227,7 +227,7 @@ class Backend:
                 write_checkpoint(self._directory, record)
             self._durability = Durability(self._directory, self._fd, record, pin)
             if environment.lacks_tables(self._env, self._meta):
-                self._room.reserve(_NEW_TABLES_PAGES * self._page_size)
+                self._space.reserve(_NEW_TABLES_PAGES * self._page_size)
             self.tables = environment.open_tables(self._env)
             self._note_commit()
         except BaseException:
@@ -255,7 +255,7 @@ class Backend:
         if self.is_held:
             self.abort()
         try:
-            if not (self._durability.distrusted or self._poisoned or self.is_torn):
+            if not (self._durability.distrusted or self._poisoned or self.is_partially_applied):
                 self.commit()
                 self._finish_checkpoint(self._new_checkpoint(clean=True))
         finally:
@@ -278,28 +278,29 @@ class Backend:
             txn = self._write = self._env.begin(write=True)
         return txn
 
-    def hold(self, *, torn: bool = False) -> WriteTxn:
+    def hold(self, *, partially_applied: bool = False) -> WriteTxn:
         """For a change that takes more than one turn of the loop: commits, and begins a transaction whose changes stay
         hidden until `release`.
 
         Until then `read`, pins, copies and checkpoints see the state of now, `commit` has nothing to do, and all other
         writers must wait while `is_held`.
 
-        `torn`: the state of now contains only a part of an entry behind its consistent index. It may be read, but must
-        not survive this process or reach another member. So there are no checkpoints and no copies until `release`.
+        `partially_applied`: the state of now contains only a part of an entry behind its consistent index. It may be
+        read, but must not survive this process or reach another member. So there are no checkpoints and no copies until
+        `release`.
         """
         self.commit()
         self._held, self._write = self.begin_write(), None
-        self.is_torn = torn
-        if torn:
-            self._torn_txn_id = self._txn_id
+        self.is_partially_applied = partially_applied
+        if partially_applied:
+            self._partial_txn_id = self._txn_id
         return self._held
 
     def release(self) -> None:
         """Everything written since `hold` becomes visible. The transaction stays open, as after any batch."""
         assert self._held is not None, "nothing is held"
         self._write, self._held = self._held, None
-        self.is_torn = False
+        self.is_partially_applied = False
 
     @property
     def is_held(self) -> bool:
@@ -340,12 +341,14 @@ class Backend:
 
     def _reject_if_poisoned(self) -> None:
         if self._poisoned is not None:
-            raise BackendError(f"{self._path}: no more writes after a failure; restart this member") from self._poisoned
+            raise BackendError(
+                f"{self._path}: writes are disabled after a failure; restart this member"
+            ) from self._poisoned
 
     def abort(self) -> None:
         """Undoes everything since the last commit, perhaps several batches. State in memory must be loaded again."""
         self._abort_write()
-        self._room.note_end(self.size_bytes)
+        self._space.note_end(self.size_bytes)
 
     def _abort_write(self) -> None:
         txn, self._write, self._held = self._write or self._held, None, None
@@ -355,13 +358,13 @@ class Backend:
     @property
     def commit_due(self) -> bool:
         """The open transaction is large enough. LMDB limits how many pages one may change."""
-        return self._room.commit_due
+        return self._space.commit_due
 
     def _note_commit(self) -> None:
         info = self._env.info()
         self._txn_id = info["last_txnid"]
         self.size_bytes = (info["last_pgno"] + 1) * self._page_size
-        self._room.note_end(self.size_bytes)
+        self._space.note_end(self.size_bytes)
 
     def read(self) -> ReadTxn:
         """Reads the newest state, uncommitted changes included. Valid until the next commit; do not close it."""
@@ -377,14 +380,14 @@ class Backend:
 
         Raises TooManyPinsError at MAX_PINS, and while `reject_pins`.
         """
-        return self._pin(of_copy=False)
+        return self._pin(streaming=False)
 
-    def _pin(self, *, of_copy: bool) -> ReadPin:
+    def _pin(self, *, streaming: bool) -> ReadPin:
         if self.reject_pins:
-            raise TooManyPinsError("the store is about to be replaced; try again in a moment")
+            raise TooManyPinsError("the store is about to be replaced; retry later")
         self._pins.check_space()
         self.commit()
-        return self._pins.add(self._env.begin(), of_copy=of_copy)
+        return self._pins.add(self._env.begin(), streaming=streaming)
 
     @property
     def pin_count(self) -> int:
@@ -400,11 +403,11 @@ class Backend:
 
     def reserve(self, extra_bytes: int) -> None:
         """Reserves room for so many more bytes of new pages. Raises NoSpaceError."""
-        self._room.reserve(extra_bytes)
+        self._space.reserve(extra_bytes)
 
-    def keep_ahead(self, ahead_bytes: int) -> None:
+    def ensure_headroom(self, headroom_bytes: int) -> None:
         """Makes sure that the store can grow by so much later. Raises NoSpaceError."""
-        self._room.keep_ahead(ahead_bytes)
+        self._space.ensure_headroom(headroom_bytes)
 
     def reserve_batch(self, value_bytes: int, pages: int) -> None:
         """Before every batch: reserves room for its values, and for copies of the pages that it changes.
@@ -413,23 +416,23 @@ class Backend:
         NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
         """
         self.check_batch(value_bytes, pages)
-        self._room.note(value_bytes, pages)
+        self._space.note(value_bytes, pages)
 
     def check_batch(self, value_bytes: int, pages: int) -> None:
         """Raises NoSpaceError if `reserve_batch` would."""
         try:
-            self._room.check(value_bytes, pages)
+            self._space.check(value_bytes, pages)
         except NoSpaceError:
             if self._write is None:
                 raise
             self.commit()  # the open transaction may have taken less than announced
-            self._room.check(value_bytes, pages)
+            self._space.check(value_bytes, pages)
 
     def reserve_more(self, pages: int, value_bytes: int = 0) -> None:
         """In the middle of a batch: reserves room for copies of more pages, and for more values. Raises
         NoSpaceError."""
-        self._room.check(value_bytes, pages)
-        self._room.note(value_bytes, pages)
+        self._space.check(value_bytes, pages)
+        self._space.note(value_bytes, pages)
 
     @property
     def disk_free_bytes(self) -> int:
@@ -445,7 +448,7 @@ class Backend:
     @property
     def open_bytes(self) -> int:
         """Bytes of values in the open transaction, which `size_bytes` does not include yet."""
-        return self._room.open_bytes
+        return self._space.open_bytes
 
     @property
     def in_use_bytes(self) -> int:
@@ -467,14 +470,15 @@ class Backend:
         return self._durability.record.consistent_index
 
     def begin_checkpoint(self) -> Checkpoint | None:
-        """Pins the newest snapshot for `Checkpoint.sync`; None if it is durable already, or `is_torn`. One at a time.
+        """Pins the newest snapshot for `Checkpoint.sync`; None if it is durable already, or `is_partially_applied`. One
+        at a time.
 
         Raises BackendError if the kernel failed to write pages earlier. The member must restart then.
         """
         if self._durability.distrusted:
-            raise BackendError(f"{self._directory}: the system failed to write pages to disk; restart this member")
+            raise BackendError(f"{self._directory}: the kernel failed to write pages to disk; restart this member")
         self.commit()
-        if self.is_torn or self._txn_id == self._durability.record.metas.newest.txn_id:
+        if self.is_partially_applied or self._txn_id == self._durability.record.metas.newest.txn_id:
             return None
         return self._new_checkpoint(clean=False)
 
@@ -501,30 +505,30 @@ class Backend:
 
     # --- copies ---------------------------------------------------------------------------------------------
 
-    def begin_copy(self) -> HotCopy:
+    def begin_snapshot(self) -> SnapshotReader:
         """The newest snapshot as the bytes of a file, while commits go on. Close it. Raises TooManyPinsError, also
-        while `is_torn`."""
-        if self.is_torn:
-            raise TooManyPinsError("a large change is being written; try again in a moment")
-        pin = self._pin(of_copy=True)
+        while `is_partially_applied`."""
+        if self.is_partially_applied:
+            raise TooManyPinsError("a large write is being applied; retry later")
+        pin = self._pin(streaming=True)
         metas = self._metas()
         try:
             consistent = environment.consistent_index(pin.txn, self._meta, self._path)
-            return HotCopy(pin, os.dup(self._fd), metas, consistent)
+            return SnapshotReader(pin, os.dup(self._fd), metas, consistent)
         except BaseException:
             pin.close()
             raise
 
-    def is_whole(self, txn_id: int) -> bool:
+    def is_consistent(self, txn_id: int) -> bool:
         """Whether a snapshot that another process has just opened may leave this member: see `hold`. False also if
         nothing is known about it, because a large change has begun since."""
-        return txn_id > self._torn_txn_id
+        return txn_id > self._partial_txn_id
 
     def begin_defragment(self) -> Defragmentation:
         """Nothing may be committed until `finish_defragment` or `abandon_defragment`. Reads go on."""
-        assert self._defragmentation is None, "a defragmentation is under way"
-        if self.is_held or self.is_torn:
-            raise BackendError(f"{self._path}: a large change was left half done; restart this member")
+        assert self._defragmentation is None, "a defragmentation is in progress"
+        if self.is_held or self.is_partially_applied:
+            raise BackendError(f"{self._path}: a large write was only partially applied; restart this member")
         self.commit()
         self._defragmentation = Defragmentation(self._directory, self._env.begin())
         return self._defragmentation
@@ -536,7 +540,7 @@ class Backend:
         Raises PinsOpenError while snapshots are pinned: wait and call again, or abandon. Raises BackendError after an
         earlier failure. An OSError leaves the backend closed; the next open finishes the swap.
         """
-        assert job is self._defragmentation, "not the defragmentation under way"
+        assert job is self._defragmentation, "not the defragmentation in progress"
         assert job.done, "the copy is not complete"
         assert job.txn.id() == self._txn_id, "a commit after the copy would be lost"
         self._check_replaceable()
@@ -549,29 +553,29 @@ class Backend:
 
     def abandon_defragment(self, job: Defragmentation) -> None:
         """Deletes the copy, after `run` has returned or raised."""
-        assert job is self._defragmentation, "not the defragmentation under way"
+        assert job is self._defragmentation, "not the defragmentation in progress"
         self._defragmentation = None
         job.discard()
 
     # --- another store in this one's place --------------------------------------------------------------------
 
-    def install(self, received: ReceivedStore) -> None:
+    def install(self, received: ReceivedSnapshot) -> None:
         """Puts a received store in the place of this one. Blocks briefly.
 
-        Only after the log has a durable record of it: see `settle_received`. The open transaction is dropped, `tables`
+        Only after the log has a durable record of it: see `resolve_received`. The open transaction is dropped, `tables`
         are new, the transaction of `read` ends, and all state in memory must be loaded again. Raises PinsOpenError
         while snapshots are pinned: wait (`blocking_pin_count`, `reject_pins`) and call again. Raises BackendError after
         an earlier failure, and OSError if the swap fails, which leaves the backend closed. End the process in both
         cases; the next start finishes the swap.
         """
-        assert received.done, "the received store is not complete"
+        assert received.done, "the received snapshot is incomplete"
         assert received.path.parent == self._directory, "received for another directory"
-        assert self._defragmentation is None, "a defragmentation is under way"
+        assert self._defragmentation is None, "a defragmentation is in progress"
         self._check_replaceable()
         before_index = self.durable_index
         self._replace(received.path, (received.consistent_index, received.term))
         fields = {"index": self.durable_index, "before_index": before_index, "size_bytes": self.size_bytes}
-        _log.info("received store installed", extra={"kv": fields})
+        _log.info("replaced database with received snapshot", extra={"kv": fields})
 
     def _check_replaceable(self) -> None:
         assert self._durability.in_flight is None, "a checkpoint is in flight"
@@ -593,7 +597,7 @@ class Backend:
             datadir.stage_next(self._directory, whole)
             # Hot copies go on with their own descriptors. Nothing writes to the old file after the environment is
             # closed, so its pages need no pin.
-            self._pins.end_copies()
+            self._pins.close_streaming()
             self._detach()
             datadir.finish_swap(self._directory, consistent)
             record = datadir.load_checkpoint(self._directory)

@@ -136,11 +136,11 @@ def open_meta(env: lmdb.Environment, path: Path) -> Db:
     except lmdb.Error as error:
         if not isinstance(error, lmdb.NotFoundError):
             raise from_lmdb(error, path) from error
-        raise CorruptionError(path, "not a raftkv store (it has no table meta)", "check the data directory") from error
+        raise CorruptionError(path, "not a raftkv store (it has no meta table)", "check the data directory") from error
     except SchemaError as error:
         raise CorruptionError(path, f"not a raftkv store ({error})", "check the data directory") from error
     if version not in READABLE_VERSIONS:
-        found = f"schema version {version}, this raftkv knows {SCHEMA_VERSION}"
+        found = f"schema version {version}, this raftkv supports {SCHEMA_VERSION}"
         raise CorruptionError(path, found, "start the raftkv version that wrote it")
     return meta
 

@@ -8,9 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-REBUILD: Final = (
-    "give this member a copy of another one's store with `raftkv rebuild`, or restore a snapshot if it is the only one"
-)
+REBUILD: Final = "rebuild this member from a peer with `raftkv rebuild`, or restore a snapshot if it is the only member"
 """The remedy for damaged data: this member cannot know what it was, but the other members do."""
 
 
@@ -35,9 +33,9 @@ class LimitError(BackendError):
     `remedy`: what an operator can do.
     """
 
-    def __init__(self, refused: str, remedy: str) -> None:
-        super().__init__(f"{refused}; {remedy}")
-        self.refused = refused
+    def __init__(self, reason: str, remedy: str) -> None:
+        super().__init__(f"{reason}; {remedy}")
+        self.reason = reason
         self.remedy = remedy
 
 

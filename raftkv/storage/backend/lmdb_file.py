@@ -135,7 +135,7 @@ def free_pages(fd: int, meta: MetaPage, path: Path) -> Iterator[int]:
 
 
 def _corrupt_list(path: Path) -> CorruptionError:
-    return CorruptionError(path, "the list of its free pages is damaged", REBUILD)
+    return CorruptionError(path, "its free page list is corrupt", REBUILD)
 
 
 def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]]:
@@ -184,7 +184,7 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
         begin = at + node + _FREE_NODE.size
         if node_flags & _BIG_DATA:
             if count > last_page:
-                raise struct.error("the list is behind the end of the file")
+                raise struct.error("the list is past the end of the file")
             begin = count * size + _PAGE_HEADER.size + _U64.size
             (count,) = _U64.unpack(os.pread(fd, _U64.size, begin - _U64.size))
         lists.append((count, begin))

@@ -18,11 +18,11 @@ MAX_PINS: Final = 1000
 class ReadPin:
     """One pinned snapshot. Close it soon, because LMDB reuses none of its pages until then."""
 
-    __slots__ = ("_on_close", "of_copy", "txn")
+    __slots__ = ("_on_close", "streaming", "txn")
 
-    def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, of_copy: bool) -> None:
+    def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, streaming: bool) -> None:
         self.txn = txn
-        self.of_copy = of_copy
+        self.streaming = streaming
         """Whether it belongs to a hot copy. That reads the file itself, so once the writer is gone it needs no pin."""
         self._on_close = on_close
 
@@ -47,10 +47,10 @@ class Pins:
     def check_space(self) -> None:
         """Raises TooManyPinsError at the limit."""
         if len(self._open) >= self.limit:
-            raise TooManyPinsError(f"{self.limit} snapshots are pinned already")
+            raise TooManyPinsError(f"{self.limit} snapshots are already pinned")
 
-    def add(self, txn: ReadTxn, *, of_copy: bool) -> ReadPin:
-        pin = ReadPin(txn, self._open.discard, of_copy=of_copy)
+    def add(self, txn: ReadTxn, *, streaming: bool) -> ReadPin:
+        pin = ReadPin(txn, self._open.discard, streaming=streaming)
         self._open.add(pin)
         return pin
 
@@ -58,12 +58,12 @@ class Pins:
         """Before the environment is closed, which ends all their transactions."""
         self._open.clear()
 
-    def end_copies(self) -> None:
+    def close_streaming(self) -> None:
         """Ends the pins of hot copies. The copies go on reading."""
-        for pin in [pin for pin in self._open if pin.of_copy]:
+        for pin in [pin for pin in self._open if pin.streaming]:
             pin.close()
 
     @property
     def blocking_count(self) -> int:
         """Pins that read through the environment, so it cannot be closed yet."""
-        return sum(not pin.of_copy for pin in self._open)
+        return sum(not pin.streaming for pin in self._open)

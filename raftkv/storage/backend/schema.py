@@ -248,7 +248,7 @@ NODE_ID_BYTES: Final = 8
 
 SHORT_KEY_PREFIX_BYTES: Final = 464
 _DIGEST_BYTES: Final = 32
-CUT_KEY_BYTES: Final = SHORT_KEY_PREFIX_BYTES + _DIGEST_BYTES
+TRUNCATED_KEY_BYTES: Final = SHORT_KEY_PREFIX_BYTES + _DIGEST_BYTES
 """Length of the short form of every key longer than KEY_CHUNK. No uncut key has this length."""
 
 
@@ -263,9 +263,9 @@ def short_key(user_key: bytes) -> bytes:
     return user_key[:SHORT_KEY_PREFIX_BYTES] + hashlib.sha256(user_key).digest()
 
 
-def is_cut(short: bytes) -> bool:
+def is_truncated(short: bytes) -> bool:
     """Whether `short_key` had to cut. The whole user key is stored elsewhere then."""
-    return len(short) == CUT_KEY_BYTES
+    return len(short) == TRUNCATED_KEY_BYTES
 
 
 def pack_node_key(node_id: int, chunk: bytes, *, longer: bool = False) -> bytes:
@@ -333,18 +333,18 @@ def unpack_lease(raw: bytes) -> tuple[int, int]:
 def pack_lease_key(lease_id: int, user_key: bytes) -> tuple[bytes, bytes]:
     """(key, value) in `lease_keys`; the value is b"" unless the user key had to be cut."""
     short = short_key(user_key)
-    return pack_lease_id(lease_id) + short, user_key if is_cut(short) else b""
+    return pack_lease_id(lease_id) + short, user_key if is_truncated(short) else b""
 
 
 def unpack_lease_key(key: bytes, value: bytes) -> tuple[int, bytes]:
     """(lease id, user key)."""
     lease_id, short = unpack_lease_id(key[:8]), key[8:]
-    if not is_cut(short):
+    if not is_truncated(short):
         if value or not 0 < len(short) <= KEY_CHUNK:
-            raise SchemaError("lease_keys: an uncut key with a value, or of a wrong length")
+            raise SchemaError("lease_keys: a short key has a value, or an invalid length")
         return lease_id, short
     if len(value) <= KEY_CHUNK or short_key(value) != short:
-        raise SchemaError("lease_keys: the whole key does not match its short form")
+        raise SchemaError("lease_keys: the full key does not match its short form")
     return lease_id, value
 
 
@@ -361,5 +361,5 @@ def unpack_alarm(raw: bytes) -> tuple[int, int]:
         raise SchemaError(f"alarm: expected {ALARM.size} bytes, got {len(raw)}")
     member_id, alarm_type = ALARM.unpack(raw)
     if alarm_type == 0:
-        raise SchemaError("alarm: type 0 is no alarm")
+        raise SchemaError("alarm: type 0 is not an alarm")
     return member_id, alarm_type

@@ -16,16 +16,16 @@ from raftkv.storage.wal.errors import (
 from raftkv.storage.wal.kernel_sync import UNSUPPORTED, KernelSync
 from raftkv.storage.wal.reader import SegmentReport, TornTail, WalContents, verify
 from raftkv.storage.wal.records import ORIGIN, LogPosition
-from raftkv.storage.wal.wal import SEGMENT_BYTES, FlushResult, Wal
+from raftkv.storage.wal.wal import SEGMENT_BYTES, SyncResult, Wal
 
 __all__ = [
     "ORIGIN",
     "SEGMENT_BYTES",
     "UNSUPPORTED",
-    "FlushResult",
     "KernelSync",
     "LogPosition",
     "SegmentReport",
+    "SyncResult",
     "TornTail",
     "Wal",
     "WalContents",

@@ -8,7 +8,7 @@
     └── WalIoError           a read, write or sync failed
         └── WalFullError     the disk, the quota or the file size limit is full
 
-After a WalIoError from `flush`, the log accepts no more writes in this process. When fdatasync fails, the kernel may
+After a WalIoError from `sync`, the log accepts no more writes in this process. When fdatasync fails, the kernel may
 drop the unwritten pages and report success the next time, so trying again proves nothing. The member must stop. Its
 next start writes everything again that no successful sync has covered.
 """
@@ -45,7 +45,7 @@ class WalCorruptError(WalError):
     """
 
     def __init__(self, file: Path, offset: int, reason: str) -> None:
-        super().__init__(f"write-ahead log damaged: {file} at offset {offset}: {reason}")
+        super().__init__(f"write-ahead log is corrupt: {file} at offset {offset}: {reason}")
         self.file = file
         self.offset = offset
         self.reason = reason
@@ -63,7 +63,7 @@ def is_no_space(error: OSError) -> bool:
     return error.errno in _NO_SPACE
 
 
-def from_os_error(error: OSError, doing: str) -> WalIoError:
-    """`doing`: what failed, such as "opening the log in DIRECTORY"."""
+def from_os_error(error: OSError, action: str) -> WalIoError:
+    """`action`: what failed, such as "opening the log in DIRECTORY"."""
     kind = WalFullError if is_no_space(error) else WalIoError
-    return kind(f"write-ahead log: {doing}: {error}")
+    return kind(f"write-ahead log: {action}: {error}")

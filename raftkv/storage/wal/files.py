@@ -85,7 +85,7 @@ class SegmentPool:
     Only the WAL thread uses it, except for `failed`, which any thread may read.
     """
 
-    __slots__ = ("_descriptor", "_directory", "_gave_up", "_largest_bytes", "_spare", "_zeroed", "failed", "next_bytes")
+    __slots__ = ("_descriptor", "_directory", "_largest_bytes", "_paused", "_spare", "_zeroed", "failed", "next_bytes")
 
     def __init__(self, directory: Path, largest_bytes: int) -> None:
         self._directory = directory
@@ -102,7 +102,7 @@ class SegmentPool:
         self.failed = False
         """The disk had no space for the next segment at the last attempt. Reset when an attempt succeeds or a file is
         recycled."""
-        self._gave_up = False
+        self._paused = False
         """Do not try again until there may be space."""
 
     @property
@@ -113,7 +113,7 @@ class SegmentPool:
     @property
     def has_work(self) -> bool:
         """`prepare_next` would do something."""
-        return not (self._spare or self._gave_up) and (self._descriptor is None or self._zeroed < self.next_bytes)
+        return not (self._spare or self._paused) and (self._descriptor is None or self._zeroed < self.next_bytes)
 
     def follow(self, size_bytes: int) -> None:
         """The current segment has this size; prepare a larger one."""
@@ -137,7 +137,7 @@ class SegmentPool:
             os.rename(path, self._directory / _SPARE)
             self._spare = True
             self.failed = False
-        self._gave_up = False  # in both cases there is more space than before
+        self._paused = False  # in both cases there is more space than before
         # Sync before the next segment is removed, so that a crash leaves no gap in the sequence, and before the spare
         # is written to, so that no file has an old segment's name and a later segment's data.
         sync_directory(self._directory)
@@ -148,7 +148,7 @@ class SegmentPool:
         Raises OSError, except when the disk is full: that only sets `failed`, since the current segment may still have
         much space.
         """
-        if self._spare or self._gave_up:
+        if self._spare or self._paused:
             return
         try:
             if self._descriptor is None:
@@ -164,14 +164,14 @@ class SegmentPool:
             self._discard_next()  # a copy-on-write file system may have granted a reservation that it does not keep
             if not self.failed:
                 _log.warning(
-                    "disk too full to prepare the next log segment",
+                    "not enough disk space to preallocate the next WAL segment",
                     extra={"kv": {"dir": str(self._directory), "size_bytes": self.next_bytes}},
                 )
-            self.failed = self._gave_up = True
+            self.failed = self._paused = True
 
     def retry(self) -> None:
         """Let `prepare_next` try again after the disk was full. `failed` stays set until that attempt succeeds."""
-        self._gave_up = False
+        self._paused = False
 
     def disk_has_space(self) -> bool:
         """The file system reports enough free space for the next segment. Only an attempt shows it for certain."""

@@ -215,7 +215,7 @@ class LogReader:
         replay, contents = self._replay, self.contents
         assert replay is not None
         if frame.previous != self._chain:
-            self._reject(f"the records before segment {path.name} are missing or damaged")
+            self._reject(f"the records before segment {path.name} are missing or corrupt")
         if header.metadata != contents.metadata:
             raise WalMetadataError(f"segment {path} belongs to another member or cluster than the segments before it")
         position = header.first_index - 1, header.last_term

@@ -7,9 +7,9 @@ Raft's rules. The caller must hold the lock of the data directory.
 
 Two threads use a Wal without a lock:
   - the event loop calls `stage`, which only encodes and appends to the pending list;
-  - the WAL thread calls `flush`, and `maintain` after the result of the flush was passed on.
-While the WAL thread is idle, the event loop may do a flush itself: `begin_flush` writes, the caller syncs and then
-calls `end_flush`.
+  - the WAL thread calls `sync`, and `maintain` after the result of the flush was passed on.
+While the WAL thread is idle, the event loop may do a flush itself: `begin_sync` writes, the caller syncs and then
+calls `end_sync`.
 
 Each field belongs to one of the two threads, and only that thread changes it. The pending list is shared: the event
 loop appends at its end and the WAL thread removes from its front, each with a single list operation.
@@ -43,21 +43,21 @@ MAX_STAGED_BYTES: Final = 64 << 20
 a flush has ended. `stage` never refuses anything, because Raft has already handed it out."""
 
 MAX_INLINE_BYTES: Final = 1 << 20
-"""Largest write that `begin_flush` does on the event loop. Copying it into the page cache takes less than a
+"""Largest write that `begin_sync` does on the event loop. Copying it into the page cache takes less than a
 millisecond."""
 
 MAX_UNIT_BYTES: Final = 4 << 20
 """`stage` splits larger calls into several units, so that each fits into a prepared segment, even a small first one."""
 
 RESERVE_BYTES: int = 1 << 20
-"""Kept free by `room_bytes`. On a full disk, terms, votes and the entry that raises the NOSPACE alarm still need
+"""Kept free by `available_bytes`. On a full disk, terms, votes and the entry that raises the NOSPACE alarm still need
 space."""
 
 _CUT_MARK: Final = b"cut here"
 """Shorter than TERMINATOR, which later overwrites it."""
 
 
-class FlushResult(NamedTuple):
+class SyncResult(NamedTuple):
     bytes_written: int
     write_s: float
     sync_s: float
@@ -77,13 +77,12 @@ class Wal:
     """An open log. `create` and `open` return one. The module docstring says which thread may call which method."""
 
     __slots__ = (
-        "_begun",
         "_broken",
         "_chain",
         "_descriptor",
         "_directory",
-        "_flushed_bytes",
         "_hard_state",
+        "_in_flight",
         "_last",
         "_metadata",
         "_no_sync",
@@ -101,6 +100,7 @@ class Wal:
         "_staged_last",
         "_synced",
         "_unsynced",
+        "_written_bytes",
     )
 
     def __init__(
@@ -130,7 +130,7 @@ class Wal:
         self._last = last
         """Position of the last entry written, not staged: a segment header describes only what comes before it."""
         self._hard_state = header.hard_state
-        self._flushed_bytes = 0
+        self._written_bytes = 0
         self._descriptor = -1
         self._size_bytes = 0
         self._offset = 0
@@ -143,8 +143,8 @@ class Wal:
         """The last frame is a SEAL, so `close` need not write another one."""
         self._unsynced = False
         """Something was written since the last fdatasync."""
-        self._begun: FlushResult | None = None
-        """Set between `begin_flush` and `end_flush`."""
+        self._in_flight: SyncResult | None = None
+        """Set between `begin_sync` and `end_sync`."""
         self._broken = False
         """A write or sync has failed or is under way. After a failure, only reading the log shows what is on disk."""
 
@@ -173,10 +173,10 @@ class Wal:
             secret = int.from_bytes(os.urandom(4), "big")
             header = SegmentHeader(0, base.index + 1, base.term, 0, secret, HardState(0, 0, 0), metadata)
             wal = cls(directory, header, base, segment_bytes, unsafe_no_fsync)
-            wal._begin_segment(0)
+            wal._start_segment(0)
             sync_directory(directory.parent)
         except OSError as error:
-            raise from_os_error(error, f"creating a log in {directory}") from error
+            raise from_os_error(error, f"creating the WAL in {directory}") from error
         return wal
 
     @classmethod
@@ -207,7 +207,7 @@ class Wal:
             wal._segments = list_segments(directory)
             wal._resume(tail, contents.torn)
         except OSError as error:
-            raise from_os_error(error, f"opening the log in {directory}") from error
+            raise from_os_error(error, f"opening the WAL in {directory}") from error
         return wal, contents
 
     def _resume(self, tail: Tail, torn: TornTail | None) -> None:
@@ -223,7 +223,7 @@ class Wal:
             failure = drop_page_cache(descriptor)
             if failure is not None:  # what follows writes that part again, and syncs it
                 fields = {"file": str(path), "error": str(failure)}
-                _log.warning("an earlier write to the log had failed; writing that part again", extra={"kv": fields})
+                _log.warning("previous WAL write failed, rewriting the unsynced tail", extra={"kv": fields})
             if torn is not None:
                 _cut_tail(descriptor, torn, tail.header.size_bytes)
             write_at(descriptor, [tail.unproven, TERMINATOR], tail.offset - len(tail.unproven))
@@ -290,7 +290,7 @@ class Wal:
     @property
     def staged_bytes(self) -> int:
         """Encoded and not yet on disk."""
-        return self._staged_bytes - self._flushed_bytes
+        return self._staged_bytes - self._written_bytes
 
     @property
     def backlogged(self) -> bool:
@@ -298,14 +298,14 @@ class Wal:
         return self.staged_bytes >= MAX_STAGED_BYTES
 
     @property
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """How much can still be staged without new disk space. Negative if it would use the reserve."""
         ahead = self._pool.next_bytes if self._pool.has_next else 0
         return self._size_bytes - self._offset + ahead - self.staged_bytes - RESERVE_BYTES
 
     @property
     def preallocate_failed(self) -> bool:
-        """The disk has no space for the next segment. `room_bytes` are left until writes fail."""
+        """The disk has no space for the next segment. `available_bytes` are left until writes fail."""
         return self._pool.failed
 
     def disk_has_space(self) -> bool:
@@ -322,14 +322,14 @@ class Wal:
 
     # -- methods for the WAL thread --------------------------------------------------------------------------
 
-    def flush(self) -> FlushResult:
+    def sync(self) -> SyncResult:
         """Bring everything staged so far to disk, with one write and one fdatasync unless a new segment is needed.
 
         Raises WalIoError. The log cannot be used after that, and every later call raises it again.
         """
         units = self._take_pending()
         if not units:
-            return FlushResult(0, 0.0, 0.0)
+            return SyncResult(0, 0.0, 0.0)
         with_sync = not self._no_sync and any(unit.must_sync for unit in units)
         started = perf_counter()
         self._begin_write()
@@ -337,17 +337,17 @@ class Wal:
             written = self._write(units)
             wrote = perf_counter()
             if with_sync:
-                self._sync()
+                self._fdatasync()
         except OSError as error:
             raise self._failed(error) from error
         self._broken = False
-        self._flushed_bytes += sum(len(unit.payload) for unit in units)
-        return FlushResult(written, wrote - started, perf_counter() - wrote if with_sync else 0.0)
+        self._written_bytes += sum(len(unit.payload) for unit in units)
+        return SyncResult(written, wrote - started, perf_counter() - wrote if with_sync else 0.0)
 
-    def begin_flush(self) -> int | None:
-        """Write everything staged. The caller must fdatasync the returned descriptor and then call `end_flush`.
+    def begin_sync(self) -> int | None:
+        """Write everything staged. The caller must fdatasync the returned descriptor and then call `end_sync`.
 
-        Returns None, and does nothing, if the flush is large, needs a new segment or needs no sync. Then call `flush`
+        Returns None, and does nothing, if the flush is large, needs a new segment or needs no sync. Then call `sync`
         in the WAL thread. Raises WalIoError; the log cannot be used after that.
         """
         count = len(self._pending)
@@ -363,14 +363,14 @@ class Wal:
             written = self._write(units)
         except OSError as error:
             raise self._failed(error) from error
-        self._flushed_bytes += size_bytes
-        self._begun = FlushResult(written, perf_counter() - started, 0.0)
+        self._written_bytes += size_bytes
+        self._in_flight = SyncResult(written, perf_counter() - started, 0.0)
         return self._descriptor
 
-    def end_flush(self, sync_s: float, error: OSError | None) -> FlushResult:
-        """The fdatasync after `begin_flush` has ended. `error`: why it failed, if it did; raises WalIoError then."""
-        assert self._begun is not None, "end_flush without begin_flush"
-        begun, self._begun = self._begun, None
+    def end_sync(self, sync_s: float, error: OSError | None) -> SyncResult:
+        """The fdatasync after `begin_sync` has ended. `error`: why it failed, if it did; raises WalIoError then."""
+        assert self._in_flight is not None, "end_sync without begin_sync"
+        begun, self._in_flight = self._in_flight, None
         if error is not None:
             raise self._failed(error) from error
         self._unsynced = False
@@ -395,7 +395,7 @@ class Wal:
     def maintain(self) -> bool:
         """Do one short step: remove segments that are no longer needed, or prepare the next one. True: call again.
 
-        Call it after the result of `flush` was passed on, so that no client waits for it. The log works without it, but
+        Call it after the result of `sync` was passed on, so that no client waits for it. The log works without it, but
         then old segments stay, and a flush must wait until a new segment is created. Raises WalIoError.
         """
         self._begin_write()
@@ -416,10 +416,10 @@ class Wal:
             return
         try:
             if not self._broken:
-                self.flush()
+                self.sync()
                 self._seal()
         except OSError as error:
-            raise from_os_error(error, f"closing the log in {self._directory}") from error
+            raise from_os_error(error, f"closing the WAL in {self._directory}") from error
         finally:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -428,7 +428,7 @@ class Wal:
     def _begin_write(self) -> None:
         """Raise WalIoError if the log is broken. Otherwise mark it as broken until the caller's work has succeeded."""
         if self._broken:
-            raise WalIoError("an earlier write to the write-ahead log failed, so it accepts no more")
+            raise WalIoError("the write-ahead log accepts no more writes after a failed write; restart this member")
         self._broken = True
 
     def _take_pending(self) -> list[_Unit]:
@@ -479,7 +479,7 @@ class Wal:
         self._sealed = kind is Kind.SEAL
         return size
 
-    def _sync(self) -> None:
+    def _fdatasync(self) -> None:
         if self._unsynced:
             os.fdatasync(self._descriptor)
             self._unsynced = False
@@ -488,13 +488,13 @@ class Wal:
     def _cut(self, length: int) -> None:
         """Start a new segment with room for a payload of `length` bytes."""
         # Also with `unsafe_no_fsync`: to the reader, a later segment proves that this one is completely on disk.
-        self._sync()
+        self._fdatasync()
         self._release()  # so that an old segment can be recycled as the new one
         finished = self._descriptor
-        self._begin_segment(length)
+        self._start_segment(length)
         os.close(finished)
 
-    def _begin_segment(self, length: int) -> None:
+    def _start_segment(self, length: int) -> None:
         """Write to a new segment from now on."""
         sequence = self._segments[-1].sequence + 1 if self._segments else 0
         name = SegmentName(sequence, self._last.index + 1)
@@ -528,9 +528,9 @@ class Wal:
     def _seal(self) -> None:
         if self._sealed or not self._fits(0):
             return
-        self._sync()
+        self._fdatasync()
         self._write_frame(Kind.SEAL, b"")
-        self._sync()
+        self._fdatasync()
 
 
 def _cut_tail(descriptor: int, torn: TornTail, size_bytes: int) -> None:
@@ -541,7 +541,7 @@ def _cut_tail(descriptor: int, torn: TornTail, size_bytes: int) -> None:
     overwrites the mark once the zeros are on disk.
     """
     _log.warning(
-        "removed an unfinished write from the end of the log",
+        "removed torn write from the end of the WAL",
         extra={"kv": {"file": str(torn.file), "offset": torn.offset, "size_bytes": torn.size_bytes}},
     )
     os.ftruncate(descriptor, size_bytes)

@@ -11,7 +11,7 @@ from raftkv.state.mvcc import Store, times
 from raftkv.storage.backend import CorruptionError, Meta, store_info
 from raftkv.storage.backend.schema import unpack_u64
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
-from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_pieces
+from raftkv.storage.backend.snapshot.snapshot_file import SnapshotWriter, file_chunks
 from raftkv.storage.encryption import NO_IDENTITIES, CorruptCiphertext, EncryptionError, Identities, Recipients, encrypt
 from raftkv.tools.backup.catalog import FORMAT, Base
 from raftkv.tools.backup.errors import CorruptBackup
@@ -65,7 +65,7 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
 def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients) -> Base:
     """Encrypt the snapshot in `path`, and describe the result. Raises OSError."""
     with destination.open("wb") as file:
-        encrypt(file_pieces(path), file.write, recipients)
+        encrypt(file_chunks(path), file.write, recipients)
     size_bytes = destination.stat().st_size
     return base._replace(size_bytes=size_bytes, sha256=_sha256(destination), encrypted_to=" ".join(recipients))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftkv.storage.backend import BackendError
-from raftkv.storage.backend.snapshot.child_process import end_of_child, start_child
+from raftkv.storage.backend.snapshot.child_process import start_child, wait_for_child
 from raftkv.storage.encryption import EncryptionError, Identities
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.errors import BackupError
@@ -55,7 +55,7 @@ async def _drill(place: str, work_dir: Path | None, identity_files: Sequence[str
     with scratch_directory("drill", work_dir) as scratch:
         child = start_child(verify_fully, place, str(scratch), *identity_files)
         try:
-            await asyncio.to_thread(end_of_child, "the restore drill", child)
+            await asyncio.to_thread(wait_for_child, "the restore drill", child)
         finally:
             child.kill()
 

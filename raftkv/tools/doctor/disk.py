@@ -93,7 +93,7 @@ class _Log:
         """Seconds that the sync took."""
         self._index += 1
         self._wal.stage(None, [Entry(1, self._index, data=data)])
-        sync_s = self._wal.flush().sync_s
+        sync_s = self._wal.sync().sync_s
         self._wal.release_before(self._index)  # so that segments are recycled
         return sync_s
 

@@ -27,7 +27,7 @@ from raftkv.storage.backend import Backend, CorruptionError, Meta, install
 from raftkv.storage.backend.lmdb_file import MAX_PAGE_BYTES
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
 from raftkv.storage.backend.snapshot.info import claim_store
-from raftkv.storage.backend.snapshot.snapshot_file import DIGEST_BYTES, SnapshotFile, is_with_digest, verify_snapshot
+from raftkv.storage.backend.snapshot.snapshot_file import DIGEST_BYTES, SnapshotFile, ends_with_digest, verify_snapshot
 from raftkv.system.paths import is_directory
 from raftkv.tools.snapshot.etcd_entries import apply_entries
 
@@ -117,7 +117,7 @@ def open_database(path: Path) -> EtcdDatabase:
 def verify_database(path: Path, progress: Progress | None) -> bool:
     """Compares the checksum at the end. False: there is none. Raises CorruptionError, OSError."""
     size = path.stat().st_size
-    if not is_with_digest(size):
+    if not ends_with_digest(size):
         return False
     with path.open("rb") as file:
         file.seek(-DIGEST_BYTES, os.SEEK_END)

@@ -27,7 +27,7 @@ from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.initial_cluster import ask_members
 from raftkv.server.transport import CopyFacts, Identity, PeerCallError, Refused, fetch_copy
-from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedStore, install, settle_received
+from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot, install, resolve_received
 from raftkv.storage.wal import LogPosition, Wal, WalContents, WalCorruptError, WalError, WalMissingError
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.snapshot.ownership import keeping_owner
@@ -135,7 +135,7 @@ class _Rebuild:
     async def run(self, url: str, progress: Progress | None) -> Rebuilt:
         peer, base = _find_peer(self._ids, url, await self._ask(url)), self._contents.base
         # First settle what an interrupted installation has left, or it would replace the new copy later.
-        settle_received(self._store_dir, (base.index, base.term))
+        resolve_received(self._store_dir, (base.index, base.term))
         received, facts = await self._fetch(peer.ID, url, progress)
         copy = LogPosition(facts.applied, facts.term)
         restart = must_restart(self._contents, copy)
@@ -154,14 +154,14 @@ class _Rebuild:
                 "Is it a peer URL (port 2380 by default) of a running member?",
             ) from failure
 
-    async def _fetch(self, peer_id: int, url: str, progress: Progress | None) -> tuple[ReceivedStore, CopyFacts]:
+    async def _fetch(self, peer_id: int, url: str, progress: Progress | None) -> tuple[ReceivedSnapshot, CopyFacts]:
         """Fetch a complete copy, checked and durable, beside the store. After a failure nothing of it is left."""
         member_id, cluster_id, data_id = self._ids
-        begun: list[ReceivedStore] = []
+        begun: list[ReceivedSnapshot] = []
 
-        def begin(facts: CopyFacts) -> ReceivedStore:
+        def begin(facts: CopyFacts) -> ReceivedSnapshot:
             must_restart(self._contents, LogPosition(facts.applied, facts.term))
-            begun.append(ReceivedStore(self._store_dir, facts.size_bytes))
+            begun.append(ReceivedSnapshot(self._store_dir, facts.size_bytes))
             return begun[0]
 
         try:
@@ -180,7 +180,7 @@ class _Rebuild:
         term, vote, _ = self._contents.hard_state
         kept = (term, vote) if term >= copy.term else (copy.term, NOBODY)
         self._wal.stage(HardState(*kept, copy.index), (), copy)
-        self._wal.flush()
+        self._wal.sync()
 
 
 def _find_peer(ids: Ids, url: str, response: peer_pb2.MembersResponse) -> peer_pb2.MemberRecord:

@@ -35,7 +35,7 @@ from raftkv.storage.backend import (
     CorruptionError,
     Expected,
     Meta,
-    ReceivedStore,
+    ReceivedSnapshot,
     forget_commits,
     install,
     store_info,
@@ -43,7 +43,7 @@ from raftkv.storage.backend import (
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_u64, unpack_u64
 from raftkv.storage.backend.snapshot.saved_store import check_by_reading
-from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_pieces
+from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_chunks
 from raftkv.storage.wal import Wal
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_etcd_source
@@ -259,9 +259,9 @@ def copy_store(
 ) -> StoreInfo:
     """Replace the empty store by the snapshot, which gets this member id. Returns the identity and position that the
     snapshot had."""
-    received = ReceivedStore(store_dir, saved.size_bytes)
+    received = ReceivedSnapshot(store_dir, saved.size_bytes)
     try:
-        for piece in store_pieces(saved, verify=verify, progress=progress):
+        for piece in store_chunks(saved, verify=verify, progress=progress):
             received.write(received.received_bytes, piece)
         facts = store_info(saved.path)
         if facts.cluster_id is None or facts.conf_state is None:

@@ -23,12 +23,12 @@ from raftkv.state.etcdfiles.snapshot import (
     RAFTKV_FORMAT,
     SnapshotProcess,
 )
-from raftkv.state.etcdfiles.snapshot_pipe import ArrivingSnapshot
+from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import BackendError, Meta
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
-from raftkv.storage.backend.snapshot.snapshot_file import PIECE_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
+from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
 from raftkv.tools.snapshot.ownership import keeping_owner
 from raftkv.tools.snapshot.replay import apply_offline
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.state.mvcc.hashkv import HashResult
-    from raftkv.storage.backend import Backend, HotCopy
+    from raftkv.storage.backend import Backend, SnapshotReader
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
     from raftkv.storage.encryption import Recipients
 
@@ -141,7 +141,7 @@ def save_store(
 ) -> int:
     """Write a snapshot of an open store; returns its size."""
     writer = SnapshotWriter(path, recipients)
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     try:
         write = _convert if format_ == ETCD_FORMAT else _copy_as_it_is
         write(copy, writer, progress)
@@ -151,20 +151,20 @@ def save_store(
         writer.discard()
 
 
-def _copy_as_it_is(copy: HotCopy, writer: SnapshotWriter, progress: Progress | None) -> None:
-    while piece := copy.read(writer.written_bytes, PIECE_BYTES):
+def _copy_as_it_is(copy: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
+    while piece := copy.read(writer.written_bytes, CHUNK_BYTES):
         writer.write(piece)
         if progress is not None:
             progress(writer.written_bytes, copy.size_bytes)
     writer.write_digest()
 
 
-def _convert(copy: HotCopy, writer: SnapshotWriter, progress: Progress | None) -> None:
+def _convert(copy: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
     """To etcd's format."""
     process = SnapshotProcess(copy)
-    arriving = ArrivingSnapshot()
+    arriving = SnapshotPipeParser()
     try:
-        while piece := os.read(process.fd, PIECE_BYTES):
+        while piece := os.read(process.fd, CHUNK_BYTES):
             writer.write(arriving.add(piece))
             if progress is not None and arriving.size_bytes > 0:
                 progress(writer.written_bytes, arriving.size_bytes)

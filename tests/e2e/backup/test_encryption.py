@@ -143,14 +143,14 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
     os.write(writer, key.private.encode())
     os.close(writer)
     for words, expected in [
-        ((*save, "--encrypt-to="), "'' is not an X25519 public key"),
-        ((*save, key.encrypt_to[:-1]), "is not an X25519 public key"),
+        ((*save, "--encrypt-to="), "'' is not an age X25519 public key"),
+        ((*save, key.encrypt_to[:-1]), "is not an age X25519 public key"),
         ((*save, f"--encrypt-to={key.private}"), "is a private key"),
         ((*save, f"--encrypt-to={key.file}"), "one.key is a private key"),
         ((*save, f"--encrypt-to={tmp_path}/empty"), "contains no key"),
-        ((*status, f"--identity={key.private}"), "not the name of a file"),
-        ((*status, f"--identity={tmp_path}/cut"), "cut is not an X25519 private key"),
-        ((*status, "--identity=missing"), "'missing' cannot be read"),
+        ((*status, f"--identity={key.private}"), "not a file name"),
+        ((*status, f"--identity={tmp_path}/cut"), "cut is not an age X25519 private key"),
+        ((*status, "--identity=missing"), "cannot read 'missing'"),
         ((*run, key.identity), "only for --verify-every"),
         (("backup", "run", ".", key.encrypt_to, "--verify-every=1h"), "needs --identity"),
         (("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"), "each drill reads --identity"),

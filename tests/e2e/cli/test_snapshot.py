@@ -375,7 +375,7 @@ def test_status_of_a_missing_file(tmp_path: Path, capsys: Capture) -> None:
     assert capsys.readouterr().err.startswith(f"raftkv: {tmp_path}/none cannot be read: [Errno 2] No such file")
     (tmp_path / "text").write_text("hello\n" * 1000)
     assert run(["snapshot", "status", str(tmp_path / "text")]) == 1
-    assert "this is neither a snapshot of raftkv nor one of etcd" in capsys.readouterr().err
+    assert "this is not a raftkv or etcd snapshot" in capsys.readouterr().err
 
 
 # --- what is said afterwards ------------------------------------------------------------------------------------------

@@ -110,7 +110,7 @@ def test_an_etcd_that_was_used_through_the_v2_api(tmp_path: Path) -> None:
         request = urllib.request.Request(url, urllib.parse.urlencode({"value": "v"}).encode(), method="PUT")
         urllib.request.urlopen(request, timeout=20).close()
         server.kill9()
-        with pytest.raises(CorruptionError, match="has keys of the v2 API only"):
+        with pytest.raises(CorruptionError, match="has only v2 API keys"):
             restore(settings(tmp_path / "new"), server.data_dir)
         assert not (tmp_path / "new").exists()
     finally:

@@ -70,7 +70,10 @@ def test_a_corrupt_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Pat
     writer = FileWriter([SmallBucket(name, items.items()) for name, items in content.items()])
     writer.plan()
     (tmp_path / "db").write_bytes(b"".join(writer.pages()))
-    with EtcdDatabase(tmp_path / "db") as database, pytest.raises(CorruptionError, match="the list of its members"):
+    with (
+        EtcdDatabase(tmp_path / "db") as database,
+        pytest.raises(CorruptionError, match="member list"),
+    ):
         database.voters()
 
 

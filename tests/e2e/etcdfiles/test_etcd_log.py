@@ -110,11 +110,11 @@ def test_corruption_before_the_end_is_rejected(tmp_path: Path) -> None:
     sound = first.read_bytes()
     for at in (20, 60, 100, 150):
         first.write_bytes(sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :])
-        with pytest.raises(CorruptionError, match=r"is damaged|cannot be read"):
+        with pytest.raises(CorruptionError, match=r"is corrupt|cannot be read"):
             EtcdLog(tmp_path / "wal", 1)
     first.write_bytes(sound)
     second.rename(second.with_name(second.name.replace("1-", "2-", 1)))
-    with pytest.raises(CorruptionError, match="the file of the log before this one is missing"):
+    with pytest.raises(CorruptionError, match="the previous WAL segment is missing"):
         EtcdLog(tmp_path / "wal", 1)
 
 

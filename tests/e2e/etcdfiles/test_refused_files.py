@@ -60,17 +60,17 @@ def _torn(snapshot: Path) -> bytes:
 @pytest.mark.parametrize(
     ("make", "text"),
     [
-        (lambda raw: raw[:-5000], "cut off.* the file ends after .* of .* bytes; take a new snapshot"),
-        (lambda raw: raw[:100], "cut off"),
+        (lambda raw: raw[:-5000], "truncated.* the file ends after .* of .* bytes; take a new snapshot"),
+        (lambda raw: raw[:100], "truncated"),
         (lambda raw: raw[:-32], "has no checksum at its end.*add --skip-hash-check"),
-        (_flipped, "damaged: the SHA-256 of its content is"),
+        (_flipped, "corrupt: the SHA-256 of its content is"),
         (gzip.compress, "compressed .gzip.; unpack it first: gunzip"),
         (lzma.compress, "compressed .xz.; unpack it first: unxz"),
         (zstandard.compress, "compressed .zstd.; unpack it first: unzstd"),
         (tar_of, "an archive .tar.; unpack it first: tar -xf"),
-        (lambda raw: b"SQLite format 3\0" + raw, "neither a snapshot of raftkv nor one of etcd"),
+        (lambda raw: b"SQLite format 3\0" + raw, "not a raftkv or etcd snapshot"),
         (lambda _: b"", "the file is empty"),
-        (lambda raw: _signed(raw[:-32].replace(b"meta", b"metb")), "not one of etcd"),
+        (lambda raw: _signed(raw[:-32].replace(b"meta", b"metb")), "not an etcd database"),
     ],
 )
 def test_a_snapshot_that_is_none(make: Callable[[bytes], bytes], text: str, files: EtcdFiles, tmp_path: Path) -> None:
@@ -84,7 +84,7 @@ def test_a_snapshot_of_a_newer_etcd(files: EtcdFiles, tmp_path: Path) -> None:
     path.write_bytes(_of_a_newer_etcd(files.snapshot.read_bytes()))
     if files.version.startswith("3.5"):
         pytest.skip("etcd 3.5 does not store its version")
-    refused(path, tmp_path, "written by etcd 3.8, and this raftkv reads .* 3.4 to 3.7; upgrade raftkv")
+    refused(path, tmp_path, "written by etcd 3.8, but this raftkv supports etcd 3.4 to 3.7; upgrade raftkv")
 
 
 def test_a_database_that_was_copied_while_etcd_wrote(files: EtcdFiles, tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ def test_a_database_that_was_copied_while_etcd_wrote(files: EtcdFiles, tmp_path:
 
 def test_a_file_of_the_log(files: EtcdFiles, tmp_path: Path) -> None:
     segment = next((files.data_dir / "member" / "wal").glob("*.wal"))
-    refused(segment, tmp_path, "a file of the log of etcd; name the data directory")
+    refused(segment, tmp_path, "an etcd WAL segment; pass etcd's data directory")
 
 
 # --- data directories -------------------------------------------------------------------------------------------------
@@ -118,13 +118,13 @@ def test_the_directory_of_a_running_etcd(files: EtcdFiles, tmp_path: Path) -> No
 def test_a_directory_of_etcd_2(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     (data_dir / "member" / "snap" / "db").unlink()
-    refused(data_dir, tmp_path, "this is a directory of etcd 2.*through the v2 API")
+    refused(data_dir, tmp_path, "this is an etcd 2 data directory.*through the v2 API")
 
 
 def test_a_directory_without_its_log(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     (data_dir / "member" / "wal").rename(tmp_path / "wal")
-    refused(data_dir, tmp_path, "there is no log of etcd; if that etcd has a --wal-dir, name it with --etcd-wal-dir")
+    refused(data_dir, tmp_path, "no etcd WAL found; if that etcd uses --wal-dir, pass it as --etcd-wal-dir")
     made = restore(settings(tmp_path / "new"), data_dir, etcd_wal_dir=tmp_path / "wal")
     assert made.revision == files.answers["directory"]["revision"]
 

@@ -8,10 +8,10 @@ from pathlib import Path
 from raftkv.pb import kv_pb2
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.snapshot import SnapshotProcess
-from raftkv.state.etcdfiles.snapshot_pipe import ArrivingSnapshot
+from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.state.mvcc.codec import parse_event
-from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.compression import decompress_event
 from raftkv.storage.backend import Backend
 from tests.support.store_writes import new_writer
 
@@ -48,7 +48,7 @@ class Member:
         self.store.flush(txn)
         self.backend.make_durable()  # commits, and lets go of the pages of the last checkpoint
         txn = self.backend.read()
-        events = [parse_event(unpack(event)) for _, event in txn.cursor(self.backend.tables.events)]
+        events = [parse_event(decompress_event(event)) for _, event in txn.cursor(self.backend.tables.events)]
         self.states[txn.id()] = [(each.mod, each.key, each.value) for each in events]
 
 
@@ -57,8 +57,8 @@ def test_a_snapshot_is_of_one_moment_while_pages_are_reused(tmp_path: Path) -> N
     member = Member(tmp_path / "store")
     member.overwrite(0, KEYS)
     for turn in range(3):
-        copy = member.backend.begin_copy()
-        process, arriving = SnapshotProcess(copy), ArrivingSnapshot()
+        copy = member.backend.begin_snapshot()
+        process, arriving = SnapshotProcess(copy), SnapshotPipeParser()
         path = tmp_path / f"{turn}.db"
         first = 0
         with path.open("wb") as file:

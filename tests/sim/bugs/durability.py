@@ -28,7 +28,7 @@ def log_not_synced() -> Iterator[Replacement]:
         log._unsynced, log._synced = False, log._offset
 
     yield WalSyncer, "_sync", lambda syncer, _descriptor: syncer._loop.call_soon(syncer._end, None)
-    yield Wal, "_sync", sync
+    yield Wal, "_fdatasync", sync
 
 
 @bug(
@@ -83,7 +83,7 @@ def names_not_synced() -> Iterator[Replacement]:
     faults="cut_power cut_all_power",
 )
 def store_not_put_back() -> Iterator[Replacement]:
-    yield datadir, "put_back", lambda _directory, _record: None
+    yield datadir, "roll_back", lambda _directory, _record: None
     yield datadir, "check_data_file", lambda _directory, _record: None
 
 

@@ -80,15 +80,15 @@ def sliced_change_unseen() -> Iterator[Replacement]:
     def skip(hub: WatchHub, revision: int, _spans: Any) -> None:
         hub._revision = revision
 
-    yield WatchHub, "pass_over", skip
+    yield WatchHub, "publish_spans", skip
 
 
 @bug("a long revision comes in parts to watchers that catch up", upkeep="change_crowd")
 def long_revision_split() -> Iterator[Replacement]:
-    def deliver_part(walk: Any, revision: int, revision_key: bytes, hits: Any, cost: int) -> catchup.Slice:
+    def deliver_part(walk: Any, revision: int, revision_key: bytes, hits: Any, cost: int) -> catchup.StepResult:
         part, walk.long = walk.long or catchup.LongRevision(revision), catchup.LongRevision(revision)
         part.add(hits)
         walk.long.resume = revision_key
-        return catchup.Slice({}, revision, cost, part)
+        return catchup.StepResult({}, revision, cost, part)
 
     yield catchup.Catchup, "_stop_within", staticmethod(deliver_part)

@@ -705,7 +705,7 @@ def test_members_are_listed_for_a_user(guarded: Guarded) -> None:
 def test_a_snapshot_is_for_root(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
     """Contract section 6.8: nothing of the store is touched before it is known who asks."""
     copies: list[int] = []
-    monkeypatch.setattr(guarded.node, "backend", SimpleNamespace(begin_copy=lambda: copies.append(1)))
+    monkeypatch.setattr(guarded.node, "backend", SimpleNamespace(begin_snapshot=lambda: copies.append(1)))
     for user, failure in ((None, EMPTY), ("bob", DENIED), ("nobody", INVALID)):
         call, stream = guarded.open("Maintenance/Snapshot", user)
         stream.on_message(b"")

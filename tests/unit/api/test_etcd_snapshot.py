@@ -229,7 +229,7 @@ def test_a_snapshot_with_a_part_of_a_large_change_is_rejected(fake_node: FakeNod
         await until(lambda: made)
         backend = fake_node.backend
         backend.begin_write().put(b"first part", b"", db=backend.tables.current)
-        backend.hold(torn=True)
+        backend.hold(partially_applied=True)
         with backend._env.begin() as seen:
             torn = seen.id()
         backend.release()

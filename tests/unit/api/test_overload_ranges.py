@@ -229,7 +229,7 @@ def test_a_transaction_of_ranges_waits_like_a_range(node: FakeNode, kv: Any) -> 
 
 def test_a_small_transaction_of_ranges_never_waits(node: FakeNode, kv: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even if one slice does not read all."""
-    monkeypatch.setattr(read_only_txn, "MAX_WALKS", 1)
+    monkeypatch.setattr(read_only_txn, "SCANS_PER_STEP", 1)
     node.list_budget.limit_bytes = 1
     ask(kv)
     ask(kv)

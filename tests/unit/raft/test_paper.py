@@ -582,7 +582,7 @@ def test_is_quorum_needs_a_single_voter_with_a_commit_in_its_term() -> None:
 def test_appends_and_heartbeats_carry_the_state_hash() -> None:
     cluster = three()
     leader = cluster.members[1]
-    leader.node.attest(1, 0xABC)
+    leader.node.set_state_hash(1, 0xABC)
     leader.node.propose([b"a"])
     leader.node.read_index(b"r")
     leader.take_ready()

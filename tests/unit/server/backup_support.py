@@ -73,7 +73,7 @@ def live(
     applied = len(log) if applied is None else applied
     commit = len(log) if commit is None else commit
     member.wal.stage(HardState(TERM, member.member_id, base + commit), log)
-    member.wal.flush()
+    member.wal.sync()
     if applied:
         member.applier.apply(log[:applied])
         member.backend.commit()

@@ -24,7 +24,7 @@ from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
 from raftkv.server.scheduler import Job, Scheduler, Signal
 from raftkv.state.apply import Kind, decode_batch
-from raftkv.storage.wal import FlushResult, LogPosition
+from raftkv.storage.wal import LogPosition, SyncResult
 from tests.unit.server.support import FakeLoop, new_core, raft_node
 
 ME = 1
@@ -58,7 +58,7 @@ class Scene:
         """What was staged and applied: ("stage" or "apply", the requests of these entries)."""
         self.backlogged = False
         self.preallocate_failed = False
-        self.room_bytes = 1 << 20
+        self.available_bytes = 1 << 20
         self.store_has_room = True
         self.lacks_space = False
         self.has_room = True
@@ -219,7 +219,7 @@ class Scene:
         """The fsync in flight has ended."""
         assert self.syncer.busy
         self.syncer.busy = False
-        self.syncer.on_flushed(FlushResult(100, 0.0, 0.001))
+        self.syncer.on_flushed(SyncResult(100, 0.0, 0.001))
         self.loop.run()
 
 

@@ -18,7 +18,7 @@ from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
-from raftkv.storage.backend.snapshot.child_process import EndedBySignal
+from raftkv.storage.backend.snapshot.child_process import KilledBySignal
 from raftkv.storage.backend.space import map_size
 from raftkv.storage.wal import Wal, WalMissingError
 from tests.support.stopped_member import close
@@ -36,7 +36,7 @@ def make(directory: Path, *argv: str, entries: int = 0, applied: int = 0) -> Non
     booted = boot(config(directory, *argv))
     log = [_put(booted.member_id, index) for index in range(1, entries + 1)]
     booted.wal.stage(HardState(1, booted.member_id, entries), log)
-    booted.wal.flush()
+    booted.wal.sync()
     booted.applier.apply(log[:applied])
     close(booted)
 
@@ -213,7 +213,7 @@ def test_a_corrupt_log_does_not_lead_to_an_old_copy_of_the_directory(tmp_path: P
     damaged = bytearray(segment.read_bytes())
     damaged[200] ^= 1
     segment.write_bytes(damaged)
-    with pytest.raises(StartError, match="log damaged") as refused:
+    with pytest.raises(StartError, match="log is corrupt") as refused:
         boot(config(tmp_path))
     assert "raftkv member replace" in refused.value.hint
     assert "Never bring back an old copy" in refused.value.hint
@@ -306,7 +306,7 @@ def test_little_to_free_is_left(tmp_path: Path, megabytes: int) -> None:
     "failure",
     [
         NoSpaceError("no room for a compacted copy"),
-        EndedBySignal("the compacted copy", signal.SIGKILL),  # there was too little memory
+        KilledBySignal("defragmentation", signal.SIGKILL),  # there was too little memory
         OSError(errno.EAGAIN, "no more processes"),
     ],
     ids=lambda failure: type(failure).__name__,

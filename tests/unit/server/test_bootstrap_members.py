@@ -17,7 +17,7 @@ from raftkv.server.bootstrap.data_dir import GENESIS, Booted, Ids, boot
 from raftkv.server.bootstrap.initial_cluster import Founding, found_cluster
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.state.membership import Member
-from raftkv.storage.backend import Expected, ReceivedStore
+from raftkv.storage.backend import Expected, ReceivedSnapshot
 from raftkv.storage.wal import ORIGIN, LogPosition, Wal
 from tests.support.stopped_member import close
 
@@ -159,12 +159,12 @@ def receive(tmp_path: Path) -> Booted:
     """Member `a` has applied a put of its own; a copy of member `b`'s newer store lies beside it, whole."""
     giver = boot(config(tmp_path, "b"))
     giver.applier.apply([put(index, b"of the copy") for index in range(2, COPIED + 1)])
-    copy = giver.backend.begin_copy()
+    copy = giver.backend.begin_snapshot()
     taker = boot(config(tmp_path, "a"))
     taker.wal.stage(HardState(2, 0, 2), [put(2, b"its own")])
-    taker.wal.flush()
+    taker.wal.sync()
     taker.applier.apply([put(2, b"its own")])
-    received = ReceivedStore(tmp_path / "a" / "member" / "snap", copy.size_bytes)
+    received = ReceivedSnapshot(tmp_path / "a" / "member" / "snap", copy.size_bytes)
     at = 0
     while piece := copy.read(at, 1 << 20):
         received.write(at, piece)
@@ -184,7 +184,7 @@ def test_a_store_that_the_log_decided_for_is_put_in_place(tmp_path: Path) -> Non
     """RF-46: the member crashed after its log was restarted behind the copy and before the stores were exchanged."""
     taker = receive(tmp_path)
     taker.wal.stage(HardState(2, 0, COPIED), (), LogPosition(COPIED, 2))
-    taker.wal.flush()
+    taker.wal.sync()
     close(taker)
     assert len(left_over(tmp_path)) == 1
 

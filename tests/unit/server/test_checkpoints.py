@@ -36,7 +36,7 @@ class Scene:
     def __init__(self) -> None:
         self.durable_index = 100
         self.nothing_new = False
-        self.is_torn = False
+        self.is_partially_applied = False
         self.begun: list[Checkpoint] = []
         self.ended: list[Checkpoint] = []
         self.released: list[int] = []

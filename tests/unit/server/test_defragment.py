@@ -137,7 +137,7 @@ def test_a_copy_that_is_read_slowly_is_not_waited_for(tmp_path: Path, monkeypatc
     monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 0.0)
 
     async def story(scene: Scene) -> None:
-        copy = scene.backend.begin_copy()
+        copy = scene.backend.begin_snapshot()
         read_bytes = len(copy.read(0, 4096))
         await scene.defragmenter.run()
         scene.assert_usable()
@@ -212,7 +212,7 @@ def test_a_member_that_stops_does_not_wait_for_it(
             raise BackendError("the copy was given up")
 
     monkeypatch.setattr(Defragmentation, "run", run_until_given_up)
-    monkeypatch.setattr(Defragmentation, "give_up", lambda _job: given_up.set())
+    monkeypatch.setattr(Defragmentation, "cancel", lambda _job: given_up.set())
 
     async def story(scene: Scene) -> None:
         pin = scene.backend.pin()

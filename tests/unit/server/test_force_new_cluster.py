@@ -60,7 +60,7 @@ def a_minority(directory: Path) -> Booted:
         put(FIRST + 6),
     ]
     booted.wal.stage(HardState(TERM, others[1], FIRST + 2), log)
-    booted.wal.flush()
+    booted.wal.sync()
     booted.applier.apply(log[:3])
     close(booted)
     return booted
@@ -156,7 +156,7 @@ def test_a_flag_that_was_left_does_not_remove_new_members(tmp_path: Path) -> Non
     first.applier.apply([change(first.applier.index + 1, MemberChange.ADD, 99, "http://127.0.0.1:99")])
     log = [change(first.applier.index, MemberChange.ADD, 99, "http://127.0.0.1:99")]
     first.wal.stage(HardState(TERM, 0, first.applier.index), log)
-    first.wal.flush()
+    first.wal.sync()
     close(first)
     settle_flag(config(tmp_path, "--force-new-cluster"))
     close(boot(config(tmp_path)))  # as `snapshot save` opens it
@@ -207,7 +207,7 @@ def test_a_crash_between_two_segments_loses_no_entry(tmp_path: Path, monkeypatch
     booted = boot(config(tmp_path))
     large = [Entry(TERM, index, data=bytes(1 << 20)) for index in range(FIRST, FIRST + 6)]
     booted.wal.stage(HardState(TERM, 0, GENESIS.index), large)
-    booted.wal.flush()
+    booted.wal.sync()
     close(booted)
 
     def crash(*_: Any) -> None:
@@ -291,7 +291,7 @@ def test_a_full_disk_rejects_it(tmp_path: Path) -> None:
             try:
                 forced(disk / "data")
             except StartError as rejection:
-                os._exit(3 if "no room" in rejection.text else 4)
+                os._exit(3 if "disk space" in rejection.text else 4)
             finally:
                 os._exit(5)
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3

@@ -19,7 +19,7 @@ from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
-from raftkv.storage.wal import FlushResult, KernelSync, Wal, WalIoError
+from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
 
 
 def _config(directory: Path) -> Config:
@@ -43,7 +43,7 @@ def test_an_entry_that_cannot_be_applied_ends_the_start(tmp_path: Path) -> None:
         last = contents.last
         data = encode_batch(node.member_id, 1, [(99, b"")])
         wal.stage(HardState(last.term, node.member_id, last.index + 1), [Entry(last.term, last.index + 1, data=data)])
-        wal.flush()
+        wal.sync()
         wal.close()
         with pytest.raises(MalformedEntry, match="upgrade"):
             await asyncio.wait_for(_start(tmp_path), 30)
@@ -135,7 +135,7 @@ def test_a_disk_that_fails_in_the_last_moment_ends_the_member_with_that_failure(
         node = await _start(tmp_path)
         if what == "what waits for a flush":
             monkeypatch.setattr(node.log_writer, "_staged", [Ready()])
-            monkeypatch.setattr(Wal, "flush", fail)
+            monkeypatch.setattr(Wal, "sync", fail)
         else:
             monkeypatch.setattr(Wal if what == "the last record" else Backend, "close", fail)
         await node.stop()
@@ -177,7 +177,7 @@ def test_want_of_room_for_the_log_is_seen_with_the_next_flush(tmp_path: Path) ->
     async def main() -> None:
         node = await _start(tmp_path)
         await _lose_next_segment(node)
-        node._on_flushed(FlushResult(100, 0.0, 0.0))
+        node._on_flushed(SyncResult(100, 0.0, 0.0))
         assert not node.quota.allows(1)
         await node.stop()
 

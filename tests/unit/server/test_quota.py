@@ -22,7 +22,7 @@ class Disk:
         self.is_full = False
         self.reserved: list[int] = []
 
-    def keep_ahead(self, extra_bytes: int) -> None:
+    def ensure_headroom(self, extra_bytes: int) -> None:
         self.reserved.append(extra_bytes)
         if self.is_full:
             raise NoSpaceError("full")

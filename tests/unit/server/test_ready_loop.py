@@ -169,10 +169,10 @@ def test_a_short_log_takes_what_it_has_room_for(scene: Scene) -> None:
     """Also of what comes in one turn, before any of it is staged."""
     entries = [Entry(1, 1, data=bytes(400_000))]
     assert scene.log.accepts(entries * 100), "the next segment is ready"
-    scene.preallocate_failed, scene.room_bytes = True, 1_000_000
+    scene.preallocate_failed, scene.available_bytes = True, 1_000_000
     assert [scene.log.accepts(entries) for _ in range(3)] == [True, True, False]
     assert scene.log.lacks_space
-    scene.room_bytes = 64 << 20
+    scene.available_bytes = 64 << 20
     assert scene.log.accepts(entries)
     assert not scene.log.lacks_space
 
@@ -181,7 +181,7 @@ def test_a_short_log_has_room_again_when_entries_were_not_needed(monkeypatch: py
     """AL-27. A leader that got no answer sends the same ones again and again."""
     take_the_disk(monkeypatch)
     scene = Scene(2, 3)
-    scene.preallocate_failed, scene.room_bytes = True, 1_000_000
+    scene.preallocate_failed, scene.available_bytes = True, 1_000_000
     entry = Entry(2, 1, data=encode_batch(2, 1, [(Kind.PUT, bytes(600_000))]))
     for _ in range(3):
         append = Message(MessageType.APP, ME, sender=2, term=2, entries=[entry])

@@ -76,7 +76,7 @@ class Giver:
             each.abort()
 
     async def whole(self) -> bytes:
-        copy = self.backend.begin_copy()
+        copy = self.backend.begin_snapshot()
         try:
             parts = []
             at = 0

@@ -78,7 +78,7 @@ class Scene:
         self.blocking_pin_count = 0
         self.reject_pins = False
         monkeypatch.setattr(module, "fetch_copy", self._fetch_copy)
-        monkeypatch.setattr(module, "ReceivedStore", lambda _directory, size_bytes: FakeReceived(self, size_bytes))
+        monkeypatch.setattr(module, "ReceivedSnapshot", lambda _directory, size_bytes: FakeReceived(self, size_bytes))
         this: Any = self
         identity = PEERS._replace(member_id=ME)
         self.exchange = asyncio.Lock()

@@ -91,7 +91,7 @@ class Scene:
         this: Any = self
         self.copies = SnapshotServer(this.loop, this, lambda: b"conf", lambda *ended: self.ended.append(ended))
 
-    def begin_copy(self) -> FakeCopy:
+    def begin_snapshot(self) -> FakeCopy:
         if self.failure is not None:
             raise self.failure
         self.made.append(FakeCopy(self.applied))

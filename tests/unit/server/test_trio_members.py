@@ -357,7 +357,7 @@ class BusyStore:
         self.store = store
         self.rejections = 0
 
-    def begin_copy(self) -> None:
+    def begin_snapshot(self) -> None:
         self.rejections += 1
         raise TooManyPinsError("a large change is being written; try again in a moment")
 

@@ -50,7 +50,7 @@ class FullDisk:
     """The store of a member finds no more blocks than these, until `end`."""
 
     def __init__(self, seat: Seat, left_bytes: int = 0) -> None:
-        self._reservation = seat.node.backend._room._reservation
+        self._reservation = seat.node.backend._space._reservation
         self._was = self._reservation.reserved_bytes, self._reservation._limit_bytes
         self._reservation.reserved_bytes = self._reservation._limit_bytes = seat.node.backend.size_bytes + left_bytes
 

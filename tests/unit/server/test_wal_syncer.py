@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.raft import Entry, HardState
 from raftkv.server.consensus.wal_syncer import WalSyncer
-from raftkv.storage.wal import FlushResult, KernelSync, Wal, WalIoError
+from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
 
 
 class FakeKernel:
@@ -50,7 +50,7 @@ class Rig:
     def __init__(self, directory: Path, kernel: FakeKernel | KernelSync | None) -> None:
         self.loop = asyncio.get_running_loop()
         self.wal = Wal.create(directory / "wal", b"", segment_bytes=1 << 20)
-        self.reports: asyncio.Queue[FlushResult | Exception] = asyncio.Queue()
+        self.reports: asyncio.Queue[SyncResult | Exception] = asyncio.Queue()
         put = self.reports.put_nowait
         self.syncer = WalSyncer(self.loop, self.wal, put, put, kernel)  # type: ignore[arg-type]
         self._index = 0
@@ -60,7 +60,7 @@ class Rig:
         self.wal.stage(HardState(1, 1, 0), [Entry(1, self._index, data=data)])
         self.syncer.kick()
 
-    async def report(self) -> FlushResult | Exception:
+    async def report(self) -> SyncResult | Exception:
         return await asyncio.wait_for(self.reports.get(), 30)
 
     def entries(self, directory: Path) -> int:
@@ -77,7 +77,7 @@ def test_flushes_follow_one_another(tmp_path: Path, kernel: Callable[[], KernelS
             rig.kick(bytes(100_000))  # segments end on the way, and housekeeping has something to do
             assert rig.syncer.busy
             result = await rig.report()
-            assert isinstance(result, FlushResult)
+            assert isinstance(result, SyncResult)
             assert result.bytes_written > 100_000
             assert not rig.syncer.busy
         assert rig.entries(tmp_path) == 20
@@ -90,7 +90,7 @@ def test_a_large_flush_goes_to_the_thread(tmp_path: Path) -> None:
         kernel = FakeKernel()
         rig = Rig(tmp_path, kernel)
         rig.kick(bytes(2 << 20))
-        assert isinstance(await rig.report(), FlushResult)
+        assert isinstance(await rig.report(), SyncResult)
         assert kernel.submitted == []
         assert rig.entries(tmp_path) == 1
 
@@ -108,11 +108,11 @@ def test_a_kernel_that_cannot_is_done_without(tmp_path: Path, when: str) -> None
         rig.kick()
         if when == "fails":
             kernel.complete()
-        assert isinstance(await rig.report(), FlushResult)
+        assert isinstance(await rig.report(), SyncResult)
         assert kernel.closed
         submitted = len(kernel.submitted)
         rig.kick()
-        assert isinstance(await rig.report(), FlushResult)
+        assert isinstance(await rig.report(), SyncResult)
         assert len(kernel.submitted) == submitted
         assert rig.entries(tmp_path) == 2
 

@@ -76,7 +76,7 @@ class Story:
         booted = boot(config(directory, self.name, self.token))
         log = [put(index, term, "right") for index, term in enumerate(self.terms, 2)]
         booted.wal.stage(HardState(self.hard_term or self.terms[-1], VOTE, self.applied), log)
-        booted.wal.flush()
+        booted.wal.sync()
         booted.applier.apply([put(each.index, each.term, self.text) for each in log[: self.applied - 1]])
         close(booted)
 
@@ -385,7 +385,7 @@ def test_no_room_for_the_copy(directories: tuple[Path, Path], monkeypatch: pytes
                 full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", _no_space)
                 await rebuild(ours, ours / "member" / "wal", peer.url)
 
-    with pytest.raises(StartError, match=r"no room for a copy of .* Make room on the disk"):
+    with pytest.raises(StartError, match=r"not enough disk space for a snapshot of .* Make room on the disk"):
         asyncio.run(scenario())
     _expect_unchanged(ours)
 
@@ -396,7 +396,7 @@ def _no_space(_fd: int, _offset: int, _size: int) -> None:
 
 # --- crashes ----------------------------------------------------------------------------------------------------------
 
-FINISH = "raftkv.storage.backend.snapshot.received:ReceivedStore.finish"
+FINISH = "raftkv.storage.backend.snapshot.received:ReceivedSnapshot.finish"
 RECORD = "raftkv.tools.snapshot.rebuild:_Rebuild._restart_log"
 INSTALL = "raftkv.tools.snapshot.rebuild:install"
 SWAP = "raftkv.storage.backend.durability.datadir:finish_swap"

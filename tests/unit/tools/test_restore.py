@@ -310,10 +310,10 @@ def _cut_in_the_middle(content: bytearray) -> None:
 @pytest.mark.parametrize(
     ("damage", "text"),
     [
-        (_flip, "damaged: the SHA-256 of its content is"),
-        (_flip_checksum, "damaged: the SHA-256 of its content is"),
-        (_cut, "cut short"),
-        (_cut_in_the_middle, "cut short"),
+        (_flip, "corrupt: the SHA-256 of its content is"),
+        (_flip_checksum, "corrupt: the SHA-256 of its content is"),
+        (_cut, "truncated"),
+        (_cut_in_the_middle, "truncated"),
         (bytearray.clear, "the file is empty"),
     ],
 )
@@ -345,7 +345,7 @@ def test_what_cannot_be_read_is_not_restored_unchecked(directory: Path, snapshot
     content = bytearray(snapshot.read_bytes())
     content[8192:-32] = b"\xa5" * (len(content) - 8192 - 32)
     (directory / "bad.db").write_bytes(content)
-    with pytest.raises(CorruptionError, match="damaged: reading it"):
+    with pytest.raises(CorruptionError, match="corrupt: reading it"):
         restore(config(directory / "m1"), directory / "bad.db", skip_hash_check=True)
     assert not (directory / "m1").exists()
 
@@ -362,7 +362,7 @@ def test_a_full_disk_leaves_nothing(directory: Path, snapshot: Path, monkeypatch
     wal_dir = directory / "wal"
     with monkeypatch.context() as full:
         full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", no_space)
-        with pytest.raises(NoSpaceError, match="no room for a copy"):
+        with pytest.raises(NoSpaceError, match="not enough disk space for a snapshot"):
             restore(config(directory / "m1", wal_dir=wal_dir), snapshot)
     assert not (directory / "m1").exists()
     assert not wal_dir.exists()
@@ -414,7 +414,7 @@ def _apply_next(member: Booted) -> None:
     kind, request = put(index)
     entry = Entry(member.applier.term, index, data=encode_batch(1, index, [(kind, request.SerializeToString())]))
     member.wal.stage(None, [entry])
-    member.wal.flush()
+    member.wal.sync()
     member.applier.apply([entry])
     member.backend.commit()
 
@@ -439,8 +439,8 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
     "where",
     [
         "raftkv.tools.snapshot.restore:copy_store",
-        "raftkv.tools.snapshot.restore:ReceivedStore.write",
-        "raftkv.tools.snapshot.restore:ReceivedStore.finish",
+        "raftkv.tools.snapshot.restore:ReceivedSnapshot.write",
+        "raftkv.tools.snapshot.restore:ReceivedSnapshot.finish",
         "raftkv.tools.snapshot.restore:install",
         "raftkv.tools.snapshot.restore:own_store",
         "raftkv.tools.snapshot.restore:_replace_members",

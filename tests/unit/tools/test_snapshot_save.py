@@ -108,7 +108,7 @@ def test_a_lone_voter_speaks_for_itself_until_it_has_company(data_dir: Path) -> 
     with booted(settings) as member:
         entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), Entry(3, 6), Entry(3, 7)]
         member.wal.stage(None, entries)
-        member.wal.flush()
+        member.wal.sync()
     saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
     assert (saved.applied, saved.left_out) == (5, 2)
 
@@ -121,7 +121,7 @@ def test_company_counts_before_the_store_knows_of_it(data_dir: Path) -> None:
     with booted(settings) as member:
         entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), *(Entry(3, 6 + n) for n in range(3))]
         member.wal.stage(HardState(3, member.member_id, 6), entries)
-        member.wal.flush()
+        member.wal.sync()
     saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
     assert (saved.applied, saved.left_out) == (6, 2)
 
@@ -205,5 +205,5 @@ def test_status_of_a_corrupt_one(data_dir: Path) -> None:
     content = bytearray(path.read_bytes())
     content[20_000] ^= 1
     path.write_bytes(content)
-    with pytest.raises(CorruptionError, match="damaged: the SHA-256 of its content is"):
+    with pytest.raises(CorruptionError, match="corrupt: the SHA-256 of its content is"):
         snapshot_status(path)

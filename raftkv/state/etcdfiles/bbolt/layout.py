@@ -29,8 +29,8 @@ MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
 PAGE_BYTES: Final = 4096
 """Page size of new files. A reader must take the size from the meta page."""
-SMALLEST_PAGE_BYTES: Final = 1024
-LARGEST_PAGE_BYTES: Final = 1 << 24
+MIN_PAGE_BYTES: Final = 1024
+MAX_PAGE_BYTES: Final = 1 << 24
 """bbolt looks for the second meta page at the powers of two between these."""
 
 BRANCH_PAGE: Final = 0x01
@@ -104,9 +104,9 @@ def unpack_meta(raw: bytes) -> Meta:
     fields = raw[: _META.size]
     magic, version, page_bytes, _flags, root, sequence, freelist, end, txid = _META.unpack(fields)
     if magic != MAGIC:
-        raise BboltError(f"the meta page begins with {magic:#010x} instead of {MAGIC:#010x}")
+        raise BboltError(f"the meta page starts with {magic:#010x} instead of {MAGIC:#010x}")
     if version != VERSION:
-        raise BboltError(f"the file has format version {version}; only version {VERSION} is known")
+        raise BboltError(f"the file has format version {version}; only version {VERSION} is supported")
     if _CHECKSUM.unpack(raw[_META.size :])[0] != fnv64a(fields):
         raise BboltError("the checksum of the meta page is wrong")
     return Meta(page_bytes, root, sequence, freelist, end, txid)

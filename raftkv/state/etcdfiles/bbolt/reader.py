@@ -20,15 +20,15 @@ from raftkv.state.etcdfiles.bbolt.layout import (
     BRANCH_PAGE,
     BUCKET,
     BUCKET_FLAG,
-    LARGEST_PAGE_BYTES,
     LEAF,
     LEAF_PAGE,
     MAGIC,
     MAX_KEY_BYTES,
+    MAX_PAGE_BYTES,
     META_BYTES,
     META_PAGE,
+    MIN_PAGE_BYTES,
     PAGE,
-    SMALLEST_PAGE_BYTES,
     BboltError,
     Meta,
     unpack_meta,
@@ -36,7 +36,7 @@ from raftkv.state.etcdfiles.bbolt.layout import (
 
 FIRST_DATA_PAGE: Final = 2
 """Pages 0 and 1 are the meta pages."""
-LARGEST_NODE_BYTES: Final = 512 << 20
+MAX_READ_NODE_BYTES: Final = 512 << 20
 """A longer node is refused, because it must fit into memory."""
 MAX_DEPTH: Final = 64
 """Nodes from the root to a leaf. A branch has at least two children, so no file is large enough for more."""
@@ -103,9 +103,9 @@ class BboltReader:
         if not overflow:
             return raw
         if page + overflow >= self.meta.end:
-            raise BboltError(f"page {page} continues behind the end of the data")
+            raise BboltError(f"page {page} extends past the end of the data")
         node_bytes = self._node_bytes(page * size, flags, count)
-        if node_bytes > min((overflow + 1) * size, LARGEST_NODE_BYTES):
+        if node_bytes > min((overflow + 1) * size, MAX_READ_NODE_BYTES):
             raise BboltError(f"page {page} has {overflow} more pages, too few for {node_bytes:,} bytes")
         return raw + self._read((page + 1) * size, node_bytes - size) if node_bytes > size else raw
 
@@ -148,8 +148,8 @@ class Bucket:
     def elements(self, flags: int) -> Iterator[tuple[bytes, bytes]]:
         """The same; `flags`: those that all elements must have."""
         last: bytes | None = None
-        for node, least in self._leaves():
-            elements = _leaf_elements(node, flags, last, least)
+        for node, min_key in self._leaves():
+            elements = _leaf_elements(node, flags, last, min_key)
             if elements:
                 last = elements[-1][0]
                 yield from elements
@@ -159,7 +159,7 @@ class Bucket:
         if self._inline is not None:
             yield self._inline, b""
             return
-        node, least = self._file.node(self._root), b""
+        node, min_key = self._file.node(self._root), b""
         read_bytes = 0
         above: list[Iterator[tuple[bytes, int]]] = []
         """The children that are left to read, for each branch from the root down."""
@@ -173,15 +173,15 @@ class Bucket:
             if flags == BRANCH_PAGE:
                 above.append(_children(node))
                 if len(above) >= MAX_DEPTH:
-                    raise BboltError(f"the pages lead in a circle at page {_page}")
+                    raise BboltError(f"the pages form a cycle at page {_page}")
             else:
-                yield node, least
+                yield node, min_key
             child = None
             while above and (child := next(above[-1], None)) is None:
                 above.pop()
             if child is None:
                 return
-            least, page = child
+            min_key, page = child
             node = self._file.node(page)
 
 
@@ -201,8 +201,8 @@ def _children(node: bytes) -> Iterator[tuple[bytes, int]]:
         at += BRANCH.size
 
 
-def _leaf_elements(node: bytes, flags: int, last: bytes | None, least: bytes) -> list[tuple[bytes, bytes]]:
-    """(key, value) of each element. `last`: the key before them. `least`: the lowest key that they may have."""
+def _leaf_elements(node: bytes, flags: int, last: bytes | None, min_key: bytes) -> list[tuple[bytes, bytes]]:
+    """(key, value) of each element. `last`: the key before them. `min_key`: the lowest key that they may have."""
     size = len(node)
     if size < PAGE.size:
         raise BboltError(f"a leaf has only {size} bytes")
@@ -221,8 +221,8 @@ def _leaf_elements(node: bytes, flags: int, last: bytes | None, least: bytes) ->
         key = node[start:middle]
         if element_flags != flags:
             raise BboltError(f"{key[:40]!r} has the flags {element_flags:#x}, where all have {flags:#x}")
-        if (last is not None and key <= last) or key < least:
-            raise BboltError(f"the key {key[:40].hex()} is not in the order of the keys")
+        if (last is not None and key <= last) or key < min_key:
+            raise BboltError(f"the key {key[:40].hex()} is out of order")
         elements.append((key, node[middle:stop]))
         last, end = key, stop
         at += LEAF.size
@@ -260,8 +260,8 @@ def _newest_meta(fd: int) -> Meta:
 def _meta_positions() -> Iterator[int]:
     """Where meta pages can begin: the first at 0, the second behind a page of any possible size."""
     yield 0
-    at = SMALLEST_PAGE_BYTES
-    while at <= LARGEST_PAGE_BYTES:
+    at = MIN_PAGE_BYTES
+    while at <= MAX_PAGE_BYTES:
         yield at
         at *= 2
 
@@ -269,10 +269,10 @@ def _meta_positions() -> Iterator[int]:
 def _meta(raw: bytes, at: int) -> Meta:
     meta = unpack_meta(raw[PAGE.size :])
     page_bytes = meta.page_bytes
-    if not SMALLEST_PAGE_BYTES <= page_bytes <= LARGEST_PAGE_BYTES or page_bytes & (page_bytes - 1):
+    if not MIN_PAGE_BYTES <= page_bytes <= MAX_PAGE_BYTES or page_bytes & (page_bytes - 1):
         raise BboltError(f"pages cannot have {page_bytes} bytes")
     if at not in (0, page_bytes) or PAGE.unpack_from(raw)[1] != META_PAGE:
-        raise BboltError("the meta page is not at its place")
+        raise BboltError("the meta page is at the wrong offset")
     if not FIRST_DATA_PAGE <= meta.root < meta.end:
         raise BboltError(f"the root is in page {meta.root} of {meta.end}")
     return meta

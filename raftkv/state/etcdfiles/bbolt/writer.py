@@ -212,7 +212,7 @@ def _tree(bucket: Bucket, plan: TreePlan, page_id: int) -> Iterator[bytes]:
     for item_count, page_count in zip(plan.item_counts, plan.leaf_pages, strict=True):
         leaf = list(islice(items, item_count))
         if len(leaf) != item_count or (leaf and leaf[0][0] <= last_key):
-            raise BboltError(f"the items of the bucket {bucket.name!r} are other ones than in the first pass")
+            raise BboltError(f"the items of the bucket {bucket.name!r} differ from the first pass")
         yield _leaf(page_id, page_count, leaf)
         if not plan.levels:
             break

@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from raftkv.state.mvcc.codec import is_creation, locate_key
-from raftkv.state.mvcc.compression import head, unpack
+from raftkv.state.mvcc.compression import decompress_event, head
 from raftkv.state.mvcc.watch.events import SharedEvent
-from raftkv.state.mvcc.watch.watchers import Group, LongRevision, Roster, Watcher, merged
+from raftkv.state.mvcc.watch.watchers import Group, LongRevision, Watcher, WatcherSet, merged
 from raftkv.storage.backend.handles import Db, ReadTxn
 from raftkv.storage.backend.schema import pack_revision
 
@@ -30,7 +30,7 @@ EVENT_BYTES: Final = 2048
 """So many bytes take as much of the budget as an event."""
 LONG_REVISION: Final = 500
 """Up to so many small events of one revision are read in one slice, whatever the budget."""
-MAX_WALKS: Final = 16
+MAX_SCANS: Final = 16
 """Most walks at a time. Watchers that would need another one wait until a walk ends. Then they start together, from the
 oldest revision that any of them needs. So each wait ends, and any number of watchers needs only a few walks."""
 
@@ -46,11 +46,11 @@ class History(Protocol):
         """-1 if never compacted."""
         ...
 
-    def frame(self, txn: ReadTxn, revision: bytes) -> bytes:
+    def encoded_kv(self, txn: ReadTxn, revision: bytes) -> bytes:
         """`12 len KeyValue` of the put with this key in `events`."""
         ...
 
-    def frame_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
+    def encoded_kv_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
         """`12 len KeyValue` of the key at `revision`; None if it did not exist. `revision` must not be compacted."""
         ...
 
@@ -58,18 +58,18 @@ class History(Protocol):
 Hits: TypeAlias = dict[Group, list[SharedEvent]]
 
 
-class Walk:
-    __slots__ = ("long", "position", "roster")
+class CatchupScan:
+    __slots__ = ("long", "position", "watcher_set")
 
     def __init__(self, position: int) -> None:
         self.position = position
         """The walk continues from this revision. All earlier ones were offered to its watchers."""
         self.long: LongRevision | None = None
         """The revision at `position`, while it is too long for one slice."""
-        self.roster = Roster()
+        self.watcher_set = WatcherSet()
 
 
-class Slice(NamedTuple):
+class StepResult(NamedTuple):
     """The result of one slice of a walk."""
 
     hits: Hits
@@ -83,39 +83,39 @@ class Slice(NamedTuple):
 class Catchup:
     """All walks, and the watchers that wait for one."""
 
-    __slots__ = ("_events", "_history", "_waiting", "_walks")
+    __slots__ = ("_events", "_history", "_scans", "_waiting")
 
     def __init__(self, history: History, events: Db) -> None:
         self._history = history
         self._events = events
-        self._walks: deque[Walk] = deque()
+        self._scans: deque[CatchupScan] = deque()
         """In the order of their turns, at most MAX_WALKS."""
         self._waiting: dict[Watcher, None] = {}
         """Watchers that wait because there are MAX_WALKS already."""
 
     def __bool__(self) -> bool:
-        return bool(self._walks)
+        return bool(self._scans)
 
     def rebind(self, events: Db) -> None:
         """Takes the table handle of the reopened environment."""
         self._events = events
 
     def oldest_position(self) -> int | None:
-        return min((walk.position for walk in self._walks), default=None)
+        return min((scan.position for scan in self._scans), default=None)
 
     def position_of(self, watcher: Watcher) -> int:
         """Of the walk that serves the watcher; 0 if it waits."""
-        return next((walk.position for walk in self._walks if walk.roster is watcher.roster), 0)
+        return next((scan.position for scan in self._scans if scan.watcher_set is watcher.watcher_set), 0)
 
     def admit(self, watcher: Watcher) -> None:
         """Serves the watcher from its `next_revision` on: by a walk that is close below it, by a new one, or later."""
         wanted = watcher.next_revision
-        for walk in self._walks:
-            if walk.position + (walk.long is not None) <= wanted <= walk.position + REVISIONS_PER_STEP:
-                walk.roster.add(watcher)
+        for scan in self._scans:
+            if scan.position + (scan.long is not None) <= wanted <= scan.position + REVISIONS_PER_STEP:
+                scan.watcher_set.add(watcher)
                 return
-        if len(self._walks) < MAX_WALKS:
-            self._start(wanted).roster.add(watcher)
+        if len(self._scans) < MAX_SCANS:
+            self._start(wanted).watcher_set.add(watcher)
         else:
             self._waiting[watcher] = None
 
@@ -123,54 +123,54 @@ class Catchup:
         """Removes a watcher that waits for a walk."""
         self._waiting.pop(watcher, None)
 
-    def next_walk(self) -> Walk | None:
-        """The walk whose turn it is. It stays first until `put_back` or `retire`."""
-        while self._walks and not self._walks[0].roster:
+    def next_scan(self) -> CatchupScan | None:
+        """The walk whose turn it is. It stays first until `requeue` or `retire`."""
+        while self._scans and not self._scans[0].watcher_set:
             self.retire()
-        return self._walks[0] if self._walks else None
+        return self._scans[0] if self._scans else None
 
-    def put_back(self) -> None:
+    def requeue(self) -> None:
         """After the turn of the first walk. If it reached the position of another walk, the two become one. If it is
         close behind one, it continues at once: with equal turns they would never meet."""
-        walk = self._walks.popleft()
+        scan = self._scans.popleft()
         close_behind = False
-        for other in self._walks:
-            ahead = other.position - walk.position
-            if ahead == 0 and walk.long is None and other.long is None:
-                other.roster = merged(walk.roster, other.roster)
+        for other in self._scans:
+            ahead = other.position - scan.position
+            if ahead == 0 and scan.long is None and other.long is None:
+                other.watcher_set = merged(scan.watcher_set, other.watcher_set)
                 return
             close_behind = close_behind or 0 < ahead <= REVISIONS_PER_STEP
         if close_behind:
-            self._walks.appendleft(walk)
+            self._scans.appendleft(scan)
         else:
-            self._walks.append(walk)
+            self._scans.append(scan)
 
     def retire(self) -> None:
         """Removes the first walk, which is done."""
-        self._walks.popleft()
+        self._scans.popleft()
         self._start_waiting()
 
-    def overtaken(self, walk: Walk) -> list[Watcher]:
+    def remove_compacted(self, scan: CatchupScan) -> list[Watcher]:
         """Removes and returns the watchers that need compacted revisions. The walk continues behind these."""
         compacted = self._history.compacted_revision
-        if walk.position >= compacted:
+        if scan.position >= compacted:
             return []
-        lost = [watcher for watcher in walk.roster if watcher.next_revision < compacted]
+        lost = [watcher for watcher in scan.watcher_set if watcher.next_revision < compacted]
         for watcher in lost:
-            walk.roster.remove(watcher)
-        walk.position, walk.long = compacted, None
+            scan.watcher_set.remove(watcher)
+        scan.position, scan.long = compacted, None
         return lost
 
-    def read_slice(self, txn: ReadTxn, walk: Walk, newest: int, budget: int) -> Slice:
+    def read_step(self, txn: ReadTxn, scan: CatchupScan, newest: int, budget: int) -> StepResult:
         """Reads events from the walk's position up to `newest`, one slice at most, for the groups that want them."""
-        long = walk.long
+        long = scan.long
         if long is None:
-            start = pack_revision(walk.position, 0)
-            beyond = min([newest + 1, *(other.position for other in self._walks if other.position > walk.position)])
+            start = pack_revision(scan.position, 0)
+            beyond = min([newest + 1, *(other.position for other in self._scans if other.position > scan.position)])
         else:
-            start, beyond = long.resume, walk.position + 1
+            start, beyond = long.resume, scan.position + 1
         hits: Hits = {}
-        match = walk.roster.match
+        match = scan.watcher_set.match
         revisions = scanned = size_bytes = reading = 0
         with txn.cursor(self._events) as cursor:
             events: Iterable[tuple[bytes, bytes]] = cursor.iternext() if cursor.set_range(start) else ()
@@ -181,12 +181,12 @@ class Catchup:
                     if revision >= beyond:
                         break
                     if revisions and (revisions == REVISIONS_PER_STEP or is_full):
-                        return Slice(hits, revision, scanned + size_bytes // EVENT_BYTES)
+                        return StepResult(hits, revision, scanned + size_bytes // EVENT_BYTES)
                     reading = revision
                     revisions += 1
                 elif size_bytes >= BYTES_PER_STEP or scanned >= max(budget, LONG_REVISION):
                     cost = scanned + size_bytes // EVENT_BYTES
-                    return self._stop_within(walk, revision, revision_key, hits, cost)
+                    return self._stop_within(scan, revision, revision_key, hits, cost)
                 scanned += 1
                 size_bytes += len(stored)
                 event = head(stored)
@@ -194,48 +194,48 @@ class Catchup:
                 key = event[begin:end]
                 groups = match(key)
                 if groups:
-                    shared = SharedEvent(revision, unpack(stored), None)
+                    shared = SharedEvent(revision, decompress_event(stored), None)
                     size_bytes += len(shared.event) - len(stored)
                     if any(group.wants_prev for group in groups):
-                        shared.prev_frame = self._prev_frame(txn, key, revision, is_creation(event, end))
-                        size_bytes += len(shared.prev_frame or b"")
+                        shared.prev_kv = self._prev_kv(txn, key, revision, is_creation(event, end))
+                        size_bytes += len(shared.prev_kv or b"")
                     for group in groups:
                         hits.setdefault(group, []).append(shared)
         cost = scanned + size_bytes // EVENT_BYTES
         if long is None:
-            return Slice(hits, beyond, cost)
+            return StepResult(hits, beyond, cost)
         long.add(hits)
-        walk.long = None
-        return Slice({}, beyond, cost, long)
+        scan.long = None
+        return StepResult({}, beyond, cost, long)
 
     @staticmethod
-    def _stop_within(walk: Walk, revision: int, revision_key: bytes, hits: Hits, cost: int) -> Slice:
+    def _stop_within(scan: CatchupScan, revision: int, revision_key: bytes, hits: Hits, cost: int) -> StepResult:
         """Ends a slice within a long revision. A revision is one delivery (W-55), but it may be read in several slices.
         If the slice has earlier revisions, they are delivered first, and the long one is read again from its start."""
-        if revision == walk.position:
-            long = walk.long = walk.long or LongRevision(revision)
+        if revision == scan.position:
+            long = scan.long = scan.long or LongRevision(revision)
             long.resume = revision_key
             long.add(hits)
-            return Slice({}, revision, cost)
+            return StepResult({}, revision, cost)
         earlier = {group: [event for event in events if event.revision < revision] for group, events in hits.items()}
-        return Slice({group: events for group, events in earlier.items() if events}, revision, cost)
+        return StepResult({group: events for group, events in earlier.items() if events}, revision, cost)
 
-    def _prev_frame(self, txn: ReadTxn, key: bytes, revision: int, created: bool) -> bytes | None:
+    def _prev_kv(self, txn: ReadTxn, key: bytes, revision: int, created: bool) -> bytes | None:
         """The key's state one revision earlier; None for a new key, or if that revision is compacted (W-53)."""
         if created or revision - 1 < self._history.compacted_revision:
             return None
-        return self._history.frame_at(txn, key, revision - 1)
+        return self._history.encoded_kv_at(txn, key, revision - 1)
 
-    def _start(self, position: int) -> Walk:
-        walk = Walk(position)
-        self._walks.append(walk)
-        return walk
+    def _start(self, position: int) -> CatchupScan:
+        scan = CatchupScan(position)
+        self._scans.append(scan)
+        return scan
 
     def _start_waiting(self) -> None:
         """Starts one walk for all waiting watchers, from the oldest revision that any of them needs."""
         if not self._waiting:
             return
-        walk = self._start(min(watcher.next_revision for watcher in self._waiting))
+        scan = self._start(min(watcher.next_revision for watcher in self._waiting))
         for watcher in self._waiting:
-            walk.roster.add(watcher)
+            scan.watcher_set.add(watcher)
         self._waiting = {}

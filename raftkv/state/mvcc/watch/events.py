@@ -33,14 +33,14 @@ class SharedEvent:
         "_with_prev",
         "event",
         "kind",
-        "prev_frame",
+        "prev_kv",
         "revision",
     )
 
-    def __init__(self, revision: int, event: bytes, prev_frame: bytes | None) -> None:
+    def __init__(self, revision: int, event: bytes, prev_kv: bytes | None) -> None:
         self.revision = revision
         self.event = event
-        self.prev_frame = prev_frame
+        self.prev_kv = prev_kv
         self.kind = NODELETE if event[0] == DELETE_TYPE else NOPUT
         """The variant bit that filters this event out."""
         self._plain: bytes | None = None
@@ -57,12 +57,12 @@ class SharedEvent:
 
     def with_prev(self) -> bytes:
         """The entry, with prev_kv if there is a previous value."""
-        prev_frame = self.prev_frame
-        if prev_frame is None:
+        prev_kv = self.prev_kv
+        if prev_kv is None:
             return self.plain()
         entry = self._with_prev
         if entry is None:
-            entry = self._with_prev = watch_event(self.event + as_prev_kv(prev_frame))
+            entry = self._with_prev = watch_event(self.event + as_prev_kv(prev_kv))
         return entry
 
     def alone(self, header_revision: int, with_prev: bool) -> EventBatch:

@@ -17,10 +17,10 @@ from typing import Final, NamedTuple
 
 from raftkv.state.mvcc.errors import MvccError
 from raftkv.state.mvcc.long_writer import Span
-from raftkv.state.mvcc.watch.catchup import Catchup, History, Walk
+from raftkv.state.mvcc.watch.catchup import Catchup, CatchupScan, History
 from raftkv.state.mvcc.watch.events import NODELETE, NOPUT, WITH_PREV, RevisionEvents, SharedEvent
 from raftkv.state.mvcc.watch.range_index import watch_interval
-from raftkv.state.mvcc.watch.watchers import Fanout, Group, Roster, Sink, Stream, Watcher, fan_out, merged
+from raftkv.state.mvcc.watch.watchers import Fanout, Group, Sink, Stream, Watcher, WatcherSet, fan_out, merged
 from raftkv.state.mvcc.writer import Change
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import Tables
@@ -54,7 +54,7 @@ class WatchHub:
     def __init__(self, history: History, tables: Tables) -> None:
         self._history = history
         self._catchup = Catchup(history, tables.events)
-        self._live = Roster()
+        self._live = WatcherSet()
         self._streams: dict[Sink, Stream] = {}
         self._watchers = 0
         self._events_sent = 0
@@ -86,8 +86,8 @@ class WatchHub:
         """How many revisions the watcher has yet to be told about."""
         if watcher.synced:
             return 0
-        walked = self._catchup.position_of(watcher)
-        return max(0, self._revision + 1 - max(walked, watcher.next_revision))
+        scanned = self._catchup.position_of(watcher)
+        return max(0, self._revision + 1 - max(scanned, watcher.next_revision))
 
     # --- watchers come and go -------------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class WatchHub:
                 self._publish_revision(revision, events, txn)
         return bool(self._catchup)
 
-    def pass_over(self, revision: int, spans: Sequence[Span]) -> None:
+    def publish_spans(self, revision: int, spans: Sequence[Span]) -> None:
         """The store is now at `revision`, after more changes than fit in memory. All changed keys are in one of
         `spans`. Watchers that may want some of them read them from the `events` table."""
         if revision == self._revision:
@@ -191,8 +191,8 @@ class WatchHub:
             if groups:
                 shared = SharedEvent(revision, event, None)
                 if prev is not None and any(group.wants_prev for group in groups):
-                    shared.prev_frame = self._history.frame(txn, prev)
-                    self._prev_bytes_left -= len(shared.prev_frame)
+                    shared.prev_kv = self._history.encoded_kv(txn, prev)
+                    self._prev_bytes_left -= len(shared.prev_kv)
                     if self._prev_bytes_left < 0:
                         self._postpone(revision, events)
                         return
@@ -202,7 +202,7 @@ class WatchHub:
                     else:
                         hits[group] = [shared]
         if hits:
-            self._settle(fan_out(revision, hits))
+            self._park_rejected(fan_out(revision, hits))
 
     def _postpone(self, revision: int, events: Sequence[Change]) -> None:
         """Delivers nothing of this revision: the watchers of these events catch up."""
@@ -219,35 +219,37 @@ class WatchHub:
         """
         catchup = self._catchup
         while budget > 0:
-            walk = catchup.next_walk()
-            if walk is None:
+            scan = catchup.next_scan()
+            if scan is None:
                 return False
-            for watcher in catchup.overtaken(walk):
-                self._cancel_overtaken(watcher)
-            if walk.roster:
-                budget -= self._step(txn, walk, budget)
+            for watcher in catchup.remove_compacted(scan):
+                self._cancel_compacted(watcher)
+            if scan.watcher_set:
+                budget -= self._step(txn, scan, budget)
         return bool(catchup)
 
-    def _step(self, txn: ReadTxn, walk: Walk, budget: int) -> int:
+    def _step(self, txn: ReadTxn, scan: CatchupScan, budget: int) -> int:
         """Does one slice of a walk. Returns how much of the budget it took."""
-        part = self._catchup.read_slice(txn, walk, self._revision, budget)
-        self._settle(fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision))
-        walk.position = part.next_position
-        if walk.position > self._revision:
-            for watcher in walk.roster:
+        part = self._catchup.read_step(txn, scan, self._revision, budget)
+        self._park_rejected(
+            fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision)
+        )
+        scan.position = part.next_position
+        if scan.position > self._revision:
+            for watcher in scan.watcher_set:
                 watcher.synced = True
-            self._live = merged(walk.roster, self._live)
+            self._live = merged(scan.watcher_set, self._live)
             self._catchup.retire()
         else:
-            self._catchup.put_back()
+            self._catchup.requeue()
         return part.cost
 
-    def _settle(self, outcome: Fanout) -> None:
+    def _park_rejected(self, outcome: Fanout) -> None:
         """Parks the watchers whose sinks refused. They continue from that revision when there is room."""
         self._events_sent += outcome.events_sent
-        for watcher, revision in outcome.refused:
-            assert watcher.roster is not None
-            watcher.roster.remove(watcher)
+        for watcher, revision in outcome.rejected:
+            assert watcher.watcher_set is not None
+            watcher.watcher_set.remove(watcher)
             watcher.next_revision = revision
             watcher.synced = False
             watcher.stream.parked[watcher] = None
@@ -298,13 +300,13 @@ class WatchHub:
         del stream.watchers[watcher]
         self._watchers -= 1
         watcher.synced = False
-        if watcher.roster is not None:
-            watcher.roster.remove(watcher)
+        if watcher.watcher_set is not None:
+            watcher.watcher_set.remove(watcher)
         else:
             stream.parked.pop(watcher, None)
             self._catchup.discard(watcher)
 
-    def _cancel_overtaken(self, watcher: Watcher) -> None:
+    def _cancel_compacted(self, watcher: Watcher) -> None:
         sink = watcher.stream.sink
         self.cancel(watcher)
         sink.cancelled(watcher, self._history.compacted_revision)

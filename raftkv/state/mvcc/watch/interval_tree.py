@@ -79,7 +79,7 @@ def _insert(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
 
 
 def _delete(node: _Node[T] | None, lo: bytes, hi: bytes) -> _Node[T] | None:
-    assert node is not None, "the interval is not filed"
+    assert node is not None, "the interval is not in the tree"
     if (lo, hi) < (node.lo, node.hi):
         node.left = _delete(node.left, lo, hi)
     elif (lo, hi) > (node.lo, node.hi):

@@ -102,7 +102,7 @@ class RangeIndex(Generic[T]):
         lo, hi = interval
         if hi == lo + b"\x00":
             self._single[lo] = item
-        elif hi == prefix_end(lo) and self._has_room_for_length(len(lo)):
+        elif hi == prefix_end(lo) and self._can_index_length(len(lo)):
             self._add_prefix(lo, item)
         elif hi is None:
             at = bisect_left(self._tails, lo)
@@ -125,7 +125,7 @@ class RangeIndex(Generic[T]):
         else:
             self._spans.remove(lo, hi)
 
-    def _has_room_for_length(self, length: int) -> bool:
+    def _can_index_length(self, length: int) -> bool:
         return length in self._prefixes or len(self._prefixes) < MAX_PREFIX_LENGTHS
 
     def _add_prefix(self, prefix: bytes, item: T) -> None:

@@ -50,12 +50,12 @@ class Watcher:
     __slots__ = (
         "interval",
         "next_revision",
-        "roster",
         "start_revision",
         "stream",
         "synced",
         "variant",
         "watch_id",
+        "watcher_set",
     )
 
     def __init__(
@@ -78,7 +78,7 @@ class Watcher:
         self.next_revision = start_revision or newest + 1
         """Nothing below this revision is delivered. Updated only when the watcher leaves its roster. In a roster, the
         roster's position says how far it is, and this only matters to watchers that joined before their start."""
-        self.roster: Roster | None = None
+        self.watcher_set: WatcherSet | None = None
         """The roster that it is in; None while it waits (parked, or for a walk)."""
         self.synced = False
         """It has got all its events so far, and gets the next one live."""
@@ -95,7 +95,7 @@ class Group:
         self.wants_prev = False
 
 
-class Roster:
+class WatcherSet:
     """Watchers that stand at the same revision. `match` finds them by key."""
 
     __slots__ = ("_count", "_groups", "match")
@@ -116,19 +116,19 @@ class Roster:
                 yield from bucket
 
     def add(self, watcher: Watcher) -> None:
-        assert watcher.roster is None, "a watcher is in one roster at most"
+        assert watcher.watcher_set is None, "a watcher is in at most one set"
         group = self._groups.get(watcher.interval)
         if group is None:
             group = Group()
             self._groups.add(watcher.interval, group)
         group.buckets.setdefault(watcher.variant, {})[watcher] = None
         group.wants_prev = group.wants_prev or bool(watcher.variant & WITH_PREV)
-        watcher.roster = self
+        watcher.watcher_set = self
         self._count += 1
 
     def remove(self, watcher: Watcher) -> None:
-        assert watcher.roster is self, "the watcher is not in this roster"
-        watcher.roster = None
+        assert watcher.watcher_set is self, "the watcher is not in this set"
+        watcher.watcher_set = None
         self._count -= 1
         group = self._groups.get(watcher.interval)
         assert group is not None
@@ -142,7 +142,7 @@ class Roster:
             self._groups.remove(watcher.interval)
 
 
-def merged(one: Roster, other: Roster) -> Roster:
+def merged(one: WatcherSet, other: WatcherSet) -> WatcherSet:
     """A roster with the watchers of both, which must not be used any more. Moves those of the smaller one: after a
     restart, a hundred thousand watchers may catch up together."""
     if len(one) > len(other):
@@ -156,18 +156,18 @@ def merged(one: Roster, other: Roster) -> Roster:
 class Fanout:
     """The result of a delivery to many watchers."""
 
-    __slots__ = ("events_sent", "refused")
+    __slots__ = ("events_sent", "rejected")
 
     def __init__(self) -> None:
         self.events_sent = 0
-        self.refused: list[tuple[Watcher, int]] = []
+        self.rejected: list[tuple[Watcher, int]] = []
         """Watchers whose sink refused, with the revision from which each must continue."""
 
 
 def fan_out(header_revision: int, hits: Mapping[Group, list[SharedEvent]]) -> Fanout:
     """Delivers each group's events, one batch for each watcher. Events are in order of revision and sub revision."""
     outcome = Fanout()
-    refused = outcome.refused
+    rejected = outcome.rejected
     for group, events in hits.items():
         for variant, bucket in group.buckets.items():
             shared = make_batch(header_revision, events, variant)
@@ -183,7 +183,7 @@ def fan_out(header_revision: int, hits: Mapping[Group, list[SharedEvent]]) -> Fa
                 stream = watcher.stream
                 if stream.blocked or not stream.sink.deliver(watcher, shared):
                     stream.blocked = True
-                    refused.append((watcher, first_revision))
+                    rejected.append((watcher, first_revision))
                 else:
                     outcome.events_sent += size
     return outcome
@@ -233,6 +233,6 @@ def _offer(watcher: Watcher, batch: EventBatch, outcome: Fanout) -> None:
     stream = watcher.stream
     if stream.blocked or not stream.sink.deliver(watcher, batch):
         stream.blocked = True
-        outcome.refused.append((watcher, batch.first_revision))
+        outcome.rejected.append((watcher, batch.first_revision))
     else:
         outcome.events_sent += len(batch.entries)

@@ -58,7 +58,7 @@ class DirectoryLock:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(self._fd)
-            raise LockedError(f"{directory}: another raftkv has this store open; stop it first") from None
+            raise LockedError(f"{directory}: another raftkv process has this store open; stop it first") from None
 
     def release(self) -> None:
         os.close(self._fd)
@@ -66,9 +66,9 @@ class DirectoryLock:
 
 def make_directory(directory: Path) -> None:
     """Makes the directory and its parents, durably. Does nothing if it exists."""
-    made = [path for path in (directory, *directory.parents) if not exists(path)]
+    missing = [path for path in (directory, *directory.parents) if not exists(path)]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for path in made:
+    for path in missing:
         sync_directory(path.parent)
 
 
@@ -121,19 +121,19 @@ def load_checkpoint(directory: Path) -> CheckpointRecord | None:
     record = read_checkpoint(path)
     if record is None:
         if exists(data):
-            raise CorruptionError(path, f"missing, but {DATA_NAME} is there", REBUILD)
+            raise CorruptionError(path, f"missing, but {DATA_NAME} exists", REBUILD)
         return None
     try:
         size_bytes = data.stat().st_size
     except FileNotFoundError:
-        raise CorruptionError(data, f"missing, but {CHECKPOINT_NAME} is there", REBUILD) from None
+        raise CorruptionError(data, f"missing, but {CHECKPOINT_NAME} exists", REBUILD) from None
     if size_bytes < record.metas.size_bytes:
-        found = f"cut to {size_bytes} bytes; its last checkpoint needs {record.metas.size_bytes}"
+        found = f"truncated to {size_bytes} bytes; its last checkpoint needs {record.metas.size_bytes}"
         raise CorruptionError(data, found, REBUILD)
     return record
 
 
-def put_back(directory: Path, record: CheckpointRecord) -> None:
+def roll_back(directory: Path, record: CheckpointRecord) -> None:
     """Turns the data file back into the snapshot of its checkpoint. Idempotent. No environment may be open.
 
     The restored pages are not synced: after a crash before the next checkpoint this runs again.
@@ -143,7 +143,9 @@ def put_back(directory: Path, record: CheckpointRecord) -> None:
     try:
         failure = drop_page_cache(fd)  # the last process may have ended because a write had failed
         if failure is not None:
-            _log.warning("an earlier write had failed", extra={"kv": {"file": str(path), "error": str(failure)}})
+            _log.warning(
+                "previous write to the database file failed", extra={"kv": {"file": str(path), "error": str(failure)}}
+            )
         os.lseek(fd, 0, os.SEEK_SET)
         write_all(fd, record.metas.raw)
     finally:
@@ -160,15 +162,15 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
     finally:
         os.close(fd)
     if size_bytes < metas.size_bytes:
-        raise CorruptionError(path, f"cut to {size_bytes} bytes; {metas.size_bytes} are in use", REBUILD)
+        raise CorruptionError(path, f"truncated to {size_bytes} bytes; {metas.size_bytes} are in use", REBUILD)
     saved = record.metas.newest.txn_id
     if metas.newest.txn_id != saved:
-        found = f"holds snapshot {metas.newest.txn_id}, but its checkpoint is snapshot {saved}"
+        found = f"is at transaction {metas.newest.txn_id}, but its checkpoint is at transaction {saved}"
         raise CorruptionError(path, found, REBUILD)
 
 
 def install(directory: Path, copy: Path) -> None:
-    """Makes a received copy (the bytes of a `HotCopy`, on the same file system) the store of a directory.
+    """Makes a received copy (the bytes of a `SnapshotReader`, on the same file system) the store of a directory.
 
     Moves `copy`. After a crash the directory has the old store or the new one.
     Raises CorruptionError if it is not a complete data file, LockedError, OSError.

@@ -54,19 +54,19 @@ def recover(directory: Path, boot_id: str) -> tuple[CheckpointRecord, Recovered]
     record = datadir.load_checkpoint(directory)
     created = record is None
     if record is None:
-        _make_store(directory)
+        _create_store(directory)
         datadir.finish_swap(directory, (0, 0))
         record = datadir.load_checkpoint(directory)
         assert record is not None
     if not record.clean:
-        datadir.put_back(directory, record)
+        datadir.roll_back(directory, record)
     datadir.check_data_file(directory, record)
     rebooted = not record.clean and record.boot_id != boot_id
     recovered = Recovered(created, not record.clean, rebooted, swapped, record.consistent_index, record.term)
     return record._replace(boot_id=boot_id), recovered
 
 
-def _make_store(directory: Path) -> None:
+def _create_store(directory: Path) -> None:
     """Makes an empty store and stages it, so that data.mdb never exists half made."""
     new = directory / datadir.NEW_DIR_NAME
     new.mkdir(mode=0o700)

@@ -32,37 +32,37 @@ _KINDS: Final[dict[str, type[BackendError]]] = {
 }
 
 
-class EndedBySignal(BackendError):
+class KilledBySignal(BackendError):
     """A signal killed the process: an operator, a lack of memory, or a damaged page was the cause."""
 
-    def __init__(self, doing: str, signal_number: int) -> None:
+    def __init__(self, action: str, signal_number: int) -> None:
         name = signal.strsignal(signal_number) or "unknown"
-        super().__init__(f"the process for {doing} was killed by signal {signal_number} ({name})")
+        super().__init__(f"the process for {action} was killed by signal {signal_number} ({name})")
         self.signal_number = signal_number
 
 
 def run_in_child(
-    doing: str,
+    action: str,
     function: Callable[..., None],
     *arguments: str,
     pass_fds: Sequence[int] = (),
     on_start: Callable[[subprocess.Popen[bytes]], None] | None = None,
 ) -> None:
-    """Calls a module's function with these strings, and waits for its end. `doing`: its task, for the messages.
+    """Calls a module's function with these strings, and waits for its end. `action`: its task, for the messages.
     `on_start` gets the child, which may then be killed from another thread.
 
-    Raises as `end_of_child`.
+    Raises as `wait_for_child`.
     """
     child = start_child(function, *arguments, pass_fds=pass_fds)
     if on_start is not None:
         on_start(child)
-    end_of_child(doing, child)
+    wait_for_child(action, child)
 
 
 def start_child(
     function: Callable[..., None], *arguments: str, pass_fds: Sequence[int] = ()
 ) -> subprocess.Popen[bytes]:
-    """The same without waiting. Call `end_of_child` sooner or later, also after killing it."""
+    """The same without waiting. Call `wait_for_child` sooner or later, also after killing it."""
     command = [sys.executable, "-P", "-c", _START, function.__module__, function.__name__, *arguments]
     # Its standard input stays open as long as this process lives, so the end of input tells it that we are gone.
     return subprocess.Popen(
@@ -70,26 +70,26 @@ def start_child(
     )
 
 
-def end_of_child(doing: str, child: subprocess.Popen[bytes]) -> None:
+def wait_for_child(action: str, child: subprocess.Popen[bytes]) -> None:
     """Waits for the end of a child, in a thread.
 
-    Raises the function's own BackendError or OSError, EndedBySignal, or BackendError for everything else.
+    Raises the function's own BackendError or OSError, KilledBySignal, or BackendError for everything else.
     """
     with child:
         assert child.stdout is not None
         output = child.stdout.read()
     last_line = output.decode("utf-8", "replace").strip().rpartition("\n")[2]
     if child.returncode < 0:
-        raise EndedBySignal(doing, -child.returncode)
+        raise KilledBySignal(action, -child.returncode)
     if child.returncode == _RAISED:
         raise _decode(json.loads(last_line))
     if child.returncode:
-        raise BackendError(f"the process for {doing} failed: {last_line or f'exit status {child.returncode}'}")
+        raise BackendError(f"the process for {action} failed: {last_line or f'exit status {child.returncode}'}")
 
 
 def main() -> None:
     """Runs in the child."""
-    threading.Thread(target=_end_with_parent, daemon=True).start()
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
     module, name, *arguments = sys.argv[1:]
     try:
         getattr(sys.modules.get(module) or __import__(module, fromlist=[name]), name)(*arguments)
@@ -99,7 +99,7 @@ def main() -> None:
         os._exit(_RAISED)
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     os.read(0, 1)
     os._exit(1)
 
@@ -116,9 +116,9 @@ def _encode(failure: BaseException) -> dict[str, Any]:
     return {"kind": type(failure).__name__, "text": str(failure)}
 
 
-def _decode(told: dict[str, Any]) -> Exception:
-    if "damaged" in told:
-        return CorruptionError(Path(told["damaged"]), told["found"], told["remedy"])
-    if "errno" in told:
-        return OSError(told["errno"], told["text"], told["path"])
-    return _KINDS.get(told["kind"], BackendError)(told["text"])
+def _decode(fields: dict[str, Any]) -> Exception:
+    if "damaged" in fields:
+        return CorruptionError(Path(fields["damaged"]), fields["found"], fields["remedy"])
+    if "errno" in fields:
+        return OSError(fields["errno"], fields["text"], fields["path"])
+    return _KINDS.get(fields["kind"], BackendError)(fields["text"])

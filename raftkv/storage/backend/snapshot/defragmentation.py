@@ -40,12 +40,12 @@ class Defragmentation:
     `Backend.begin_defragment` makes it. `done`: the copy is complete and synced.
     """
 
-    __slots__ = ("_child", "_directory", "_given_up", "done", "txn")
+    __slots__ = ("_cancelled", "_child", "_directory", "done", "txn")
 
     def __init__(self, directory: Path, txn: ReadTxn) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
-        self._given_up = False
+        self._cancelled = False
         self.txn = txn
         self.done = False
 
@@ -66,16 +66,16 @@ class Defragmentation:
         # it again.
         source, target = str(self._directory / DATA_NAME), f"/proc/self/fd/{fd}"
         arguments = (source, str(self.txn.id()), target)
-        run_in_child("the compacted copy", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
+        run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
 
     def _on_start(self, child: subprocess.Popen[bytes]) -> None:
         self._child = child
-        if self._given_up:
+        if self._cancelled:
             child.kill()
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         """While `run` is in its thread: end it soon. It raises BackendError then, unless it is done."""
-        self._given_up = True
+        self._cancelled = True
         if self._child is not None:
             self._child.kill()
 
@@ -97,7 +97,7 @@ def copy_tables(source: str, txn_id: str, target: str) -> None:
     try:
         with old.begin(buffers=True) as txn:
             if txn.id() != int(txn_id):
-                raise BackendError(f"{path}: another process wrote to it (snapshot {txn.id()}, not {txn_id})")
+                raise BackendError(f"{path}: another process wrote to it (transaction {txn.id()}, not {txn_id})")
             # The copy cannot need more pages than the store has. The map is only address space.
             new = open_file(Path(target), 2 * metas.size_bytes + 16 * _SLACK_BYTES, readonly=False)
             try:
@@ -128,7 +128,7 @@ def _reserve(target: Path, size_bytes: int) -> None:
         os.posix_fallocate(fd, 0, size_bytes)
     except OSError as error:
         if error.errno in FULL_ERRNOS:
-            raise NoSpaceError(f"no room for a compacted copy of {size_bytes:,} bytes beside the store") from error
+            raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
         raise
     finally:
         os.close(fd)
@@ -166,16 +166,16 @@ class _Copier:
     def _copy(self, old: Db, new: Db) -> None:
         items = self._source.cursor(old).iternext()
         while True:
-            consumed, added = self._txn.cursor(new).putmulti(self._some(items), append=True)
+            consumed, added = self._txn.cursor(new).putmulti(self._next_batch(items), append=True)
             if added != consumed:
-                raise BackendError("the store's entries are not in the order of their keys")
+                raise BackendError("the store's entries are not in key order")
             if self._left_bytes > 0:
                 return
             self._txn.commit()
             self._txn = self._new.begin(write=True)
             self._left_bytes = COMMIT_BYTES
 
-    def _some(self, items: Iterator[tuple[memoryview, memoryview]]) -> Iterator[tuple[memoryview, memoryview]]:
+    def _next_batch(self, items: Iterator[tuple[memoryview, memoryview]]) -> Iterator[tuple[memoryview, memoryview]]:
         """Up to as many as one transaction takes."""
         while self._left_bytes > 0:
             item = next(items, None)

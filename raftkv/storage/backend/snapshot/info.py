@@ -18,7 +18,7 @@ from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
 
-_OWNING_BYTES: Final = 1 << 20
+_CLAIM_BYTES: Final = 1 << 20
 """Room in the map and on the disk for the three or four pages that are copied to write the member id."""
 
 
@@ -79,10 +79,10 @@ def claim_store(path: Path, member_id: int) -> None:
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
         # LMDB reports an I/O error if only a part of a write fits.
-        os.posix_fallocate(fd, size_bytes, _OWNING_BYTES)
+        os.posix_fallocate(fd, size_bytes, _CLAIM_BYTES)
     finally:
         os.close(fd)
-    env = open_file(path, size_bytes + _OWNING_BYTES, readonly=False, readahead=False)
+    env = open_file(path, size_bytes + _CLAIM_BYTES, readonly=False, readahead=False)
     try:
         meta = open_meta(env, path)
         with env.begin(write=True) as txn:

@@ -1,7 +1,7 @@
 """Reads the store of a running member from another process, while the member goes on writing.
 
-The member must have pinned a snapshot first (`Backend.begin_copy`), and must keep the pin. LMDB then keeps all pages of
-that snapshot and of every later one. Without the pin, this process would read pages that are overwritten.
+The member must have pinned a snapshot first (`Backend.begin_snapshot`), and must keep the pin. LMDB then keeps all
+pages of that snapshot and of every later one. Without the pin, this process would read pages that are overwritten.
 """
 
 from __future__ import annotations

@@ -67,7 +67,9 @@ class NewStore:
             os.posix_fallocate(self._fd, 0, (info["last_pgno"] + 1) * self._env.stat()["psize"] + _RESERVED_BYTES)
         except OSError as error:
             if error.errno in FULL_ERRNOS:
-                raise NoSpaceError(f"{self.path.parent}: no room for the new store; free some") from error
+                raise NoSpaceError(
+                    f"{self.path.parent}: not enough disk space for the new store; free up space"
+                ) from error
             raise
 
     def append(self, table: Db, entries: Sequence[tuple[bytes, bytes]]) -> None:
@@ -77,7 +79,7 @@ class NewStore:
         except lmdb.Error as error:
             raise from_lmdb(error, self.path) from error
         if added != len(entries):
-            raise BackendError(f"{self.path}: the entries are not in the order of their keys")
+            raise BackendError(f"{self.path}: the entries are not in key order")
         self.note(sum(map(len, chain.from_iterable(entries))) + _ENTRY_BYTES * len(entries))
 
     def note(self, written_bytes: int) -> None:

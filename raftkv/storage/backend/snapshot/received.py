@@ -7,8 +7,8 @@ The copy has three names, one after the other. Each says what happens to it afte
     data.mdb.next                        the store from now on: the next open finishes the swap (see datadir.py)
 
 The log decides between the second and the third: it restarts behind (index, term), durably. From then on it lacks the
-entries that the old store would need next. So the order is `ReceivedStore.finish`, the record in the log,
-`Backend.install`. After a crash: read the log, `settle_received`, `Backend.open`. Without the record the old store and
+entries that the old store would need next. So the order is `ReceivedSnapshot.finish`, the record in the log,
+`Backend.install`. After a crash: read the log, `resolve_received`, `Backend.open`. Without the record the old store and
 the old log go on; with it, the new store and the new log. No crash mixes the two.
 
 This module knows neither the network nor the format of the log.
@@ -33,7 +33,7 @@ from raftkv.system.paths import is_directory, sync_directory
 
 _log = logging.getLogger(__name__)
 
-SEND_AGAIN: Final = "fetch the copy again, or from another member"
+SEND_AGAIN: Final = "fetch the snapshot again, or from another member"
 SYNC_STEP_BYTES: Final = 32 << 20
 """Synced after so many bytes, because one sync of gigabytes at the end would delay the log's own syncs."""
 _RECEIVED_GLOB: Final = "received-*.mdb"
@@ -50,7 +50,7 @@ class Expected(NamedTuple):
     """This member's own id, which replaces the sender's in the copy."""
 
 
-class ReceivedStore:
+class ReceivedSnapshot:
     """One copy that is being received. One at a time in a directory.
 
     Several threads may call `write` at once; everything else needs one thread. After an error, call `discard`.
@@ -100,7 +100,7 @@ class ReceivedStore:
         self.size_bytes = size_bytes
         self.done = False
         if size_bytes <= 0 or size_bytes % 512:
-            raise CorruptionError(self._incoming, f"no store has a size of {size_bytes} bytes", SEND_AGAIN)
+            raise CorruptionError(self._incoming, f"{size_bytes} bytes is not a valid store size", SEND_AGAIN)
         make_directory(directory)
         shutil.rmtree(self._incoming.parent, ignore_errors=True)
         try:
@@ -130,7 +130,7 @@ class ReceivedStore:
             raise CorruptionError(self._incoming, found, SEND_AGAIN)
         with self._changed:
             if self._fd < 0:
-                raise BackendError(f"{self._incoming}: this copy was cancelled")
+                raise BackendError(f"{self._incoming}: this snapshot transfer was cancelled")
             fd = self._fd
             self._writers += 1
         try:
@@ -162,11 +162,11 @@ class ReceivedStore:
         """In a thread. Checks that the copy is complete and as announced, writes this member's id into it, and syncs
         it.
 
-        From here on it survives a crash, until `settle_received` decides. Raises CorruptionError with every difference,
-        BackendError if a write has failed, NoSpaceError, OSError.
+        From here on it survives a crash, until `resolve_received` decides. Raises CorruptionError with every
+        difference, BackendError if a write has failed, NoSpaceError, OSError.
         """
         assert self._fd >= 0, "finished or discarded"
-        assert not self._writers, "pieces are being written"
+        assert not self._writers, "chunks are being written"
         self._check(expect)
         index, term = expect.consistent_index, expect.term
         path = self._directory / received_name(index, term)
@@ -186,26 +186,26 @@ class ReceivedStore:
         shutil.rmtree(self._incoming.parent, ignore_errors=True)
         self.consistent_index, self.term = index, term
         self.done = True
-        _log.info("store received", extra={"kv": {"path": str(path), "size_bytes": self.size_bytes}})
+        _log.info("received snapshot", extra={"kv": {"path": str(path), "size_bytes": self.size_bytes}})
 
     def _check(self, expect: Expected) -> None:
         if self._failure is not None:
             raise BackendError(f"{self._incoming}: writing it failed: {self._failure}") from self._failure
         if self._arrived != [(0, self.size_bytes)]:
             raise CorruptionError(self._incoming, f"{self.received_bytes} bytes of {self.size_bytes}", SEND_AGAIN)
-        differing = _differing(store_info(self._incoming), self.size_bytes, expect)
-        if differing:
-            raise CorruptionError(self._incoming, "; ".join(differing), SEND_AGAIN)
+        differences = _differences(store_info(self._incoming), self.size_bytes, expect)
+        if differences:
+            raise CorruptionError(self._incoming, "; ".join(differences), SEND_AGAIN)
 
     def _raise_if_full(self, error: OSError) -> None:
         if error.errno in FULL_ERRNOS:
-            full = f"{self._directory}: no room for a copy of {self.size_bytes} bytes beside the store; free some"
+            full = f"{self._directory}: not enough disk space for a snapshot of {self.size_bytes} bytes; free up space"
             raise NoSpaceError(full) from error
 
     def discard(self) -> None:
         """Deletes the copy. In a thread, because freeing many blocks takes time. Waits for writers. Idempotent.
 
-        Not after the log may have a record of it. Then only `settle_received` can decide.
+        Not after the log may have a record of it. Then only `resolve_received` can decide.
         """
         with self._changed:
             fd, self._fd = self._fd, -1
@@ -223,7 +223,7 @@ def received_name(index: int, term: int) -> str:
     return f"received-{index:016x}-{term:016x}.mdb"
 
 
-def settle_received(directory: Path, decided: tuple[int, int] | None) -> bool:
+def resolve_received(directory: Path, decided: tuple[int, int] | None) -> bool:
     """At the start of a process, before `Backend.open`: stages the received store that the log decided for, and deletes
     all others. True if one was staged; the next open puts it in place.
 
@@ -247,7 +247,7 @@ def settle_received(directory: Path, decided: tuple[int, int] | None) -> bool:
                 staged = True
             else:
                 path.unlink()
-            message = "received store staged" if path == chosen else "received store deleted"
+            message = "staged received snapshot" if path == chosen else "deleted unused received snapshot"
             _log.info(message, extra={"kv": {"path": str(path), "chosen": path == chosen}})
         return staged
     finally:
@@ -258,19 +258,19 @@ def _joined(spans: list[tuple[int, int]], begin: int, end: int) -> list[tuple[in
     """Adds a span to disjoint, ascending spans, and merges it with those that it touches."""
     if begin == end:
         return spans
-    apart = [span for span in spans if span[1] < begin or span[0] > end]
+    disjoint = [span for span in spans if span[1] < begin or span[0] > end]
     touching = [(begin, end), *(span for span in spans if not (span[1] < begin or span[0] > end))]
-    return sorted([*apart, (min(each[0] for each in touching), max(each[1] for each in touching))])
+    return sorted([*disjoint, (min(each[0] for each in touching), max(each[1] for each in touching))])
 
 
-def _differing(facts: StoreInfo, size_bytes: int, expect: Expected) -> list[str]:
+def _differences(info: StoreInfo, size_bytes: int, expect: Expected) -> list[str]:
     """One phrase for each difference between a store and what was announced."""
     pairs = {
-        "size_bytes": (facts.size_bytes, size_bytes),
-        "consistent index": (facts.consistent_index, expect.consistent_index),
-        "term": (facts.term, expect.term),
-        "cluster id": (_hex(facts.cluster_id), _hex(expect.cluster_id)),
-        "conf_state": (_hex(facts.conf_state), _hex(expect.conf_state)),
+        "size_bytes": (info.size_bytes, size_bytes),
+        "consistent index": (info.consistent_index, expect.consistent_index),
+        "term": (info.term, expect.term),
+        "cluster id": (_hex(info.cluster_id), _hex(expect.cluster_id)),
+        "conf_state": (_hex(info.conf_state), _hex(expect.conf_state)),
     }
     return [f"its {name} is {found}, not {wanted}" for name, (found, wanted) in pairs.items() if found != wanted]
 

@@ -17,7 +17,7 @@ from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
 from raftkv.storage.backend.errors import CorruptionError
 from raftkv.storage.backend.handles import Db, ReadTxn
 from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables
-from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
+from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
 
 _SIGNALS_OF_CORRUPTION: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
@@ -109,9 +109,11 @@ def check_by_reading(path: Path) -> None:
     """
     try:
         run_in_child(f"reading {path}", read_through, str(path))
-    except EndedBySignal as end:
+    except KilledBySignal as end:
         if end.signal_number not in _SIGNALS_OF_CORRUPTION:
             raise  # an operator killed it, or there was too little memory
-        raise CorruptionError(path, f"damaged: reading it ended in signal {end.signal_number}", TAKE_ANOTHER) from end
-    except CorruptionError as damage:
-        raise CorruptionError(path, f"damaged: reading it failed ({damage.found})", TAKE_ANOTHER) from damage
+        raise CorruptionError(
+            path, f"corrupt: reading it crashed with signal {end.signal_number}", TAKE_ANOTHER
+        ) from end
+    except CorruptionError as error:
+        raise CorruptionError(path, f"corrupt: reading it failed ({error.found})", TAKE_ANOTHER) from error

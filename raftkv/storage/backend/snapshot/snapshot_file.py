@@ -27,7 +27,7 @@ from raftkv.system.paths import exists, is_file, sync_directory
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
 _SECTOR_BYTES: Final = 512
-PIECE_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 
 TAKE_ANOTHER: Final = "use another snapshot"
 
@@ -51,8 +51,8 @@ _FOREIGN: Final = (
     _Foreign(0, b"BZh", "this file is compressed (bzip2)", "unpack it first: bunzip2"),
     _Foreign(0, b"PK\x03\x04", "this file is an archive (zip)", "unpack it first: unzip"),
     _Foreign(257, b"ustar", "this file is an archive (tar)", "unpack it first: tar -xf"),
-    _Foreign(0, b"rkvF", "this is a file of the log of raftkv", "name a snapshot"),
-    _Foreign(8, b"\x08\x04", "this is a file of the log of etcd", "name the data directory of that etcd"),
+    _Foreign(0, b"rkvF", "this is a raftkv WAL segment", "pass a snapshot file"),
+    _Foreign(8, b"\x08\x04", "this is an etcd WAL segment", "pass etcd's data directory"),
 )
 
 
@@ -71,7 +71,7 @@ def open_snapshot(path: Path) -> SnapshotFile:
     with path.open("rb") as file:
         head = file.read(2 * MAX_PAGE_BYTES)
         found_bytes = file.seek(0, os.SEEK_END)
-        has_digest = is_with_digest(found_bytes)
+        has_digest = ends_with_digest(found_bytes)
         file.seek(-DIGEST_BYTES if has_digest else 0, os.SEEK_END)
         digest = file.read() if has_digest else None
     metas = parse_metas(head)
@@ -79,9 +79,7 @@ def open_snapshot(path: Path) -> SnapshotFile:
         raise _not_a_snapshot(path, head)
     store_bytes = found_bytes - DIGEST_BYTES if has_digest else found_bytes
     if store_bytes < metas.size_bytes:
-        raise CorruptionError(
-            path, f"cut short, it has {store_bytes:,} bytes of a store of {metas.size_bytes:,}", TAKE_ANOTHER
-        )
+        raise CorruptionError(path, f"truncated: it has {store_bytes:,} of {metas.size_bytes:,} bytes", TAKE_ANOTHER)
     if store_bytes % _SECTOR_BYTES or (has_digest and store_bytes != metas.size_bytes):
         found = f"its {found_bytes:,} bytes are not a store of {metas.size_bytes:,} bytes and a checksum"
         raise CorruptionError(path, found, TAKE_ANOTHER)
@@ -89,7 +87,7 @@ def open_snapshot(path: Path) -> SnapshotFile:
     return SnapshotFile(path, metas.size_bytes, digest)
 
 
-def is_with_digest(file_bytes: int) -> bool:
+def ends_with_digest(file_bytes: int) -> bool:
     """Whether a file of this size ends with a checksum, as etcd's tools decide it."""
     return file_bytes % _SECTOR_BYTES == DIGEST_BYTES
 
@@ -100,10 +98,10 @@ def _not_a_snapshot(path: Path, head: bytes) -> CorruptionError:
     for kind in _FOREIGN:
         if head[kind.offset : kind.offset + len(kind.magic)] == kind.magic:
             return CorruptionError(path, kind.found, kind.remedy)
-    return CorruptionError(path, "this is neither a snapshot of raftkv nor one of etcd", TAKE_ANOTHER)
+    return CorruptionError(path, "this is not a raftkv or etcd snapshot", TAKE_ANOTHER)
 
 
-def store_pieces(saved: SnapshotFile, *, verify: bool, progress: Progress | None = None) -> Iterator[bytes]:
+def store_chunks(saved: SnapshotFile, *, verify: bool, progress: Progress | None = None) -> Iterator[bytes]:
     """The bytes of the store, piece by piece.
 
     `verify`: compare the checksum, if there is one, after the last piece. So use the result only if the iterator ends
@@ -113,29 +111,29 @@ def store_pieces(saved: SnapshotFile, *, verify: bool, progress: Progress | None
     done_bytes = 0
     with saved.path.open("rb", buffering=0) as file:
         while done_bytes < saved.size_bytes:
-            piece = file.read(min(PIECE_BYTES, saved.size_bytes - done_bytes))
-            if not piece:
-                raise CorruptionError(saved.path, "it became shorter while it was read", TAKE_ANOTHER)
-            sha256.update(piece)
-            done_bytes += len(piece)
+            chunk = file.read(min(CHUNK_BYTES, saved.size_bytes - done_bytes))
+            if not chunk:
+                raise CorruptionError(saved.path, "it was truncated while being read", TAKE_ANOTHER)
+            sha256.update(chunk)
+            done_bytes += len(chunk)
             if progress is not None:
                 progress(done_bytes, saved.size_bytes)
-            yield piece
+            yield chunk
     if verify and saved.digest is not None and sha256.digest() != saved.digest:
-        found = f"damaged: the SHA-256 of its content is {sha256.hexdigest()}, its end says {saved.digest.hex()}"
+        found = f"corrupt: the SHA-256 of its content is {sha256.hexdigest()}, expected {saved.digest.hex()}"
         raise CorruptionError(saved.path, found, TAKE_ANOTHER)
 
 
 def verify_snapshot(saved: SnapshotFile, progress: Progress | None = None) -> None:
     """Reads the file and compares its checksum, if it has one. Raises CorruptionError, OSError."""
-    for _ in store_pieces(saved, verify=True, progress=progress):
+    for _ in store_chunks(saved, verify=True, progress=progress):
         pass
 
 
-def file_pieces(path: Path) -> Iterator[bytes]:
+def file_chunks(path: Path) -> Iterator[bytes]:
     """All bytes of a file. Raises OSError."""
     with path.open("rb", buffering=0) as file:
-        yield from iter(partial(file.read, PIECE_BYTES), b"")
+        yield from iter(partial(file.read, CHUNK_BYTES), b"")
 
 
 class SnapshotWriter:

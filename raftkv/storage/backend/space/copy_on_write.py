@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 _COPY_ON_WRITE: Final = frozenset({"btrfs", "zfs", "bcachefs"})
 _SHARING: Final = frozenset({"xfs", "ocfs2"})
 
-LOOK_AGAIN_S: Final = 5.0
+RECHECK_S: Final = 5.0
 """How long an answer about shared blocks is used."""
 
 
@@ -31,7 +31,7 @@ def copies_on_write(mount: Mount | None) -> bool:
 class CopyOnWrite:
     """The answer for one open data file. Cheap to call."""
 
-    __slots__ = ("_fd", "_looked_s", "_shares", "_sharing", "filesystem")
+    __slots__ = ("_checked_s", "_fd", "_shares", "_sharing", "filesystem")
 
     def __init__(self, fd: int, directory: Path) -> None:
         mount = mount_of(directory.resolve())
@@ -39,14 +39,14 @@ class CopyOnWrite:
         """Name of the file system, if it is a copy-on-write one."""
         self._sharing = mount is not None and mount.filesystem in _SHARING
         self._fd = fd
-        self._looked_s = float("-inf")
+        self._checked_s = float("-inf")
         self._shares = False
 
     def report(self, directory: Path) -> None:
         """Warns in the log if it is a copy-on-write file system."""
         if self.filesystem is not None:
             _log.warning(
-                f"{self.filesystem} is a copy-on-write file system: writes are refused when its free space falls below "
+                f"{self.filesystem} is a copy-on-write file system: writes are rejected when free space falls below "
                 "the size of the store (at most 512 MiB)",
                 extra={"kv": {"directory": str(directory)}},
             )
@@ -56,7 +56,7 @@ class CopyOnWrite:
         if self.filesystem is not None:
             return True
         now = time.monotonic()
-        if self._sharing and now - self._looked_s >= LOOK_AGAIN_S:
-            self._looked_s = now
+        if self._sharing and now - self._checked_s >= RECHECK_S:
+            self._checked_s = now
             self._shares = has_shared_blocks(self._fd)
         return self._shares

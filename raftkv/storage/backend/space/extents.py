@@ -17,7 +17,7 @@ _REQUEST: Final = Struct("=QQIIII")
 """From, length, flags, extents found, extents asked for, nothing."""
 _EXTENT: Final = Struct("=QQQ16xI12x")
 """Offset in the file, offset on the disk, length, flags."""
-_AT_ONCE: Final = 1000
+_EXTENTS_PER_CALL: Final = 1000
 _LAST: Final = 0x1
 _SHARED: Final = 0x2000
 _UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
@@ -33,8 +33,8 @@ def extents(fd: int) -> Iterator[Extent]:
     """All extents from the start of the file, also those behind its end. Empty if the file system does not tell."""
     begin = 0
     while True:
-        response = bytearray(_REQUEST.size + _AT_ONCE * _EXTENT.size)
-        _REQUEST.pack_into(response, 0, begin, (1 << 63) - begin, 0, 0, _AT_ONCE, 0)
+        response = bytearray(_REQUEST.size + _EXTENTS_PER_CALL * _EXTENT.size)
+        _REQUEST.pack_into(response, 0, begin, (1 << 63) - begin, 0, 0, _EXTENTS_PER_CALL, 0)
         try:
             fcntl.ioctl(fd, _FIEMAP, response)
         except OSError as error:

@@ -19,12 +19,12 @@ from raftkv.storage.backend.errors import LimitError
 
 _log = logging.getLogger(__name__)
 
-USUAL_BYTES: Final = 64 << 30
+DEFAULT_BYTES: Final = 64 << 30
 MAX_BYTES: Final = 96 << 40
 """On most machines a process has 128 TiB of address space."""
 _GIB: Final = 1 << 30
 _MIB: Final = 1 << 20
-_BESIDE_BYTES: Final = _GIB
+_OTHER_BYTES: Final = _GIB
 """Address space left for the rest of the process: threads, memory, and the copy of a defragmentation."""
 
 
@@ -34,21 +34,21 @@ def choose_map_size(directory: Path, quota_bytes: int | None, used_bytes: int) -
     Raises LimitError if the system refuses even the smallest map that is enough, OSError.
     """
     allowed_bytes = max(quota_bytes or 0, used_bytes)
-    min_bytes = _whole(allowed_bytes + allowed_bytes // 4 + _GIB)
+    min_bytes = _round_up(allowed_bytes + allowed_bytes // 4 + _GIB)
     disk_bytes = _disk_bytes(directory) if quota_bytes is None else 0
-    size_bytes = _whole(max(USUAL_BYTES, 4 * allowed_bytes, disk_bytes))
+    size_bytes = _round_up(max(DEFAULT_BYTES, 4 * allowed_bytes, disk_bytes))
     wanted_bytes = size_bytes
     while (rejection := _rejection(directory, size_bytes)) is not None:
         if size_bytes <= min_bytes:
             raise rejection
-        size_bytes = max(_whole(size_bytes // 2), min_bytes)
+        size_bytes = max(_round_up(size_bytes // 2), min_bytes)
     if size_bytes < wanted_bytes:
         fields = {"store_can_grow_to_bytes": size_bytes, "wanted_bytes": wanted_bytes}
-        _log.info("the system limits how far the store can grow", extra={"kv": fields})
+        _log.info("system limits restrict the maximum store size", extra={"kv": fields})
     return size_bytes
 
 
-def _whole(size_bytes: int) -> int:
+def _round_up(size_bytes: int) -> int:
     """Rounded up, because LMDB needs whole pages, and some machines have large ones."""
     return min(-(-size_bytes // _MIB) * _MIB, MAX_BYTES)
 
@@ -62,13 +62,13 @@ def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
     """Tries it, because several limits count: those of the process, the machine and the file system."""
     gib = -(-size_bytes // _GIB)
     try:
-        mmap.mmap(-1, size_bytes + _BESIDE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, mmap.PROT_READ).close()
+        mmap.mmap(-1, size_bytes + _OTHER_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, mmap.PROT_READ).close()
     except OSError as error:
         if error.errno != errno.ENOMEM:
             raise
         return LimitError(
             f"{directory}: cannot reserve {gib} GiB of address space for the store",
-            "raise `ulimit -v` (`LimitAS` in a systemd unit), or give a smaller --quota-backend-bytes",
+            "raise `ulimit -v` (`LimitAS` in a systemd unit), or lower --quota-backend-bytes",
         )
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
@@ -79,7 +79,7 @@ def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
         if error.errno not in (errno.EFBIG, errno.EINVAL):
             raise
         return LimitError(
-            f"{directory}: the file system allows no file of {gib} GiB, which the store may need",
-            "raise `ulimit -f`, use another file system, or give a smaller --quota-backend-bytes",
+            f"{directory}: the file system does not allow a file of {gib} GiB, which the store may need",
+            "raise `ulimit -f`, use another file system, or lower --quota-backend-bytes",
         )
     return None

@@ -34,11 +34,14 @@ def allocate(path: Path, slots: int) -> int:
         if _has_blocks(fd, size_bytes):
             return slots
         if not _has_blocks(fd, _BLOCK_BYTES):
-            raise NoSpaceError(f"{path}: the disk is full; free some space")
+            raise NoSpaceError(f"{path}: the disk is full; free up space")
     finally:
         os.close(fd)
     fewer = min(_BLOCK_BYTES // _SLOT_BYTES - _HEADER_SLOTS, slots)
-    _log.warning("disk full: fewer reads at a time", extra={"kv": {"path": str(path), "readers": fewer}})
+    _log.warning(
+        "disk full: reduced the limit of concurrent read transactions",
+        extra={"kv": {"path": str(path), "readers": fewer}},
+    )
     return fewer
 
 

@@ -61,9 +61,9 @@ class Reservation:
         # Not reserved again, because a full XFS refuses even blocks that the file already has.
         self.reserved_bytes = min(kept_bytes, limit_bytes)
         self._end_bytes = 0
-        self._end_behind(max(kept_bytes, size_bytes))
+        self._grow_file_past(max(kept_bytes, size_bytes))
 
-    def _end_behind(self, size_bytes: int) -> None:
+    def _grow_file_past(self, size_bytes: int) -> None:
         end_bytes = size_bytes + size_bytes // 16 + SPARE_BYTES
         end_bytes = min(end_bytes - end_bytes % SPARE_BYTES + SPARE_BYTES, self._limit_bytes)  # whole pages
         if end_bytes > self._end_bytes:
@@ -75,7 +75,7 @@ class Reservation:
 
         Raises NoSpaceError; what was reserved before stays reserved."""
         if needed_bytes > self._limit_bytes:
-            raise NoSpaceError(f"the store needs {needed_bytes} bytes, but its map ends at {self._limit_bytes}")
+            raise NoSpaceError(f"the store needs {needed_bytes} bytes, but its memory map has only {self._limit_bytes}")
         step_bytes = min(self._step_bytes, max(needed_bytes, MIN_STEP_BYTES))
         for target in (min(needed_bytes + step_bytes, self._limit_bytes), needed_bytes):
             try:
@@ -88,13 +88,13 @@ class Reservation:
                     raise
                 continue
             self.reserved_bytes = target
-            self._end_behind(target)
+            self._grow_file_past(target)
             return
         missing = needed_bytes - self.reserved_bytes
-        raise NoSpaceError(f"the disk has no room for {missing} more bytes of the data file")
+        raise NoSpaceError(f"not enough disk space to grow the data file by {missing} bytes")
 
 
-class Room:
+class SpaceTracker:
     """Compares what the open transaction may need with the reserved blocks.
 
     It adds up two upper bounds: the bytes of new values, and the pages that may have been copied.
@@ -102,7 +102,7 @@ class Room:
 
     __slots__ = (
         "_free_bytes",
-        "_is_short",
+        "_is_low",
         "_open_pages",
         "_page_size",
         "_reservation",
@@ -122,8 +122,8 @@ class Room:
         self._reservation = reservation
         self._free_bytes = free_bytes
         self._rewriting_takes_blocks = rewriting_takes_blocks
-        self._is_short = False
-        """`keep_ahead` last found too little free space."""
+        self._is_low = False
+        """`ensure_headroom` last found too little free space."""
         self._page_size = page_size
         self._size_bytes = 0
         """Size of the store as of the last commit."""
@@ -144,29 +144,29 @@ class Room:
 
     def check(self, value_bytes: int, pages: int) -> None:
         """Reserves blocks for such a write. Raises NoSpaceError."""
-        self._must_have(self._growth(value_bytes, pages))
+        self._require(self._growth(value_bytes, pages))
 
     def reserve(self, extra_bytes: int) -> None:
         """Reserves blocks for so many bytes of new pages, beside those of the open transaction. Raises NoSpaceError."""
-        self._must_have((self._growth(0, 0) if self._open_pages else 0) + extra_bytes)
+        self._require((self._growth(0, 0) if self._open_pages else 0) + extra_bytes)
 
-    def keep_ahead(self, ahead_bytes: int) -> None:
+    def ensure_headroom(self, headroom_bytes: int) -> None:
         """Makes sure that the store can grow by this later. A small store reserves only a part, and checks that the
         disk has the rest. Raises NoSpaceError."""
-        blocks_bytes = min(ahead_bytes, max(self._size_bytes, MIN_STEP_BYTES))
+        blocks_bytes = min(headroom_bytes, max(self._size_bytes, MIN_STEP_BYTES))
         self.reserve(blocks_bytes)
-        missing_bytes = ahead_bytes - blocks_bytes
+        missing_bytes = headroom_bytes - blocks_bytes
         rewritten_bytes = min(self._size_bytes, REWRITTEN_BYTES)
         free_bytes = self._free_bytes()
-        if self._is_short:
+        if self._is_low:
             free_bytes -= free_bytes // 8  # hysteresis: other files come and go
-        self._is_short = free_bytes < missing_bytes or (
-            free_bytes < ahead_bytes + rewritten_bytes and self._rewriting_takes_blocks()
+        self._is_low = free_bytes < missing_bytes or (
+            free_bytes < headroom_bytes + rewritten_bytes and self._rewriting_takes_blocks()
         )
-        if self._is_short:
+        if self._is_low:
             raise NoSpaceError(f"the disk has only {free_bytes} bytes left")
 
-    def reserve_if_there_is(self) -> None:
+    def reserve_if_possible(self) -> None:
         """At the start. Without free space the store can still be read; writes are refused later."""
         try:
             self.reserve(SPLITS_BYTES)
@@ -191,10 +191,10 @@ class Room:
         common_bytes = COMMON_PAGES * self._page_size + changed_bytes // PAGES_PER_COMMON_PAGE
         return self.open_bytes + value_bytes + changed_bytes + common_bytes
 
-    def _must_have(self, growth_bytes: int) -> None:
+    def _require(self, growth_bytes: int) -> None:
         # Twice, because the pages may be written again while those of the last checkpoint are still being written.
-        if self._is_short and self._free_bytes() < 2 * growth_bytes and self._rewriting_takes_blocks():
-            raise NoSpaceError(f"the disk has no {2 * growth_bytes} bytes left for pages that are written again")
+        if self._is_low and self._free_bytes() < 2 * growth_bytes and self._rewriting_takes_blocks():
+            raise NoSpaceError(f"not enough disk space for rewritten pages ({2 * growth_bytes} bytes needed)")
         needed_bytes = self._size_bytes + growth_bytes
         if needed_bytes > self._reservation.reserved_bytes:
             self._reservation.extend(needed_bytes)

@@ -40,11 +40,11 @@ class Volume(NamedTuple):
 
 def volume_of(directory: Path) -> Volume:
     """Raises OSError if the directory cannot be read."""
-    room = os.statvfs(directory)
+    counts = os.statvfs(directory)
     mount = mount_of(directory.resolve(strict=True))
     return Volume(
-        room.f_bavail * room.f_frsize,
-        room.f_blocks * room.f_frsize,
+        counts.f_bavail * counts.f_frsize,
+        counts.f_blocks * counts.f_frsize,
         mount,
         None if mount is None else _rotational(mount),
     )

@@ -32,7 +32,7 @@ from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend
 from raftkv.storage.backend.schema import Meta, Tables, pack_u64
-from raftkv.storage.backend.snapshot.received import Expected, ReceivedStore
+from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot
 from tests.support.store_check import check
 
 MEMBER_ID = 7
@@ -117,8 +117,8 @@ class Machine:
 
     def install_copy_of(self, other: Machine) -> None:
         """A snapshot replaces the store while the process runs (RF-45)."""
-        copy = other.backend.begin_copy()
-        received = ReceivedStore(self.directory, copy.size_bytes)
+        copy = other.backend.begin_snapshot()
+        received = ReceivedSnapshot(self.directory, copy.size_bytes)
         while received.received_bytes < copy.size_bytes:
             received.write(received.received_bytes, copy.read(received.received_bytes, 1 << 20))
         conf_state = other.stored(Meta.CONF_STATE)

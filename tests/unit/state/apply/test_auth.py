@@ -522,7 +522,7 @@ def test_users_and_roles_come_with_a_snapshot(guarded: Machine) -> None:
 def test_space_is_reserved_before_a_large_role_is_written(machine: Machine) -> None:
     """A small request writes the whole role again."""
     machine.apply(add_role("r"), allow("r", READ, b"k" * 400_000))
-    room = machine.backend._room
+    room = machine.backend._space
     before = room._open_pages
     machine.apply(allow("r", READ, b"small"))
     assert (room._open_pages - before) * 4096 > 2 * 400_000

@@ -66,7 +66,7 @@ def small_slices() -> object:
         for module in (writer, lessor, transactions):
             patch.setattr(module, "KEYS_PER_STEP", 1)
         patch.setattr(applier, "STEP_WORK", 2)
-        patch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
+        patch.setattr(range_cache, "MIN_RUN_BYTES", 1)
         yield
 
 
@@ -177,7 +177,7 @@ def test_values_of_an_interval_are_compared_in_steps(monkeypatch: pytest.MonkeyP
         for _ in reading.steps():
             steps += 1
         assert steps == 11
-        assert rpc_pb2.TxnResponse.FromString(b"".join(reading.pieces())).succeeded
+        assert rpc_pb2.TxnResponse.FromString(b"".join(reading.chunks())).succeeded
 
 
 def test_transaction_is_long_if_only_all_its_parts_together_are() -> None:

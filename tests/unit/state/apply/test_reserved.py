@@ -25,10 +25,10 @@ def test_writes_stay_within_the_reserved_space(key_bytes: int) -> None:
         for at in range(0, len(keys), 500):
             apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
         machine.backend.commit()
-        assert machine.backend.size_bytes <= machine.backend._room.reserved_bytes
+        assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
         apply(machine, delete(b"0", b"\x00"))
         machine.backend.commit()
-        assert machine.backend.size_bytes <= machine.backend._room.reserved_bytes
+        assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
     finally:
         machine.close()
 
@@ -43,7 +43,7 @@ def test_keys_stay_within_the_reserved_space(machine: Machine, key_bytes: int, l
         keys = [random.randbytes(key_bytes) for _ in range(300_000 // key_bytes)]
         apply(machine, *(put(key, b"", lease=lease) for key in keys))
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._room.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
 
 
 KEEP = rpc_pb2.PutRequest(key=b"k", ignore_value=True)
@@ -60,7 +60,7 @@ def test_room_for_a_value_that_a_put_keeps_is_reserved(machine: Machine, request
     for _ in range(4):
         apply(machine, request_)
     machine.backend.commit()
-    assert machine.backend.size_bytes <= machine.backend._room.reserved_bytes
+    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
 
 
 @pytest.mark.parametrize("key_bytes", [8, 100, 300])
@@ -68,7 +68,7 @@ def test_a_delete_that_has_room_can_be_applied(monkeypatch: pytest.MonkeyPatch, 
     """The disk gives what was asked for before, and then no block more. Without room the member would have to stop."""
     machine = Machine()
     machine.store.blocks = Blocks(machine.backend.tables)  # as large as in a member
-    machine.backend._room._reservation._step_bytes = 0
+    machine.backend._space._reservation._step_bytes = 0
     keys = [b"%08d" % number + b"k" * (key_bytes - 8) for number in range(10_000)]
     try:
         for at in range(0, len(keys), 500):
@@ -89,7 +89,7 @@ def test_the_end_of_a_lease_that_has_room_can_be_applied(monkeypatch: pytest.Mon
     """Its keys are longer than the others in the store."""
     machine = Machine()
     machine.store.blocks = Blocks(machine.backend.tables)  # as large as in a member
-    machine.backend._room._reservation._step_bytes = 0
+    machine.backend._space._reservation._step_bytes = 0
     try:
         apply(machine, grant(1))
         for at in range(0, 4000, 500):
@@ -134,7 +134,7 @@ def test_room_for_the_end_of_a_lease_depends_only_on_its_keys(
 def test_puts_that_have_room_can_be_applied(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, puts: list[dict[str, Any]], in_txn: bool
 ) -> None:
-    machine.backend._room._reservation._step_bytes = 0
+    machine.backend._space._reservation._step_bytes = 0
     apply(machine, grant(1), put(b"old", bytes(1_000_000)))
     requests = [rpc_pb2.PutRequest(**fields) for fields in puts]
     entry = machine.entry(

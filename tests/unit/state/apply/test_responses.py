@@ -93,7 +93,7 @@ def test_members_agree_whether_they_respond_fully_partly_or_not_at_all(member, m
     assert (first, last) == (expected[0], expected[2])
     assert (type(too_large), too_large.revision) == (ResponseTooLarge, expected[1][0])
 
-    for method in ("frame", "scan"):
+    for method in ("encoded_kv", "scan"):
         monkeypatch.setattr(Writer, method, lambda *_: pytest.fail("a follower read data for a response"))
     assert apply(follower, *requests) == [(revision, b"") for revision, _ in expected]
 
@@ -175,7 +175,7 @@ def test_a_read_only_txn_begins_no_range_past_its_limit(member):
         scan = ReadOnlyTxn(machine.store, machine.backend.read(), request, max_bytes=VALUE_BYTES)
         for _ in scan.steps():
             pass
-        return sum(map(len, scan.pieces()))
+        return sum(map(len, scan.chunks()))
 
     assert read(ops(LIST)) > len(KEYS) * VALUE_BYTES
     with pytest.raises(TooManyRanges):

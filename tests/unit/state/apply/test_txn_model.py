@@ -170,7 +170,7 @@ def read_at_once(machine: Machine, request: rpc_pb2.TxnRequest) -> bytes:
     scan = begin_reading(machine, request)
     for _ in scan.steps():
         pass
-    return b"".join(scan.pieces())
+    return b"".join(scan.chunks())
 
 
 SOME_ORDER = st.fixed_dictionaries({"sort_order": st.integers(0, 2), "sort_target": st.integers(0, 4)})
@@ -194,7 +194,7 @@ def test_read_only_transaction_in_steps_reads_one_state(
         return
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scan_module, "KEYS_PER_STEP", slice_keys)
-        patch.setattr(module, "MAX_WALKS", max_walks)
+        patch.setattr(module, "SCANS_PER_STEP", max_walks)
         patch.setattr(txn_module, "KEYS_PER_STEP", slice_keys)
         scan = begin_reading(machine, request)
         steps = scan.steps()
@@ -205,7 +205,7 @@ def test_read_only_transaction_in_steps_reads_one_state(
             machine.apply(compact(machine.store.current_revision))
             for _ in steps:
                 assert scan.expected_bytes >= scan.held_bytes
-        assert b"".join(scan.pieces()) == wanted
+        assert b"".join(scan.chunks()) == wanted
         assert scan.held_bytes <= len(wanted)
     machine.close()
 

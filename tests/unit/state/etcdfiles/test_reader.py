@@ -136,9 +136,9 @@ def test_the_newer_sound_meta_page_counts(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("pages", "text"),
     [
-        ([branch(3, [(b"000", 3), (b"050", 4)]), half(4, 1), bytes(99 * PAGE_BYTES)], "lead in a circle"),
-        ([branch(3, [(b"000", 4), (b"050", 4)]), half(4, 0)], "not in the order"),
-        ([branch(3, [(b"000", 5), (b"050", 4)]), half(4, 0), half(5, 1)], "not in the order"),
+        ([branch(3, [(b"000", 3), (b"050", 4)]), half(4, 1), bytes(99 * PAGE_BYTES)], "form a cycle"),
+        ([branch(3, [(b"000", 4), (b"050", 4)]), half(4, 0)], "out of order"),
+        ([branch(3, [(b"000", 5), (b"050", 4)]), half(4, 0), half(5, 1)], "out of order"),
         ([branch(3, [(b"000", 99)])], "refers to page 99"),
         ([branch(3, [(b"000", 1)])], "refers to page 1"),
         ([branch(3, [(b"000", 4)]), half(5, 0)], "page 4 has the number 5"),

@@ -121,5 +121,5 @@ def test_items_that_went_missing_after_the_first_pass_are_rejected() -> None:
 
     file_writer = FileWriter([Shrinking(b"key", 4, lambda _: bytes(1900))])
     file_writer.plan()
-    with pytest.raises(BboltError, match="other ones than in the first pass"):
+    with pytest.raises(BboltError, match="differ from the first pass"):
         list(file_writer.pages())

@@ -13,10 +13,10 @@ from tests.unit.state.mvcc.support import Disk
 @pytest.fixture(autouse=True)
 def small_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes many small runs in the cache from little data, and fills it."""
-    monkeypatch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
+    monkeypatch.setattr(range_cache, "MIN_RUN_BYTES", 1)
     monkeypatch.setattr(range_cache, "RUN_BYTES", 60)
-    monkeypatch.setattr(range_cache, "RUN_FRAMES", 1)
-    monkeypatch.setattr(range_cache, "ADMITTED", 2)
+    monkeypatch.setattr(range_cache, "MIN_RUN_KEYS", 1)
+    monkeypatch.setattr(range_cache, "ADMIT_ONE_IN", 2)
 
 
 @pytest.fixture

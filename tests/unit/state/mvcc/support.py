@@ -230,8 +230,8 @@ def key_value(state: KeyState, *, keys_only: bool = False) -> kv_pb2.KeyValue:
     )
 
 
-def states(frames: list[bytes]) -> list[KeyState]:
-    return [parse_event(frame) for frame in frames]
+def states(encoded_kvs: list[bytes]) -> list[KeyState]:
+    return [parse_event(encoded_kv) for encoded_kv in encoded_kvs]
 
 
 __all__ = [

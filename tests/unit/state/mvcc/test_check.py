@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.state.mvcc.codec import delete_event, frame
+from raftkv.state.mvcc.codec import delete_event, encode_kv
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.schema import LONGER, Meta, Tables, pack_current, pack_revision
 from tests.unit.state.mvcc.support import Disk
@@ -35,7 +35,7 @@ def _invent_an_event(txn: WriteTxn, tables: Tables) -> None:
 
 
 def _change_an_event(txn: WriteTxn, tables: Tables) -> None:
-    txn.put(pack_revision(4, 0), frame(b"c", 4, 4, 2, b"other", 0), db=tables.events)
+    txn.put(pack_revision(4, 0), encode_kv(b"c", 4, 4, 2, b"other", 0), db=tables.events)
 
 
 def _lose_history(txn: WriteTxn, tables: Tables) -> None:

@@ -10,8 +10,8 @@ from raftkv.pb import kv_pb2
 from raftkv.pb.splice import varint
 from raftkv.state.mvcc.codec import (
     delete_event,
+    encode_kv,
     event_key,
-    frame,
     key_value,
     live_change,
     number,
@@ -27,7 +27,7 @@ sizes = st.sampled_from([0, 1, 127, 128, 1990, 2005, 2006, 2007, 2008, 2009, 201
 @given(revisions, revisions, revisions, sizes, sizes, leases | st.just(0))
 def test_a_put_frame_equals_protobuf(create: int, mod: int, version: int, key: int, value: int, lease: int) -> None:
     fields = (b"k" * max(key, 1), create, mod, version, b"v" * value, lease)
-    made = frame(*fields)
+    made = encode_kv(*fields)
     kv = kv_pb2.KeyValue(
         key=fields[0], create_revision=create, mod_revision=mod, version=version, value=fields[4], lease=lease
     )
@@ -52,8 +52,8 @@ def test_numbers_are_varints(n: int) -> None:
 
 
 def test_live_change_tells_creation_from_overwrite() -> None:
-    assert live_change(frame(b"k", 5, 5, 1, b"", 0)) == (b"k", 1)
-    assert live_change(frame(b"k", 5, 6, 2, b"", 0)) == (b"k", 0)
+    assert live_change(encode_kv(b"k", 5, 5, 1, b"", 0)) == (b"k", 1)
+    assert live_change(encode_kv(b"k", 5, 6, 2, b"", 0)) == (b"k", 0)
 
 
 @pytest.mark.parametrize("damaged", [b"\x12\x7f\x0a", b"\xff\xff", b"\x12\x02\x0a\x05"])

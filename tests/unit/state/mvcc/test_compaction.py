@@ -36,7 +36,7 @@ def test_cmp05_the_effect_is_logical_at_once(disk: Disk) -> None:
         disk.range(b"k", revision=2)
     assert len(kept(disk)) == 2
     with disk.read() as txn:
-        assert disk.store.frame_at(txn, b"k", 2) is None
+        assert disk.store.encoded_kv_at(txn, b"k", 2) is None
 
 
 def test_cmp07_what_survives(disk: Disk) -> None:

@@ -33,12 +33,12 @@ def make_format_1(disk: Disk) -> None:
     tables = disk.tables
     with disk.write() as txn:
         for key, stored in list(txn.cursor(tables.events)):
-            txn.put(key, compression.unpack(stored), db=tables.events)
+            txn.put(key, compression.decompress_event(stored), db=tables.events)
         for table in (tables.current, tables.current_ext):
             for key, record in list(txn.cursor(table)):
                 if len(record) > CURRENT_HEADER_BYTES:
-                    frame = txn.get(record[:REVISION_BYTES], db=tables.events)
-                    txn.put(key, record[:CURRENT_HEADER_BYTES] + frame, db=table)
+                    encoded_kv = txn.get(record[:REVISION_BYTES], db=tables.events)
+                    txn.put(key, record[:CURRENT_HEADER_BYTES] + encoded_kv, db=table)
         txn.put(Meta.CONVERSION_POSITION, b"\x00", db=tables.meta)
     disk.load()
 

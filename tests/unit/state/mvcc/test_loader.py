@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.state.mvcc import Store, loader
 from raftkv.state.mvcc.codec import DELETE_TYPE, key_value, parse_event
-from raftkv.state.mvcc.compression import unpack
+from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
 from raftkv.state.mvcc.userkeys import walk
 from raftkv.storage.backend.schema import unpack_revision
@@ -37,7 +37,7 @@ def a_life(disk: Disk, random: Random) -> None:
 
 def history(disk: Disk) -> Iterator[HistoryItem]:
     for revision, stored in disk.events():
-        event = unpack(stored)
+        event = decompress_event(stored)
         key, create, _, version, _, lease = parse_event(event)
         raw = b"" if event[0] == DELETE_TYPE else key_value(event)
         yield *unpack_revision(revision), key, create, version, lease, raw

@@ -155,7 +155,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
             elif name == "delete":
                 doomed = model.within(key, arguments[0], newest)
                 deleted = delete_range(writer, key, arguments[0])
-                assert [parse_event(writer.frame(revision)) for revision in deleted] == doomed
+                assert [parse_event(writer.encoded_kv(revision)) for revision in deleted] == doomed
                 for state in doomed:
                     model.writes.append(Write(main, subs, state.key, None))
                     subs += 1
@@ -167,7 +167,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
                         writer.put_with(key, value, lease)
                     continue
                 prev = writer.put_with(key, value, lease) if name == "put_with" else writer.put(key, value, lease)
-                assert (parse_event(writer.frame(prev)) if prev else None) == old
+                assert (parse_event(writer.encoded_kv(prev)) if prev else None) == old
                 state = _after_put(old, key, main, value, lease)
                 model.writes.append(Write(main, subs, key, state))
                 subs += 1
@@ -185,7 +185,7 @@ class StoreBesideHistory(RuleBasedStateMachine):
             assert (main, key) == (write.main, write.key)
             is_create = write.state is not None and write.state.version == 1
             before = None if is_create else self.model.at(main - 1).get(key)
-            assert (parse_event(writer.frame(prev)) if prev else None) == before, (
+            assert (parse_event(writer.encoded_kv(prev)) if prev else None) == before, (
                 "one revision earlier, not one change (W-53)"
             )
             parsed = kv_pb2.Event.FromString(event)
@@ -227,10 +227,10 @@ class StoreBesideHistory(RuleBasedStateMachine):
     def read_one(self, key: bytes, back: int) -> None:
         revision = max(1, self.model.revision - back)
         with self.disk.read() as txn:
-            frame = self.disk.store.frame_at(txn, key, revision)
+            encoded_kv = self.disk.store.encoded_kv_at(txn, key, revision)
             newest = self.disk.store.get(txn, key)
         expected = self.model.at(revision).get(key) if revision >= self.model.compacted else None
-        assert (parse_event(frame) if frame else None) == expected
+        assert (parse_event(encoded_kv) if encoded_kv else None) == expected
         assert newest == self.model.at(self.model.revision).get(key)
 
     @rule(back=st.integers(0, 12))

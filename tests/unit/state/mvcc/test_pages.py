@@ -15,7 +15,7 @@ LONG = b"k" * 1200
 """Keys with this prefix are cut into nodes."""
 
 
-def piece(disk: Disk, pages: RangePages) -> bytes:
+def chunk(disk: Disk, pages: RangePages) -> bytes:
     with disk.read() as txn:
         return pages.next(txn)
 
@@ -62,11 +62,11 @@ def test_pieces_are_the_range_whatever_is_written_meanwhile(
             wanted = disk.range(*interval, revision=past, **options)
             pages, body = disk.store.pages(query), b""
             while not pages.done:
-                body += piece(disk, pages)
+                body += chunk(disk, pages)
                 change_at_random(disk, die)
             kvs = rpc_pb2.RangeResponse.FromString(body).kvs
             assert list(kvs) == list(wanted.kvs)
-            left = rest(disk, pages) if pages.is_cut else 0
+            left = rest(disk, pages) if pages.limit_reached else 0
             assert (pages.returned, pages.returned + left, left > 0) == (len(kvs), wanted.count, wanted.more)
 
 
@@ -75,19 +75,19 @@ def test_a_piece_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest
         disk.put(b"k%02d" % number, bytes(100))
     disk.delete(b"k00", b"k20")
 
-    def pieces() -> list[int]:
+    def chunks() -> list[int]:
         pages = disk.store.pages(RangeQuery(b"k", b"l"))
         sizes = []
         while not pages.done:
-            sizes.append(len(rpc_pb2.RangeResponse.FromString(piece(disk, pages)).kvs))
+            sizes.append(len(rpc_pb2.RangeResponse.FromString(chunk(disk, pages)).kvs))
         return sizes
 
-    assert pieces() == [10]
+    assert chunks() == [10]
     monkeypatch.setattr(pages_module, "BYTES_PER_STEP", 300)
-    assert pieces() == [3, 3, 3, 1]
+    assert chunks() == [3, 3, 3, 1]
     monkeypatch.setattr(pages_module, "KEYS_PER_STEP", 8)
     disk.store.range_cache.clear()
-    assert pieces() == [0, 0, 3, 3, 3, 1]
+    assert chunks() == [0, 0, 3, 3, 3, 1]
 
 
 def test_old_values_count_although_only_keys_are_wanted(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,7 +96,7 @@ def test_old_values_count_although_only_keys_are_wanted(disk: Disk, monkeypatch:
     disk.delete(b"k", b"l")
     monkeypatch.setattr(pages_module, "BYTES_PER_STEP", 300)
     pages = disk.store.pages(RangeQuery(b"k", b"l", revision=revision, keys_only=True))
-    kvs = rpc_pb2.RangeResponse.FromString(piece(disk, pages)).kvs
+    kvs = rpc_pb2.RangeResponse.FromString(chunk(disk, pages)).kvs
     assert [(kv.key, kv.value) for kv in kvs] == [(b"k00", b""), (b"k01", b""), (b"k02", b"")]
 
 
@@ -105,9 +105,9 @@ def test_a_second_reader_takes_what_the_first_one_has_read(disk: Disk, monkeypat
     for number in range(10):
         disk.put(b"k%02d" % number)
     query = RangeQuery(b"k", b"l")
-    first = piece(disk, disk.store.pages(query))
+    first = chunk(disk, disk.store.pages(query))
     monkeypatch.setattr(pages_module, "event_at", None)
-    assert piece(disk, disk.store.pages(query)) == first
+    assert chunk(disk, disk.store.pages(query)) == first
 
 
 def test_a_compaction_may_overtake_the_reader(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,13 +116,13 @@ def test_a_compaction_may_overtake_the_reader(disk: Disk, monkeypatch: pytest.Mo
     for number in range(9):
         disk.put(b"k%d" % number)
     pages = disk.store.pages(RangeQuery(b"k", b"l"))
-    piece(disk, pages)
+    chunk(disk, pages)
     disk.delete(b"k", b"l")
     disk.compact(pages.revision)
-    assert len(rpc_pb2.RangeResponse.FromString(piece(disk, pages)).kvs) == 2
+    assert len(rpc_pb2.RangeResponse.FromString(chunk(disk, pages)).kvs) == 2
     disk.compact(pages.revision + 1)
     with pytest.raises(CompactedError):
-        piece(disk, pages)
+        chunk(disk, pages)
 
 
 def test_what_cannot_be_read_is_rejected_at_once(disk: Disk) -> None:

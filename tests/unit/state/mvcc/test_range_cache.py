@@ -6,7 +6,7 @@ from time import process_time
 import pytest
 
 from raftkv.state.mvcc import RangeQuery, range_cache, scan
-from raftkv.state.mvcc.codec import frame
+from raftkv.state.mvcc.codec import encode_kv
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.steps import run_to_end
 from tests.unit.state.mvcc.support import Disk, response
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.sources
 
 
 def frames_of(*keys: bytes, value: bytes = b"v") -> list[bytes]:
-    return [frame(key, 1, 1, 1, value, 0) for key in keys]
+    return [encode_kv(key, 1, 1, 1, value, 0) for key in keys]
 
 
 @pytest.fixture
@@ -27,31 +27,31 @@ def test_a_write_ends_the_run_that_it_falls_into(cache: RangeCache) -> None:
     cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
     cache.add(b"c", None, frames_of(b"c", b"x"), bytes(8))
     assert cache.find(b"") == (None, b"a")
-    cache.forget(b"bb")  # a new key
+    cache.invalidate(b"bb")  # a new key
     assert cache.find(b"b") == (None, b"c")
     run, _ = cache.find(b"zz")
     assert run is not None
     assert run.body == b"".join(frames_of(b"c", b"x"))
-    cache.forget(b"c")
+    cache.invalidate(b"c")
     assert cache.held_bytes == len(cache) == 0
 
 
 def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
     """A list of large objects would copy all of them."""
-    frames = frames_of(b"a", b"b", b"c")
-    cache.add(b"a", None, frames, bytes(8))
+    encoded_kvs = frames_of(b"a", b"b", b"c")
+    cache.add(b"a", None, encoded_kvs, bytes(8))
     run, _ = cache.find(b"a")
     assert run is not None
     assert run.slice(0, 3) is run.body
-    assert [run.slice(0, 2), run.slice(1, 3)] == [b"".join(frames[:2]), b"".join(frames[1:])]
+    assert [run.slice(0, 2), run.slice(1, 3)] == [b"".join(encoded_kvs[:2]), b"".join(encoded_kvs[1:])]
 
 
 def test_large_objects_share_a_run(cache: RangeCache, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_cache, "RUN_FRAMES", 3)
-    frames = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
-    cache.add(b"a", None, frames, bytes(8))
-    assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(frames[:3]), b"".join(frames[3:])]
-    cache.forget(b"b")
+    monkeypatch.setattr(range_cache, "MIN_RUN_KEYS", 3)
+    encoded_kvs = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
+    cache.add(b"a", None, encoded_kvs, bytes(8))
+    assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(encoded_kvs[:3]), b"".join(encoded_kvs[3:])]
+    cache.invalidate(b"b")
     assert cache.find(b"a") == (None, b"d")
 
 
@@ -68,9 +68,9 @@ def test_memory_is_given_back_when_there_are_no_more_lists(cache: RangeCache) ->
 def test_many_writes_end_all_runs_between_them(cache: RangeCache) -> None:
     for key in (b"a", b"c", b"e", b"g"):
         cache.add(key, key + b"x", frames_of(key), bytes(8))
-    cache.forget_all(b"b", b"bb")
+    cache.invalidate_range(b"b", b"bb")
     assert len(cache) == 4
-    cache.forget_all(b"ab", b"e")
+    cache.invalidate_range(b"ab", b"e")
     assert [cache.find(key)[0] is not None for key in (b"a", b"c", b"e", b"g")] == [False, False, False, True]
 
 
@@ -81,7 +81,7 @@ def test_all_runs_of_a_large_cache_end_quickly() -> None:
         key = b"%06d" % number
         cache.add(key, key + b"x", frames_of(key), bytes(8))
     started_s = process_time()
-    cache.forget_all(b"0", b"9")
+    cache.invalidate_range(b"0", b"9")
     assert process_time() - started_s < 0.5
     assert cache.held_bytes == len(cache) == 0
 
@@ -107,7 +107,7 @@ def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cach
 
 
 def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_cache, "ADMITTED", 1)
+    monkeypatch.setattr(range_cache, "ADMIT_ONE_IN", 1)
     cache = RangeCache(0)
     cache.add(b"a", None, frames_of(b"a"), bytes(8))
     assert len(cache) == 0

@@ -235,7 +235,7 @@ def test_put05_the_frame_before_is_returned(disk: Disk) -> None:
         writer.begin()
         before = writer.put(b"k", b"two")
         assert before is not None
-        assert rpc_pb2.PutResponse.FromString(writer.frame(before)).prev_kv.value == b"one"
+        assert rpc_pb2.PutResponse.FromString(writer.encoded_kv(before)).prev_kv.value == b"one"
         writer.end()
 
 
@@ -249,7 +249,7 @@ def test_del01_del03_del04_keys_are_deleted_in_order_in_one_revision(disk: Disk)
         writer.begin()
         deleted = delete_range(writer, *A_TO_Z)
         assert writer.end() == 5
-        assert [parse_event(writer.frame(revision)).key for revision in deleted] == [b"a", b"b", b"c"]
+        assert [parse_event(writer.encoded_kv(revision)).key for revision in deleted] == [b"a", b"b", b"c"]
     assert [[change[0] for change in changes] for _, changes in writer.events] == [[b"a", b"b", b"c"]]
     assert writer.lease_moves == [(b"b", 8, 0), (b"c", 7, 0)]
 

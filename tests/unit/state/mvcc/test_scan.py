@@ -79,7 +79,7 @@ def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: p
 @pytest.mark.sources
 def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """A queue may have thousands of them between any two keys that are left."""
-    monkeypatch.setattr(range_cache, "SMALLEST_RUN_BYTES", 1)
+    monkeypatch.setattr(range_cache, "MIN_RUN_BYTES", 1)
     passed = 0
 
     def walk(*args: Any) -> Iterator[tuple[bytes, bytes]]:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as module
-from raftkv.state.mvcc.sort import LOOSE_FRAME_BYTES, Backwards, Ordering, SortedRuns
+from raftkv.state.mvcc.sort import KV_OVERHEAD_BYTES, Backwards, Ordering, SortedRuns
 from tests.unit.state.mvcc.support import Disk, response
 
 RUNS = st.lists(st.lists(st.integers(0, 5), max_size=6), max_size=6)
@@ -23,9 +23,9 @@ def fill(order: Ordering, runs: list[list[int]]) -> list[tuple[int, bytes]]:
     everything = []
     for run in runs:
         for value in run:
-            frame = b"%d" % len(everything) + b"x" * value
-            order.add(value, frame)
-            everything.append((value, frame))
+            encoded_kv = b"%d" % len(everything) + b"x" * value
+            order.add(value, encoded_kv)
+            everything.append((value, encoded_kv))
         order.end_run()
     return everything
 
@@ -39,12 +39,12 @@ def test_runs_come_out_as_if_sorted_at_once(runs: list[list[int]], descend: bool
         patch.setattr(module, "MAX_BEST", max_best)
         order = SortedRuns(descend, limit)
         everything = fill(order, runs)
-    wanted = [frame for _, frame in sorted(everything, key=lambda each: each[0], reverse=descend)]
+    wanted = [encoded_kv for _, encoded_kv in sorted(everything, key=lambda each: each[0], reverse=descend)]
     assert order.found == len(everything)
     assert order.kept == (min(limit, order.found) if 0 < limit <= max_best else order.found)
     if order.kept == order.found:
-        assert order.held_bytes == sum(LOOSE_FRAME_BYTES + len(frame) for frame in wanted)
-    assert list(order.frames()) == wanted[: limit or None]
+        assert order.held_bytes == sum(KV_OVERHEAD_BYTES + len(encoded_kv) for encoded_kv in wanted)
+    assert list(order.encoded_kvs()) == wanted[: limit or None]
 
 
 @settings(max_examples=300)
@@ -56,20 +56,20 @@ def test_the_walk_from_its_end(runs: list[list[int]], limit: int) -> None:
     assert order.found == len(everything)
     assert order.kept <= (limit + max(map(len, runs)) if limit and runs else order.found)
     assert order.held_bytes == sum(
-        LOOSE_FRAME_BYTES + len(frame) for _, frame in everything[order.found - order.kept :]
+        KV_OVERHEAD_BYTES + len(encoded_kv) for _, encoded_kv in everything[order.found - order.kept :]
     )
-    assert list(order.frames()) == [frame for _, frame in reversed(everything)][: limit or None]
+    assert list(order.encoded_kvs()) == [encoded_kv for _, encoded_kv in reversed(everything)][: limit or None]
 
 
 def test_what_was_handed_out_is_let_go() -> None:
     """So a large answer is not in memory twice while it is joined."""
     for order in (SortedRuns(False, 0), Backwards(0)):
         everything = fill(order, [[1, 2], [3], [0]])
-        frame = everything[0][1]
+        encoded_kv = everything[0][1]
         del everything[:]
-        before = sys.getrefcount(frame)
-        deque(order.frames(), maxlen=0)
-        assert sys.getrefcount(frame) == before - 1
+        before = sys.getrefcount(encoded_kv)
+        deque(order.encoded_kvs(), maxlen=0)
+        assert sys.getrefcount(encoded_kv) == before - 1
 
 
 @pytest.mark.parametrize(
@@ -88,8 +88,8 @@ def test_pieces_of_a_sorted_range_are_bounded(
         scan = disk.store.scan(txn, query)
         for _ in scan.steps():
             assert scan.held_bytes == 0 or scan.expected_bytes >= scan.held_bytes
-        pieces = list(scan.pieces())
-    parsed = [type(whole).FromString(piece) for piece in pieces]
+        chunks = list(scan.chunks())
+    parsed = [type(whole).FromString(chunk) for chunk in chunks]
     assert all(len(each.kvs) <= 8 for each in parsed)
     assert [kv for each in parsed for kv in each.kvs] == list(whole.kvs)
     assert (parsed[-1].count, parsed[-1].more) == (whole.count, whole.more) == (100, limit > 0)

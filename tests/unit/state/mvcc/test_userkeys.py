@@ -14,8 +14,8 @@ from tests.unit.state.mvcc.support import Disk
 RECORD = b"r" * 36
 
 # Pieces chosen so that keys share whole chunks, end exactly at a chunk, and differ in the byte after one.
-piece = st.sampled_from([b"\x00", b"\xff", b"c" * 479, b"c" * 480, b"c" * 481, b"\x00" * 480, b"\xff" * 480])
-some_key = st.lists(piece, min_size=1, max_size=4).map(b"".join)
+chunk = st.sampled_from([b"\x00", b"\xff", b"c" * 479, b"c" * 480, b"c" * 481, b"\x00" * 480, b"\xff" * 480])
+some_key = st.lists(chunk, min_size=1, max_size=4).map(b"".join)
 
 
 @settings(max_examples=60, deadline=None)

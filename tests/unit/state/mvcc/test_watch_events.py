@@ -30,7 +30,7 @@ def delete_event(key: bytes, mod: int) -> bytes:
     return bytes(kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=kv).SerializeToString())
 
 
-def prev_frame(key: bytes, value: bytes) -> bytes:
+def prev_kv(key: bytes, value: bytes) -> bytes:
     return bytes(rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=key, value=value)]).SerializeToString())
 
 
@@ -67,7 +67,7 @@ def test_event_cut_short_is_a_typed_error(cut: int) -> None:
 
 
 def test_entry_is_the_watch_response_field_w50() -> None:
-    event = SharedEvent(7, put_event(b"k", 3, 7), prev_frame(b"k", b"old"))
+    event = SharedEvent(7, put_event(b"k", 3, 7), prev_kv(b"k", b"old"))
     batch = make_batch(9, [event], 0)
     assert batch is not None
     (parsed,) = rpc_pb2.WatchResponse.FromString(batch.body).events
@@ -80,7 +80,7 @@ def test_entry_is_the_watch_response_field_w50() -> None:
 
 
 def test_delete_carries_key_and_revision_only_w52() -> None:
-    event = SharedEvent(7, delete_event(b"k", 7), prev_frame(b"k", b"old"))
+    event = SharedEvent(7, delete_event(b"k", 7), prev_kv(b"k", b"old"))
     (parsed,) = rpc_pb2.WatchResponse.FromString(event.plain()).events
     assert parsed == kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=kv_pb2.KeyValue(key=b"k", mod_revision=7))
 
@@ -103,7 +103,7 @@ def test_filters_leave_nothing_and_then_there_is_no_batch_w58() -> None:
 
 
 def test_bytes_are_made_once_for_all_watchers() -> None:
-    event = SharedEvent(7, put_event(b"k", 3, 7), prev_frame(b"k", b"old"))
+    event = SharedEvent(7, put_event(b"k", 3, 7), prev_kv(b"k", b"old"))
     assert event.plain() is event.plain()
     assert event.with_prev() is event.with_prev()
     batch = make_batch(7, [event, event], 0)

@@ -298,7 +298,7 @@ def test_watchers_of_what_a_long_transaction_changed_catch_up_and_no_others(
         for end in (b"", b"\x00", *[letter for letter in letters if letter > first]):
             watchers[first, end] = hub.watch(RecordingSink(), len(watchers), first, end)
     history.commit([(key, b"v") for span in spans for key in set(span)])
-    hub.pass_over(history.current_revision, spans)
+    hub.publish_spans(history.current_revision, spans)
     for (first, end), watcher in watchers.items():
         if end == b"\x00":
             is_changed = any(last >= first for _, last in spans)
@@ -343,7 +343,7 @@ def test_more_far_apart_watchers_than_walks_are_all_served(
     history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(catchup, "REVISIONS_PER_STEP", 2)
-    monkeypatch.setattr(catchup, "MAX_WALKS", 2)
+    monkeypatch.setattr(catchup, "MAX_SCANS", 2)
     for number in range(60):
         write(history, hub, (b"k", b"%d" % number))
     sink = RecordingSink()
@@ -552,7 +552,7 @@ def test_a_short_delete_of_large_values_is_read_in_slices_w53(
     watcher = hub.watch(sink, 0, b"\x00", b"\x00", prev_kv=True)
     elsewhere = hub.watch(sink, 1, b"z", b"", prev_kv=True)
     reads: list[int] = []
-    for name in ("frame", "frame_at"):
+    for name in ("encoded_kv", "encoded_kv_at"):
         read = getattr(history, name)
         monkeypatch.setattr(history, name, lambda *args, read=read: (reads.append(1), read(*args))[1])
     write(history, hub, *[(key, None) for key in keys])

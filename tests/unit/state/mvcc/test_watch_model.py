@@ -108,15 +108,15 @@ class HubBesideHistory(RuleBasedStateMachine):
     @initialize(
         revisions=st.sampled_from([1, 3, 1000]),
         size_bytes=st.sampled_from([50, 1 << 20]),
-        walks=st.sampled_from([1, 2, 16]),
+        scans=st.sampled_from([1, 2, 16]),
         long_revision=st.sampled_from([1, 2, 500]),
         live_prev_bytes=st.sampled_from([1, 50, 1 << 20]),
     )
-    def bounds(self, revisions: int, size_bytes: int, walks: int, long_revision: int, live_prev_bytes: int) -> None:
+    def bounds(self, revisions: int, size_bytes: int, scans: int, long_revision: int, live_prev_bytes: int) -> None:
         self.slice_revisions = revisions
         self.patch.setattr(catchup, "REVISIONS_PER_STEP", revisions)
         self.patch.setattr(catchup, "BYTES_PER_STEP", size_bytes)
-        self.patch.setattr(catchup, "MAX_WALKS", walks)
+        self.patch.setattr(catchup, "MAX_SCANS", scans)
         self.patch.setattr(catchup, "LONG_REVISION", long_revision)
         self.patch.setattr(hub, "LIVE_PREV_BYTES", live_prev_bytes)
 
@@ -187,7 +187,7 @@ class HubBesideHistory(RuleBasedStateMachine):
         self.history.commit(*revisions)
         keys = [key for revision in revisions for key, _ in revision]
         spans = [(key, key) for key in keys] if lies_apart else [(min(keys), max(keys))]
-        self.hub.pass_over(self.history.current_revision, spans)
+        self.hub.publish_spans(self.history.current_revision, spans)
 
     @rule(revisions=st.lists(WRITES, min_size=1, max_size=3), compact=st.booleans())
     def install_snapshot(self, revisions: list[list[tuple[bytes, bytes | None]]], compact: bool) -> None:

@@ -32,7 +32,7 @@ class Change(NamedTuple):
     """None: the key did not live before."""
 
 
-def frame(kv: Any) -> bytes:
+def encoded_kv(kv: Any) -> bytes:
     """`12 len KeyValue`."""
     return rpc_pb2.RangeResponse(kvs=[kv]).SerializeToString()
 
@@ -52,23 +52,23 @@ class WatchedHistory:
         """key -> (revision, KeyValue or None) in order."""
         self._newest: dict[bytes, bytes] = {}
         """key -> revision of its last put, a key of `events`."""
-        self._frames: dict[bytes, bytes] = {}
+        self._encoded_kvs: dict[bytes, bytes] = {}
 
     def close(self) -> None:
         self.env.close()
 
-    def frame(self, txn: lmdb.Transaction, revision: bytes) -> bytes:
+    def encoded_kv(self, txn: lmdb.Transaction, revision: bytes) -> bytes:
         del txn
-        return self._frames[revision]
+        return self._encoded_kvs[revision]
 
-    def frame_at(self, txn: lmdb.Transaction, key: bytes, revision: int) -> bytes | None:
+    def encoded_kv_at(self, txn: lmdb.Transaction, key: bytes, revision: int) -> bytes | None:
         del txn
         assert revision >= self.compacted_revision, "asked for what is compacted"
         found = None
         for written, kv in self._versions.get(key, []):
             if written <= revision:
                 found = kv
-        return None if found is None else frame(found)
+        return None if found is None else encoded_kv(found)
 
     def commit(self, *revisions: Sequence[tuple[bytes, bytes | None]]) -> list[RevisionEvents]:
         """Each revision is a list of (key, value), value None = delete; a delete of nothing is left out."""
@@ -99,7 +99,7 @@ class WatchedHistory:
         txn.put(written, event, db=self.tables.events)
         before = None if old is None else self._newest[key]
         if value is not None:
-            self._newest[key], self._frames[written] = written, event
+            self._newest[key], self._encoded_kvs[written] = written, event
         self._versions.setdefault(key, []).append((revision, self._live.get(key)))
         prev_value = None if old is None else old.value
         kind = DELETE if value is None else PUT

@@ -17,7 +17,7 @@ def die(*_arguments: str) -> None:
 def fail(kind: str) -> None:
     raise {
         "full": NoSpaceError("no room"),
-        "damaged": CorruptionError(Path("/a/file"), "torn", "mend it"),
+        "damaged": CorruptionError(Path("/a/file"), "partially_applied", "mend it"),
         "refused": PermissionError(errno.EACCES, "Permission denied", "/a/file"),
         "memory": MemoryError(),
         "bug": ValueError("a mistake\nof two lines"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from raftkv.storage.backend import Backend, Expected, HotCopy, Meta, ReceivedStore, settle_received
+from raftkv.storage.backend import Backend, Expected, Meta, ReceivedSnapshot, SnapshotReader, resolve_received
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
 from raftkv.system.paths import sync_directory
 from tests.unit.storage.backend.support import Stores, fill
@@ -54,22 +54,22 @@ def behind(stores: Stores, directory: Path, map_size_bytes: int = 16 << 20) -> B
 
 def copied(backend: Backend) -> bytes:
     """A complete copy of a store, as it is sent."""
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     try:
         return all_of(copy)
     finally:
         copy.close()
 
 
-def all_of(copy: HotCopy) -> bytes:
+def all_of(copy: SnapshotReader) -> bytes:
     pieces = bytearray()
     while piece := copy.read(len(pieces), 32 << 10):
         pieces += piece
     return bytes(pieces)
 
 
-def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, piece_bytes: int = 64 << 10) -> ReceivedStore:
-    received = ReceivedStore(directory, len(data))
+def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, piece_bytes: int = 64 << 10) -> ReceivedSnapshot:
+    received = ReceivedSnapshot(directory, len(data))
     for offset in range(0, len(data), piece_bytes):
         received.write(offset, data[offset : offset + piece_bytes])
     received.finish(expect)
@@ -101,5 +101,5 @@ def read_log(log: Path) -> tuple[int, int] | None:
 
 def restart(member: Path, stores: Stores, map_size_bytes: int = 16 << 20) -> Backend:
     """What a process does when it starts: read the log, settle, open."""
-    settle_received(member / "snap", read_log(member / "wal"))
+    resolve_received(member / "snap", read_log(member / "wal"))
     return stores.open(member / "snap", map_size_bytes)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
-from raftkv.storage.backend.snapshot.child_process import EndedBySignal, run_in_child
+from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
 from tests.unit.storage.backend import apart_support
 
 
@@ -42,7 +42,7 @@ def test_too_little_memory_is_no_corruption() -> None:
 
 
 def test_a_signal_is_named() -> None:
-    with pytest.raises(EndedBySignal, match=r"the process for a test was killed by signal 9 \(Killed\)") as raised:
+    with pytest.raises(KilledBySignal, match=r"the process for a test was killed by signal 9 \(Killed\)") as raised:
         run_in_child("a test", apart_support.die)
     assert raised.value.signal_number == signal.SIGKILL
 

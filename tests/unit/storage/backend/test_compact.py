@@ -11,7 +11,7 @@ import pytest
 from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
 from raftkv.storage.backend.schema import DUP_TABLES, pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
-from raftkv.storage.backend.snapshot.child_process import EndedBySignal
+from raftkv.storage.backend.snapshot.child_process import KilledBySignal
 from tests.unit.storage.backend import apart_support
 from tests.unit.storage.backend.support import Stores, content, fill
 
@@ -115,7 +115,7 @@ def test_a_copy_that_is_killed_leaves_nothing(tmp_path: Path, stores: Stores, mo
     job = backend.begin_defragment()
     with monkeypatch.context() as patch:
         patch.setattr(defragmentation, "copy_tables", apart_support.die)
-        with pytest.raises(EndedBySignal, match="the compacted copy was killed by signal 9"):
+        with pytest.raises(KilledBySignal, match="defragmentation was killed by signal 9"):
             job.run()
     backend.abandon_defragment(job)
     assert set(tmp_path.iterdir()) == names
@@ -130,12 +130,12 @@ def test_a_copy_can_be_given_up(tmp_path: Path, stores: Stores, monkeypatch: pyt
     monkeypatch.setattr(defragmentation, "copy_tables", apart_support.wait)
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
-    timer = threading.Timer(0.5, job.give_up)
+    timer = threading.Timer(0.5, job.cancel)
     if early:
-        job.give_up()
+        job.cancel()
     else:
         timer.start()
-    with pytest.raises(EndedBySignal):
+    with pytest.raises(KilledBySignal):
         job.run()
     backend.abandon_defragment(job)
 
@@ -145,7 +145,7 @@ def test_a_full_disk_rejects_the_copy(small_disk: Path, stores: Stores) -> None:
     fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(6000)})
     names = set(small_disk.iterdir())
     job = backend.begin_defragment()
-    with pytest.raises(NoSpaceError, match="no room for a compacted copy"):
+    with pytest.raises(NoSpaceError, match="not enough disk space for a defragmented copy"):
         job.run()
     backend.abandon_defragment(job)
     assert set(small_disk.iterdir()) == names

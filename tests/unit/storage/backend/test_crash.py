@@ -150,7 +150,7 @@ def test_creating_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) 
 def test_install_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) -> None:
     source = stores.open(tmp_path / "source")
     fill(source, NEW)
-    copy = source.begin_copy()
+    copy = source.begin_snapshot()
     with (tmp_path / "received").open("wb") as out:
         copy.write_to(out.fileno())
     copy.close()

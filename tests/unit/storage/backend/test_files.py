@@ -77,7 +77,7 @@ def test_a_file_as_long_as_the_map_shrinks_when_it_is_opened(tmp_path: Path, sto
 
 def test_received_and_compacted_stores_are_as_short(tmp_path: Path) -> None:
     source = Backend.open(tmp_path / "a")
-    copy = source.begin_copy()
+    copy = source.begin_snapshot()
     with (tmp_path / "copy").open("wb") as file:
         copy.write_to(file.fileno())
     copy.close()
@@ -160,11 +160,11 @@ def test_growth_that_may_come_needs_room_on_the_disk(tmp_path: Path, monkeypatch
     """A small store has not reserved blocks for it yet."""
     backend = Backend.open(tmp_path)
     free_bytes = AHEAD_BYTES
-    monkeypatch.setattr(backend._room, "_free_bytes", lambda: free_bytes)
-    backend.keep_ahead(AHEAD_BYTES)
+    monkeypatch.setattr(backend._space, "_free_bytes", lambda: free_bytes)
+    backend.ensure_headroom(AHEAD_BYTES)
     free_bytes = AHEAD_BYTES // 2
     with pytest.raises(NoSpaceError):
-        backend.keep_ahead(AHEAD_BYTES)
+        backend.ensure_headroom(AHEAD_BYTES)
     backend.close()
 
 
@@ -174,21 +174,23 @@ def test_where_rewriting_takes_blocks_there_must_be_room_for_that(
     backend = Backend.open(tmp_path)
     fill(backend, {b"%d" % n: bytes(MIB) for n in range(100)})
     free_bytes, copies = AHEAD_BYTES + 90 * MIB, False
-    monkeypatch.setattr(backend._room, "_free_bytes", lambda: free_bytes)
-    monkeypatch.setattr(backend._room, "_rewriting_takes_blocks", lambda: copies)
-    backend.keep_ahead(AHEAD_BYTES)
+    monkeypatch.setattr(backend._space, "_free_bytes", lambda: free_bytes)
+    monkeypatch.setattr(backend._space, "_rewriting_takes_blocks", lambda: copies)
+    backend.ensure_headroom(AHEAD_BYTES)
     copies = True
     with pytest.raises(NoSpaceError):
-        backend.keep_ahead(AHEAD_BYTES)
+        backend.ensure_headroom(AHEAD_BYTES)
     backend.check_batch(MIB, 100)  # what was promised by then
     free_bytes, before_bytes = 2 * MIB, free_bytes
     with pytest.raises(NoSpaceError):
         backend.check_batch(MIB, 100)
     free_bytes = before_bytes + 12 * MIB
     with pytest.raises(NoSpaceError):
-        backend.keep_ahead(AHEAD_BYTES)  # a little more than enough: the answer must not change with every small file
+        backend.ensure_headroom(
+            AHEAD_BYTES
+        )  # a little more than enough: the answer must not change with every small file
     free_bytes += 40 * MIB
-    backend.keep_ahead(AHEAD_BYTES)
+    backend.ensure_headroom(AHEAD_BYTES)
     backend.close()
 
 
@@ -278,7 +280,7 @@ def test_a_system_that_allows_no_further_thread(
     """The store is replaced all the same, and copies of the old one end."""
     backend = stores.open(tmp_path)
     fill(backend, {b"k": b"v"})
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     job = backend.begin_defragment()
     job.run()
 

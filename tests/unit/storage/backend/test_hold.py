@@ -46,7 +46,7 @@ def test_it_is_seen_when_it_is_whole(backend: Backend) -> None:
 
 
 def test_pins_and_copies_have_the_state_before(backend: Backend, stores: Stores, tmp_path: Path) -> None:
-    pin, copy = backend.pin(), backend.begin_copy()
+    pin, copy = backend.pin(), backend.begin_snapshot()
     finish(backend)
     backend.commit()
     assert dict(pin.txn.cursor(db=backend.tables.current)) == BEFORE
@@ -78,20 +78,20 @@ def test_what_is_torn_does_not_outlive_the_process(stores: Stores, tmp_path: Pat
     fill(backend, BEFORE)
     checkpoint(backend)
     fill(backend, AFTER)
-    backend.hold(torn=True)
+    backend.hold(partially_applied=True)
     assert shown(backend) == AFTER
     assert backend.begin_checkpoint() is None
     with pytest.raises(TooManyPinsError):
-        backend.begin_copy()
+        backend.begin_snapshot()
     stores.close(backend)
     assert shown(stores.open(tmp_path)) == BEFORE
 
 
 def test_what_was_torn_is_whole_in_the_end(stores: Stores, tmp_path: Path) -> None:
     backend = stores.open(tmp_path)
-    backend.hold(torn=True).put(b"a", b"1", db=backend.tables.current)
+    backend.hold(partially_applied=True).put(b"a", b"1", db=backend.tables.current)
     backend.release()
-    backend.begin_copy().close()
+    backend.begin_snapshot().close()
     stores.close(backend)
     assert shown(stores.open(tmp_path)) == BEFORE
 

@@ -16,9 +16,9 @@ from raftkv.storage.backend import (
     BackendError,
     Meta,
     PinsOpenError,
-    ReceivedStore,
+    ReceivedSnapshot,
     TooManyPinsError,
-    settle_received,
+    resolve_received,
     store_info,
 )
 from raftkv.storage.backend.durability import datadir
@@ -144,7 +144,7 @@ def test_new_pins_can_be_held_off(scene: Scene) -> None:
     backend = scene.backend
     pin = backend.pin()
     backend.reject_pins = True
-    for ask in (backend.pin, backend.begin_copy):
+    for ask in (backend.pin, backend.begin_snapshot):
         with pytest.raises(TooManyPinsError, match="about to be replaced"):
             ask()
     assert backend.read().get(b"000", db=backend.tables.current) == OLD[b"000"]
@@ -161,7 +161,7 @@ def test_new_pins_can_be_held_off(scene: Scene) -> None:
 def test_a_hot_copy_goes_on_to_its_end(tmp_path: Path, stores: Stores, scene: Scene) -> None:
     """It reads the old file, which has no name any more and does not change, so the copy is complete."""
     backend = scene.backend
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     first = copy.read(0, 64 << 10)
     fill(backend, dict.fromkeys(OLD, b"later" * 200))
     assert (backend.pin_count, backend.blocking_pin_count) == (1, 0)
@@ -182,7 +182,7 @@ def test_a_hot_copy_goes_on_to_its_end(tmp_path: Path, stores: Stores, scene: Sc
 
 
 def test_hot_copies_in_threads_do_not_notice(scene: Scene) -> None:
-    copies = [scene.backend.begin_copy() for _ in range(3)]
+    copies = [scene.backend.begin_snapshot() for _ in range(3)]
     expected, results = all_of(copies[0]), [b""] * 3
     started = threading.Barrier(4)
 
@@ -205,7 +205,7 @@ def test_hot_copies_in_threads_do_not_notice(scene: Scene) -> None:
 
 
 def test_hot_copies_outlive_a_defragmentation_too(scene: Scene) -> None:
-    copy = scene.backend.begin_copy()
+    copy = scene.backend.begin_snapshot()
     expected = all_of(copy)
     job = scene.backend.begin_defragment()
     job.run()
@@ -217,7 +217,7 @@ def test_hot_copies_outlive_a_defragmentation_too(scene: Scene) -> None:
 
 def test_the_old_file_goes_with_its_last_reader(scene: Scene) -> None:
     """Otherwise its blocks would stay in use."""
-    copy = scene.backend.begin_copy()
+    copy = scene.backend.begin_snapshot()
     scene.backend.install(scene.received)
     assert wait_for(lambda: len(unnamed_files(scene.directory)) == 1)
     copy.close()
@@ -265,7 +265,7 @@ def test_a_larger_store_of_a_peer_with_another_map(
     free_bytes = backend.size_bytes - backend.in_use_bytes
     assert free_bytes == pytest.approx(source.size_bytes - source.in_use_bytes, abs=10 * 4096)
     blocks_bytes = os.stat(tmp_path / "ours" / "data.mdb").st_blocks * 512
-    assert backend.size_bytes + (64 << 10) <= backend._room.reserved_bytes <= blocks_bytes
+    assert backend.size_bytes + (64 << 10) <= backend._space.reserved_bytes <= blocks_bytes
     backend.reserve_batch(1 << 20, 100)
     assert os.stat(tmp_path / "ours" / "data.mdb").st_blocks * 512 >= backend.size_bytes + (1 << 20)
     fill(backend, AFTER | {b"large": bytes(1 << 20)})
@@ -282,7 +282,7 @@ def test_a_store_that_fills_our_map_can_be_read(tmp_path: Path, stores: Stores) 
     backend = behind(stores, tmp_path / "ours", 1 << 20)
     backend.install(receive(tmp_path / "ours", copied(sender(stores, tmp_path / "sender", big))))
     assert content(backend) == big
-    with pytest.raises(Exception, match="its map ends at"):
+    with pytest.raises(Exception, match="its memory map has only"):
         backend.reserve_batch(100_000, 10)
     stores.close(backend)
     assert content(stores.open(tmp_path / "ours", map_size_bytes=16 << 20)) == big
@@ -292,7 +292,7 @@ def test_a_store_that_fills_our_map_can_be_read(tmp_path: Path, stores: Stores) 
 
 
 def test_mistakes_are_rejected(tmp_path: Path, stores: Stores, scene: Scene) -> None:
-    half = ReceivedStore(tmp_path / "elsewhere", len(scene.data))
+    half = ReceivedSnapshot(tmp_path / "elsewhere", len(scene.data))
     with pytest.raises(AssertionError, match="not complete"):
         scene.backend.install(half)
     half.discard()
@@ -314,7 +314,7 @@ def test_mistakes_are_rejected(tmp_path: Path, stores: Stores, scene: Scene) -> 
 
 def next_start(scene: Scene, stores: Stores) -> dict[bytes, bytes]:
     """Starts the next process after the log has decided."""
-    settle_received(scene.directory, POSITION)
+    resolve_received(scene.directory, POSITION)
     return content(stores.open(scene.directory))
 
 
@@ -386,7 +386,7 @@ def test_an_error_at_any_step_closes_the_backend_and_the_next_start_finishes(
             else:
                 break
         assert steps.left < 0
-        for ask in (scene.backend.begin_write, scene.backend.commit, scene.backend.pin, scene.backend.begin_copy):
+        for ask in (scene.backend.begin_write, scene.backend.commit, scene.backend.pin, scene.backend.begin_snapshot):
             with pytest.raises(BackendError, match="restart this member"):
                 ask()
         taken = os.open(tmp_path, os.O_RDONLY)  # would be the victim of a second close

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, Meta, ReceivedStore
+from raftkv.storage.backend import Backend, Meta, ReceivedSnapshot
 from raftkv.storage.backend.schema import pack_u64
 from tests.unit.storage.backend.power_disk import PowerDisk
 from tests.unit.storage.backend.received_support import (
@@ -62,7 +62,7 @@ def make_member(member: Path, stores: Stores) -> Backend:
 
 def receive_and_install(member: Path, backend: Backend, data: bytes) -> None:
     """In the same order as the server, and then the first steps of the member."""
-    received = ReceivedStore(member / "snap", len(data))
+    received = ReceivedSnapshot(member / "snap", len(data))
     half = len(data) // 2
     for offset, piece in ((half, data[half:]), (0, data[:half])):
         received.write(offset, piece)
@@ -286,9 +286,9 @@ def test_what_was_not_synced_can_be_lost(tmp_path: Path, monkeypatch: pytest.Mon
         os.rename(root / "a" / "new", root / "a" / "kept")
         assert left() == old | {"a/new": b"2" * 8192}
         assert left(kept=True) == {"a/kept": b"3" * 4096 + b"2" * 4096}
-        torn = [left(random.Random(seed)).get("a/kept", b"") for seed in range(40)]
-        assert {b"1" * 8192, b"2" * 8192, b"3" * 4096 + b"2" * 4096} < set(torn)
-        assert all(each in (b"1" * 8192, b"") or each[4096:] == b"2" * 4096 for each in torn)
+        partially_applied = [left(random.Random(seed)).get("a/kept", b"") for seed in range(40)]
+        assert {b"1" * 8192, b"2" * 8192, b"3" * 4096 + b"2" * 4096} < set(partially_applied)
+        assert all(each in (b"1" * 8192, b"") or each[4096:] == b"2" * 4096 for each in partially_applied)
         os.fsync(directory)
         assert left() == {"a/kept": b"2" * 8192}
         os.close(fd)

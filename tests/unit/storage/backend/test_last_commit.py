@@ -65,7 +65,7 @@ def test_what_the_sender_of_a_store_applied_later_does_not_count(tmp_path: Path,
         if index % 2:
             checkpoint(theirs)
     identify(theirs, POSITION, SENDER_ID)
-    copy = theirs.begin_copy()
+    copy = theirs.begin_snapshot()
     for index in range(1000, 1030):
         apply(theirs, index, keys=1)
         if index % 7 == 0:

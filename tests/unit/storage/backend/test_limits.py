@@ -68,7 +68,7 @@ def test_a_quota_that_no_address_space_is_left_for_is_rejected(tmp_path: Path) -
 def test_a_limit_of_file_sizes_counts_too(tmp_path: Path) -> None:
     def work() -> None:
         assert choose_map_size(tmp_path, 2 * GIB, 0) == 8 * GIB
-        with pytest.raises(LimitError, match="allows no file of 14 GiB"):
+        with pytest.raises(LimitError, match="does not allow a file of 14 GiB"):
             choose_map_size(tmp_path, 10 * GIB, 0)
 
     limited(resource.RLIMIT_FSIZE, 9 * GIB, work)

@@ -38,7 +38,7 @@ def test_poisoned_it_takes_no_more(backend: Backend, tmp_path: Path) -> None:
     failure = RuntimeError("a mistake of ours")
     backend.poison(failure)
     assert told == [failure]
-    for write in (backend.begin_write, backend.commit, backend.pin, backend.begin_checkpoint, backend.begin_copy):
+    for write in (backend.begin_write, backend.commit, backend.pin, backend.begin_checkpoint, backend.begin_snapshot):
         with pytest.raises(BackendError, match="restart this member"):
             write()
     backend.close()

@@ -330,7 +330,7 @@ def test_a_missing_half_is_rejected(closed: Path, stores: Stores, tmp_path_facto
 
 def test_a_cut_data_file_is_rejected(closed: Path, stores: Stores) -> None:
     os.truncate(closed / DATA, 100 * PAGE_BYTES)
-    assert "cut to" in refused(stores, closed, DATA)
+    assert "truncated to" in refused(stores, closed, DATA)
 
 
 def test_a_data_file_cut_behind_its_checkpoint_is_whole(tmp_path: Path, stores: Stores) -> None:

@@ -21,9 +21,9 @@ from raftkv.storage.backend import (
     LockedError,
     Meta,
     NoSpaceError,
-    ReceivedStore,
+    ReceivedSnapshot,
     StoreInfo,
-    settle_received,
+    resolve_received,
     store_info,
 )
 from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
@@ -76,7 +76,7 @@ def test_pieces_come_in_any_order_and_again_and_at_once(tmp_path: Path, data: by
     pieces = [(offset, data[offset : offset + 1000]) for offset in range(0, len(data), 1000)]
     pieces += random.Random(1).choices(pieces, k=len(pieces) // 2)
     random.Random(2).shuffle(pieces)
-    received = ReceivedStore(tmp_path, len(data))
+    received = ReceivedSnapshot(tmp_path, len(data))
     threads = [
         threading.Thread(target=lambda mine=pieces[at::4]: [received.write(*each) for each in mine]) for at in range(4)
     ]
@@ -92,7 +92,7 @@ def test_pieces_come_in_any_order_and_again_and_at_once(tmp_path: Path, data: by
 def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
     """The file alone would not show it, because its blocks are reserved."""
     for missing in (0, 4096, len(data) - 1):
-        received = ReceivedStore(tmp_path, len(data))
+        received = ReceivedSnapshot(tmp_path, len(data))
         received.write(0, data[:missing])
         received.write(missing + 1, data[missing + 1 :])
         assert received.received_bytes == len(data) - 1
@@ -104,7 +104,7 @@ def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
 
 @pytest.mark.parametrize("offset", [-1, 1, 1 << 62])
 def test_a_piece_outside_of_the_store_is_rejected(tmp_path: Path, data: bytes, offset: int) -> None:
-    received = ReceivedStore(tmp_path, len(data))
+    received = ReceivedSnapshot(tmp_path, len(data))
     with pytest.raises(CorruptionError, match="got bytes"):
         received.write(offset, data)
     received.write(0, data)
@@ -113,8 +113,8 @@ def test_a_piece_outside_of_the_store_is_rejected(tmp_path: Path, data: bytes, o
 
 @pytest.mark.parametrize("size_bytes", [-4096, 0, 1, 4095])
 def test_no_store_has_such_a_size(tmp_path: Path, size_bytes: int) -> None:
-    with pytest.raises(CorruptionError, match=f"no store has a size of {size_bytes} bytes"):
-        ReceivedStore(tmp_path / "snap", size_bytes)
+    with pytest.raises(CorruptionError, match=f"{size_bytes} bytes is not a valid store size"):
+        ReceivedSnapshot(tmp_path / "snap", size_bytes)
     assert not (tmp_path / "snap").exists()
 
 
@@ -164,7 +164,7 @@ def test_what_is_no_store_is_rejected(tmp_path: Path, stores: Stores) -> None:
 
 
 def test_discard_leaves_nothing(tmp_path: Path, data: bytes) -> None:
-    half = ReceivedStore(tmp_path / "snap", len(data))
+    half = ReceivedSnapshot(tmp_path / "snap", len(data))
     half.write(0, data[:4096])
     half.discard()
     half.discard()
@@ -178,7 +178,7 @@ def test_discard_leaves_nothing(tmp_path: Path, data: bytes) -> None:
 
 def test_discard_waits_for_those_who_write(tmp_path: Path, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the descriptor were closed during a write, another file could have its number by then."""
-    received = ReceivedStore(tmp_path, len(data))
+    received = ReceivedSnapshot(tmp_path, len(data))
     in_write, go_on, real, written = threading.Event(), threading.Event(), os.pwrite, []
 
     def slow(fd: int, piece: bytes, offset: int) -> int:
@@ -208,7 +208,7 @@ def test_a_failed_write_or_sync_is_not_forgotten(
 ) -> None:
     """The kernel reports lost pages only once, so a second `finish` would succeed."""
     monkeypatch.setattr(received_module, "SYNC_STEP_BYTES", 1)
-    received = ReceivedStore(tmp_path / "snap", len(data))
+    received = ReceivedSnapshot(tmp_path / "snap", len(data))
 
     def broken(*_: object) -> None:
         raise OSError(errno.EIO, "input/output error")
@@ -236,12 +236,12 @@ def test_it_is_written_back_on_the_way(tmp_path: Path, data: bytes, monkeypatch:
 
 
 def test_what_an_earlier_copy_left_is_removed(tmp_path: Path, stores: Stores, data: bytes) -> None:
-    """The next copy and the next open remove an unfinished copy. Only `settle_received` removes a complete one."""
+    """The next copy and the next open remove an unfinished copy. Only `resolve_received` removes a complete one."""
     snap = tmp_path / "snap"
-    ReceivedStore(snap, 1 << 20)
+    ReceivedSnapshot(snap, 1 << 20)
     received = receive(snap, data)
     assert names(snap) == {NAME}
-    ReceivedStore(snap, 1 << 20).write(0, b"x" * 4096)
+    ReceivedSnapshot(snap, 1 << 20).write(0, b"x" * 4096)
     assert names(snap) == {NAME, "incoming.tmp"}
     stores.open(snap)
     assert names(snap) == {NAME, "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock"}
@@ -261,10 +261,10 @@ def test_no_room_is_said_before_the_first_byte(small_disk: Path) -> None:
     snap = small_disk / "snap"
     snap.mkdir()
     (small_disk / "filler").write_bytes(bytes(8 << 20))
-    with pytest.raises(NoSpaceError, match="no room for a copy of 8388608 bytes"):
-        ReceivedStore(snap, 8 << 20)
+    with pytest.raises(NoSpaceError, match="not enough disk space for a snapshot of 8388608 bytes"):
+        ReceivedSnapshot(snap, 8 << 20)
     assert names(snap) == set()
-    ReceivedStore(snap, 2 << 20).discard()
+    ReceivedSnapshot(snap, 2 << 20).discard()
 
 
 NO_ROOM_TO_OWN = """
@@ -273,9 +273,9 @@ import sys
 from pathlib import Path
 sys.path[:0] = sys.argv[4:]
 from tests.unit.storage.backend.received_support import EXPECTED
-from raftkv.storage.backend import NoSpaceError, ReceivedStore
+from raftkv.storage.backend import NoSpaceError, ReceivedSnapshot
 data = Path(sys.argv[2]).read_bytes()
-received = ReceivedStore(Path(sys.argv[1]) / "snap", len(data))
+received = ReceivedSnapshot(Path(sys.argv[1]) / "snap", len(data))
 received.write(0, data)
 try:
     with open(sys.argv[1] + "/filler", "wb", buffering=0) as file:
@@ -347,7 +347,7 @@ def test_undecided_stores_go(tmp_path: Path, stores: Stores, data: bytes, decide
     snap = tmp_path / "snap"
     stores.close(behind(stores, snap))
     receive(snap, data)
-    assert not settle_received(snap, decided)
+    assert not resolve_received(snap, decided)
     assert NAME not in names(snap)
     assert content(stores.open(snap)) == OLD
 
@@ -359,20 +359,20 @@ def test_the_decided_store_is_put_in_place_by_the_next_open(tmp_path: Path, stor
     receive(snap, data)
     for other in (received_name(99, 7), received_name(101, 7), "received-odd.mdb"):
         (snap / other).write_bytes(b"another")
-    assert settle_received(snap, POSITION)
-    assert not settle_received(snap, POSITION)
+    assert resolve_received(snap, POSITION)
+    assert not resolve_received(snap, POSITION)
     assert not [name for name in names(snap) if name.startswith("received")]
     backend = stores.open(snap)
     assert (backend.recovered.swapped, backend.recovered[-2:]) == (True, POSITION)
     assert content(backend) == NEW
     stores.close(backend)
-    assert not settle_received(snap, POSITION)
+    assert not resolve_received(snap, POSITION)
     assert content(stores.open(snap)) == NEW
 
 
 def test_a_member_without_a_store_gets_one(tmp_path: Path, stores: Stores, data: bytes) -> None:
     """As the offline command does it: there is no store, or none that can be opened."""
-    assert not settle_received(tmp_path / "none", POSITION)
+    assert not resolve_received(tmp_path / "none", POSITION)
     assert not (tmp_path / "none").exists()
     receive(tmp_path / "none", data)
     stores.close(behind(stores, tmp_path / "damaged"))
@@ -380,7 +380,7 @@ def test_a_member_without_a_store_gets_one(tmp_path: Path, stores: Stores, data:
     (tmp_path / "damaged" / "checkpoint").write_bytes(b"damaged")
     receive(tmp_path / "damaged", data)
     for name in ("none", "damaged"):
-        assert settle_received(tmp_path / name, POSITION)
+        assert resolve_received(tmp_path / name, POSITION)
         assert content(stores.open(tmp_path / name)) == NEW
 
 
@@ -388,5 +388,5 @@ def test_nothing_is_settled_under_an_open_store(tmp_path: Path, stores: Stores, 
     behind(stores, tmp_path / "snap")
     receive(tmp_path / "snap", data)
     with pytest.raises(LockedError):
-        settle_received(tmp_path / "snap", POSITION)
+        resolve_received(tmp_path / "snap", POSITION)
     assert NAME in names(tmp_path / "snap")

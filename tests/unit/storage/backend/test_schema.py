@@ -50,9 +50,9 @@ def test_a_tombstone_is_told_by_its_length() -> None:
 @given(user_keys)
 def test_short_key_fits_and_is_cut_only_when_long(key: bytes) -> None:
     short = schema.short_key(key)
-    assert schema.is_cut(short) == (len(key) > schema.KEY_CHUNK)
+    assert schema.is_truncated(short) == (len(key) > schema.KEY_CHUNK)
     assert len(short) <= schema.MAX_TABLE_KEY_BYTES - schema.LEASE_ID.size
-    if not schema.is_cut(short):
+    if not schema.is_truncated(short):
         assert short == key
 
 
@@ -133,7 +133,7 @@ NONSENSE: list[Callable[[], object]] = [
     lambda: schema.unpack_lease(bytes(15)),
     lambda: schema.unpack_lease_key(b"12345678", b""),
     lambda: schema.unpack_lease_key(b"12345678key", b"value"),
-    lambda: schema.unpack_lease_key(b"12345678" + b"x" * schema.CUT_KEY_BYTES, b"y" * 500),
+    lambda: schema.unpack_lease_key(b"12345678" + b"x" * schema.TRUNCATED_KEY_BYTES, b"y" * 500),
     lambda: schema.pack_alarm(1, 0),
     lambda: schema.unpack_alarm(b"12345678"),
     lambda: schema.unpack_alarm(bytes(12)),

@@ -21,7 +21,7 @@ from raftkv.storage.backend.snapshot.snapshot_file import (
     SnapshotFile,
     SnapshotWriter,
     open_snapshot,
-    store_pieces,
+    store_chunks,
     verify_snapshot,
 )
 from tests.support.archives import tar_of
@@ -50,7 +50,7 @@ def snapshot(store: Path, tmp_path: Path) -> Path:
     """A snapshot of it, as every client writes one: blobs of any size, the checksum at the end."""
     path = tmp_path / "snapshot.db"
     backend = Backend.open(store)
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     try:
         writer = SnapshotWriter(path)
         while blob := copy.read(writer.written_bytes, 3000):
@@ -75,7 +75,7 @@ def test_layout(snapshot: Path) -> None:
     saved = open_snapshot(snapshot)
     assert (saved.size_bytes, saved.digest) == (len(body), digest)
     told: list[tuple[int, int]] = []
-    assert b"".join(store_pieces(saved, verify=True, progress=lambda *each: told.append(each))) == body
+    assert b"".join(store_chunks(saved, verify=True, progress=lambda *each: told.append(each))) == body
     assert told[-1] == (len(body), len(body))
     with SavedStore(snapshot) as opened:
         assert opened.txn.get(b"00299", db=opened.tables.current) == b"value" * 20
@@ -136,10 +136,10 @@ def test_a_data_file_is_a_plain_copy(store: Path) -> None:
         (lzma.compress, "compressed .xz.; unpack it first: unxz"),
         (zstandard.compress, "compressed .zstd.; unpack it first: unzstd"),
         (tar_of, "an archive .tar.; unpack it first: tar -xf"),
-        (lambda snapshot: snapshot[4096:] + snapshot[:4096], "neither a snapshot of raftkv nor one of etcd"),
-        (lambda _: b"SQLite format 3\0" * 99, "neither a snapshot of raftkv nor one of etcd"),
+        (lambda snapshot: snapshot[4096:] + snapshot[:4096], "not a raftkv or etcd snapshot"),
+        (lambda _: b"SQLite format 3\0" * 99, "not a raftkv or etcd snapshot"),
         (lambda _: b"", "the file is empty"),
-        (lambda snapshot: snapshot[:-5000], "cut short"),
+        (lambda snapshot: snapshot[:-5000], "truncated"),
         (lambda snapshot: snapshot + b"\n", "are not a store of .* bytes and a checksum"),
         (lambda snapshot: snapshot[:-DIGEST_BYTES] + bytes(512 + DIGEST_BYTES), "are not a store of"),
     ],
@@ -166,7 +166,7 @@ def test_reading_corruption_does_not_end_the_reader(snapshot: Path) -> None:
     bad = snapshot.with_name("bad.db")
     content[2 * 4096 :] = os.urandom(len(content) - 2 * 4096)
     bad.write_bytes(content)
-    with pytest.raises(CorruptionError, match="damaged: reading it"):
+    with pytest.raises(CorruptionError, match="corrupt: reading it"):
         check_by_reading(bad)
 
 

@@ -114,8 +114,8 @@ def test_pin_keeps_its_snapshot(tmp_path: Path, stores: Stores) -> None:
 def test_pins_are_bounded(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     backend._pins.limit = 2
-    first, copy = backend.pin(), backend.begin_copy()
-    for ask in (backend.pin, backend.begin_copy):
+    first, copy = backend.pin(), backend.begin_snapshot()
+    for ask in (backend.pin, backend.begin_snapshot):
         with pytest.raises(TooManyPinsError):
             ask()
     first.close()
@@ -136,7 +136,7 @@ def test_all_promised_pins_exist(tmp_path: Path, stores: Stores) -> None:
 
 def test_pins_and_copies_may_be_closed_after_the_store(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
-    pin, copy = backend.pin(), backend.begin_copy()
+    pin, copy = backend.pin(), backend.begin_snapshot()
     stores.close(backend)
     pin.close()
     copy.close()
@@ -260,7 +260,7 @@ def test_copy_is_one_snapshot_while_writes_go_on(tmp_path: Path, stores: Stores)
     backend = stores.open(tmp_path / "a", map_size_bytes=64 << 20)
     old = {b"%03d" % n: b"old" * 500 for n in range(200)}
     fill(backend, old)
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     assert copy.size_bytes % 512 == 0
     received = bytearray()
     while chunk := copy.read(len(received), 32 << 10):
@@ -279,7 +279,7 @@ def test_copy_is_one_snapshot_while_writes_go_on(tmp_path: Path, stores: Stores)
 def test_copy_written_by_a_thread(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "a")
     fill(backend, {b"a": b"1"})
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     with (tmp_path / "copy").open("wb") as out:
         thread = threading.Thread(target=copy.write_to, args=(out.fileno(),))
         thread.start()
@@ -298,7 +298,7 @@ def test_install_replaces_an_older_store(tmp_path: Path, stores: Stores) -> None
     checkpoint(target)
     fill(target, {b"b": b"2"})
     stores.drop(target)
-    copy = source.begin_copy()
+    copy = source.begin_snapshot()
     with (tmp_path / "b" / "received").open("wb") as out:
         copy.write_to(out.fileno())
     copy.close()
@@ -310,7 +310,7 @@ def test_install_replaces_an_older_store(tmp_path: Path, stores: Stores) -> None
 def test_install_rejects_half_a_copy(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "a")
     fill(backend, {b"%d" % n: b"v" * 2000 for n in range(20)})
-    copy = backend.begin_copy()
+    copy = backend.begin_snapshot()
     for size in (0, 100, copy.size_bytes - 1):
         (tmp_path / "half").write_bytes((copy.read(0, 8192) + copy.read(8192, copy.size_bytes))[:size])
         with pytest.raises(CorruptionError):
@@ -383,14 +383,14 @@ def test_reserve_keeps_blocks_ahead(tmp_path: Path, stores: Stores) -> None:
         backend.reserve_batch(len(value), 3)
         fill(backend, {b"%d" % turn: value})
         blocks = os.stat(tmp_path / "data.mdb").st_blocks * 512
-        assert backend.size_bytes <= backend._room.reserved_bytes <= blocks
+        assert backend.size_bytes <= backend._space.reserved_bytes <= blocks
 
 
 def test_no_space_is_rejected_and_changes_nothing(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backend = stores.open(tmp_path)
-    reserved = backend._room.reserved_bytes
+    reserved = backend._space.reserved_bytes
 
     def full(_fd: int, _offset: int, _size: int) -> None:
         raise OSError(errno.ENOSPC, "full")
@@ -400,7 +400,7 @@ def test_no_space_is_rejected_and_changes_nothing(
         backend.reserve(reserved)
     backend.reserve(0)
     fill(backend, {b"still": b"works"})
-    assert backend._room.reserved_bytes == reserved
+    assert backend._space.reserved_bytes == reserved
     monkeypatch.undo()
     backend.reserve(reserved)
 
@@ -417,7 +417,7 @@ def test_a_full_disk_gives_what_is_left_instead_of_a_step(
         real(fd, offset, size)
 
     monkeypatch.setattr(os, "posix_fallocate", nearly_full)
-    ahead = backend._room.reserved_bytes - backend.size_bytes
+    ahead = backend._space.reserved_bytes - backend.size_bytes
     backend.reserve(ahead + left)
     with pytest.raises(NoSpaceError):
         backend.reserve(ahead + 3 * left)

@@ -35,7 +35,7 @@ def read(directory: Path) -> WalContents:
 
 def save(wal: Wal, *staged: Entry, state: HardState | None = None) -> None:
     wal.stage(state, staged)
-    wal.flush()
+    wal.sync()
 
 
 def abandon(wal: Wal) -> None:

@@ -101,7 +101,7 @@ class Life:
         self._wal.stage(state, [], position)
 
     def _flush(self) -> None:
-        if self._wal.flush().sync_s:
+        if self._wal.sync().sync_s:
             del self.states[:-1]
 
     def _maintain(self) -> None:

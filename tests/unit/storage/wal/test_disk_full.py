@@ -50,7 +50,7 @@ def test_full_disk_is_noticed_while_the_current_segment_has_space(
         assert wal.preallocate_failed
         assert not (directory / "next.tmp").exists()  # a partial reservation is released
         index = 0
-        while wal.room_bytes > 200:
+        while wal.available_bytes > 200:
             index += 1
             save(wal, entry(index, data=bytes(100)))
         assert index > 5
@@ -65,7 +65,7 @@ def test_full_disk_is_noticed_while_the_current_segment_has_space(
     assert wal.preallocate_failed, "until a try has shown otherwise"
     wal.maintain()
     assert not wal.preallocate_failed
-    assert wal.room_bytes > SEGMENT_BYTES - 1000
+    assert wal.available_bytes > SEGMENT_BYTES - 1000
     wal.close()
     assert read(directory).last.index == index + 1
 
@@ -77,7 +77,7 @@ def test_full_disk_after_the_reservation_is_no_failure_of_the_log(
     """ZFS grants a reservation without reserving anything."""
     wal = create(directory)
     wal.maintain()
-    assert wal.room_bytes > SEGMENT_BYTES - wal_module.RESERVE_BYTES
+    assert wal.available_bytes > SEGMENT_BYTES - wal_module.RESERVE_BYTES
     while 4 * wal._offset < SEGMENT_BYTES:
         save(wal, entry(wal._staged_last.index + 1, data=bytes(100)))
     assert wal.maintenance_due
@@ -128,16 +128,16 @@ def test_full_disk_at_a_new_segment_stops_the_log(directory: Path) -> None:
     wal = create(directory)
     index = 0
     with file_size_limit(SEGMENT_BYTES - 1):
-        while wal.room_bytes + wal_module.RESERVE_BYTES > 200:
+        while wal.available_bytes + wal_module.RESERVE_BYTES > 200:
             index += 1
             save(wal, entry(index, data=bytes(100)))
         wal.stage(None, [entry(index + 1, data=bytes(300))])
         with pytest.raises(WalFullError):
-            wal.flush()
+            wal.sync()
     wal.stage(None, [entry(index + 2)])
-    with pytest.raises(WalIoError, match="earlier write"):
-        wal.flush()
-    with pytest.raises(WalIoError, match="earlier write"):
+    with pytest.raises(WalIoError, match="after a failed write"):
+        wal.sync()
+    with pytest.raises(WalIoError, match="after a failed write"):
         wal.maintain()
     wal.close()
     contents = read(directory)
@@ -181,12 +181,12 @@ def test_failed_flush_is_never_tried_again(directory: Path, monkeypatch: pytest.
     with monkeypatch.context() as patch:
         patch.setattr(os, call, failing(errno.EIO))
         with pytest.raises(WalIoError) as caught:
-            wal.flush()
+            wal.sync()
     assert not isinstance(caught.value, WalFullError)
     assert wal.staged_bytes > 0
     wal.stage(None, [entry(3)])
-    with pytest.raises(WalIoError, match="earlier write"):
-        wal.flush()
+    with pytest.raises(WalIoError, match="after a failed write"):
+        wal.sync()
     wal.close()
     contents = read(directory)
     assert contents.entries[0] == entry(1)
@@ -248,7 +248,7 @@ def test_without_fsync_only_new_segments_sync(directory: Path, monkeypatch: pyte
 
     monkeypatch.setattr(os, "fdatasync", count)
     wal.stage(None, [entry(1)])
-    assert wal.flush().sync_s == 0.0
+    assert wal.sync().sync_s == 0.0
     assert synced == []
     index = 1
     while wal.segment_count < 2:

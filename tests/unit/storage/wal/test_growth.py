@@ -72,7 +72,7 @@ def test_next_segment_is_ready_before_it_is_needed(directory: Path, monkeypatch:
         wal.stage(None, [entry(index, data=bytes(100))])
         with monkeypatch.context() as patch:
             patch.setattr(os, "posix_fallocate", None)
-            wal.flush()
+            wal.sync()
         assert os.posix_fallocate is reserve
         wal.release_before(index - 100)
         _maintain(wal)

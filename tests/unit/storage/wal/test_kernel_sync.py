@@ -1,4 +1,4 @@
-"""fdatasync by the kernel, with `begin_flush` and `end_flush` of the log."""
+"""fdatasync by the kernel, with `begin_sync` and `end_sync` of the log."""
 
 import errno
 import os
@@ -88,10 +88,10 @@ def _entries(wal: Wal, *data: bytes) -> None:
 def test_begin_flush_and_end_flush_work_like_flush(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"")
     _entries(wal, b"one", b"two")
-    descriptor = wal.begin_flush()
+    descriptor = wal.begin_sync()
     assert descriptor is not None
     os.fdatasync(descriptor)
-    result = wal.end_flush(0.25, None)
+    result = wal.end_sync(0.25, None)
     assert (result.sync_s, wal.staged_bytes) == (0.25, 0)
     wal.close()
     assert [entry.data for entry in Wal.open(tmp_path / "wal")[1].entries] == [b"one", b"two"]
@@ -100,19 +100,19 @@ def test_begin_flush_and_end_flush_work_like_flush(tmp_path: Path) -> None:
 def test_begin_flush_rejects_large_flushes_and_those_that_need_a_new_segment(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"", segment_bytes=1 << 16)
     _entries(wal, bytes(1 << 16))
-    assert wal.begin_flush() is None
-    assert wal.flush().bytes_written > 1 << 16
+    assert wal.begin_sync() is None
+    assert wal.sync().bytes_written > 1 << 16
     wal.close()
 
 
-@pytest.mark.parametrize("then", ["begin_flush", "flush", "maintain"])
+@pytest.mark.parametrize("then", ["begin_sync", "sync", "maintain"])
 def test_log_accepts_nothing_after_a_failed_sync(tmp_path: Path, then: str) -> None:
     """RF-73: the kernel may report success later although the data is lost."""
     wal = Wal.create(tmp_path / "wal", b"")
     _entries(wal, b"one")
-    assert wal.begin_flush() is not None
+    assert wal.begin_sync() is not None
     with pytest.raises(WalIoError):
-        wal.end_flush(0.0, OSError(errno.EIO, "Input/output error"))
+        wal.end_sync(0.0, OSError(errno.EIO, "Input/output error"))
     wal.stage(None, [Entry(1, 2, data=b"two")])
     with pytest.raises(WalIoError):
         getattr(wal, then)()

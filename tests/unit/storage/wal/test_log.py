@@ -56,7 +56,7 @@ def test_flushed_entries_are_there_after_a_restart(directory: Path) -> None:
     written[3].data = b""
     wal.stage(HardState(1, 2**64 - 1, 0), written[:2])
     wal.stage(None, written[2:])
-    result = wal.flush()
+    result = wal.sync()
     assert result.bytes_written > 0
     save(wal, state=HardState(1, 2**64 - 1, 5))
     abandon(wal)
@@ -110,9 +110,9 @@ def test_commit_index_alone_needs_no_sync(directory: Path, state: HardState, syn
     wal = create(directory)
     save(wal, entry(1), state=HardState(1, 1, 0))
     wal.stage(state, [])
-    assert (wal.flush().sync_s > 0) is syncs
+    assert (wal.sync().sync_s > 0) is syncs
     wal.stage(state, [], must_sync=True)
-    assert wal.flush().sync_s > 0
+    assert wal.sync().sync_s > 0
     wal.close()
     assert read(directory).hard_state == state
 
@@ -134,7 +134,7 @@ def test_one_flush_may_fill_several_segments(directory: Path) -> None:
     wal = create(directory)
     for first in range(1, 100, 3):
         wal.stage(None, entries(first, first + 2, size=100))
-    wal.flush()
+    wal.sync()
     wal.close()
     assert len(segments(directory)) > 2
     assert read(directory).entries == entries(1, 99, size=100)
@@ -165,7 +165,7 @@ def test_large_stage_is_split_and_never_commits_missing_entries(
     pending = wal._pending
     assert all(unit.hard_state.commit <= unit.last.index for unit in pending)
     assert len(pending) > 4
-    wal.flush()
+    wal.sync()
     wal.close()
     assert read(directory).entries == entries(1, 50, term=3, size=100)
 
@@ -176,7 +176,7 @@ def test_entries_that_belong_together_replace_all_or_nothing(directory: Path, mo
     wal = create(directory)
     save(wal, *entries(1, 20))
     wal.stage(None, entries(1, 20, term=2, size=200), whole=True)
-    wal.flush()
+    wal.sync()
     abandon(wal)
     flip(segments(directory)[-1], [report.end_offset for report in verify(directory)][-1] - 1)
     contents = read(directory)
@@ -233,7 +233,7 @@ def test_snapshot_restarts_the_log(directory: Path) -> None:
     wal = create(directory)
     save(wal, *entries(1, 5))
     wal.stage(HardState(7, 0, 100), entries(101, 102, term=7), LogPosition(100, 7))
-    wal.flush()
+    wal.sync()
     wal.close()
     contents = read(directory)
     assert contents.base == LogPosition(100, 7)
@@ -310,7 +310,7 @@ def test_stage_and_flush_from_two_threads_lose_nothing(directory: Path) -> None:
 
     def write() -> None:
         while not done.is_set():
-            wal.flush()
+            wal.sync()
             wal.maintain()
 
     thread = threading.Thread(target=write)
@@ -330,7 +330,7 @@ def test_backlog_is_reported(directory: Path, monkeypatch: pytest.MonkeyPatch) -
     assert not wal.backlogged
     wal.stage(None, [entry(1, data=bytes(100))])
     assert wal.backlogged
-    wal.flush()
+    wal.sync()
     assert not wal.backlogged
     wal.close()
 
@@ -433,7 +433,7 @@ def test_segment_of_another_log_is_rejected(directory: Path, tmp_path: Path) -> 
     files = _three_segments(directory)
     other = _three_segments(tmp_path / "other")
     files[1].write_bytes(other[1].read_bytes())
-    with pytest.raises(WalCorruptError, match="missing or damaged"):
+    with pytest.raises(WalCorruptError, match="missing or corrupt"):
         reopen(directory)
 
 

@@ -67,12 +67,12 @@ class LogBesideList(RuleBasedStateMachine):
         self.model.hard_state = state
 
     @rule()
-    def flush(self) -> None:
-        self.wal.flush()
+    def sync(self) -> None:
+        self.wal.sync()
 
     @rule(share=st.floats(0, 1), steps=st.integers(0, 3))
     def release(self, share: float, steps: int) -> None:
-        self.wal.flush()
+        self.wal.sync()
         self.released = max(self.released, int(self.model.hard_state.commit * share))
         self.wal.release_before(self.released)
         for _ in range(steps):
@@ -85,7 +85,7 @@ class LogBesideList(RuleBasedStateMachine):
 
     @rule()
     def kill_and_reopen(self) -> None:
-        self.wal.flush()
+        self.wal.sync()
         abandon(self.wal)
         self._reopen()
 

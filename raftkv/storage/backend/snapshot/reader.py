@@ -13,8 +13,8 @@ from raftkv.storage.backend.pins import ReadPin
 CHUNK_BYTES: Final = 1 << 20
 
 
-class HotCopy:
-    """A copy to be read once, from start to end. `Backend.begin_copy` makes it, on the loop; close it there.
+class SnapshotReader:
+    """A copy to be read once, from start to end. `Backend.begin_snapshot` makes it, on the loop; close it there.
 
     `size_bytes` is known before the first byte and is a multiple of the page size, hence of 512.
     Free pages are copied with whatever they hold at that moment. A second pass may find other bytes there, so send and
