@@ -4,7 +4,7 @@ metadata:
   name: raftkv
   labels: {app.kubernetes.io/name: raftkv}
 spec:
-  # Do not change only this number: the cluster must be told of each member (deploy/README.md).
+  # Do not change only this number: the cluster must be told of each member (docs/operations/statefulset.md).
   replicas: 3
   serviceName: raftkv-members
   # A member is ready only when two are running, so Kubernetes must start them all at once.

@@ -1,4 +1,4 @@
-"""deploy/kubernetes, with the commands of deploy/README.md, while a client writes."""
+"""deploy/kubernetes, with the commands of docs/operations/statefulset.md, while a client writes."""
 
 import itertools
 import json
@@ -105,7 +105,7 @@ def _prepare(cluster, node):
 
 
 def _follow(cluster, heading):
-    cluster.nodes[0].run(f"cd {_DIRECTORY}\n{documented('deploy/README.md', heading)}")
+    cluster.nodes[0].run(f"cd {_DIRECTORY}\n{documented('docs/operations/statefulset.md', heading)}")
 
 
 def _set_image(cluster, old, new):
