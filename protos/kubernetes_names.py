@@ -1,4 +1,4 @@
-"""Writes the names of the fields of Kubernetes' objects, for `raftkv get --decode`: needs Go, and is run by hand.
+"""Writes the field names of Kubernetes objects, for `raftkv get --decode`: needs Go, and is run by hand.
 
     python protos/kubernetes_names.py v0.37.3
 

@@ -25,7 +25,7 @@ class UserAddOptions(_message.Message):
 
     NO_PASSWORD_FIELD_NUMBER: _builtins.int
     no_password: _builtins.bool
-    """the user can prove itself by certificate only"""
+    """the user can authenticate by certificate only"""
     def __init__(
         self,
         *,

@@ -25,7 +25,7 @@ class EntriesRequest(_message.Message):
     INDEX_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
     index: _builtins.int
-    """The last entry that the caller has. Both 0: begin with the next one."""
+    """The last entry that the caller has. Both 0: start with the next one."""
     term: _builtins.int
     def __init__(
         self,
@@ -43,7 +43,7 @@ Global___EntriesRequest: _TypeAlias = EntriesRequest  # noqa: Y015
 
 @_typing.final
 class LogFile(_message.Message):
-    """What one file of a backup holds, compressed."""
+    """The content of one backup file, before compression."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -81,10 +81,10 @@ class LogPiece(_message.Message):
     entries: _builtins.bytes
     """As raftkv.raft.codec encodes them. Empty: there are no new ones, which a quorum has just confirmed."""
     state_hash: _builtins.int
-    """After the last entry. 0: not known."""
+    """After the last entry. 0: unknown."""
     revision: _builtins.int
     time: _builtins.int
-    """The clock of the member that sent it, in seconds since 1970."""
+    """The sender's clock, as Unix time in seconds."""
     def __init__(
         self,
         *,

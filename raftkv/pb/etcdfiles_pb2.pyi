@@ -23,7 +23,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class Record(_message.Message):
     """--- member/wal/*.wal ---
 
-    One record of the log. `type` says what `data` is.
+    One WAL record. `type` says what `data` is.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -101,7 +101,7 @@ Global___HardState: _TypeAlias = HardState  # noqa: Y015
 
 @_typing.final
 class SnapshotMark(_message.Message):
-    """The log continues behind a snapshot with this last entry."""
+    """The log continues after a snapshot with this last entry."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -298,8 +298,8 @@ class InternalRaftRequest(_message.Message):
     AUTH_ROLE_GRANT_PERMISSION_FIELD_NUMBER: _builtins.int
     AUTH_ROLE_REVOKE_PERMISSION_FIELD_NUMBER: _builtins.int
     v2: _builtins.bytes
-    """A request to the store of etcd 2. Older entries are such a request themselves: then this is its method, and the next
-    field its path.
+    """A request to the v2 store. In older files the entry is itself a v2 request: this field is then its method, and the
+    next one its path.
     """
     range: _builtins.bytes
     put: _builtins.bytes

@@ -19,7 +19,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RevisionAtRequest(_message.Message):
-    """Times are seconds since 1970, by the clocks of the members. After a week they are exact to the minute."""
+    """Times are Unix time in seconds, by the members' clocks. After a week their resolution is one minute."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -66,7 +66,7 @@ class RevisionTime(_message.Message):
     TIME_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     time: _builtins.int
-    """When this revision was written; 0: the store does not know."""
+    """When this revision was written; 0: unknown."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     def __init__(

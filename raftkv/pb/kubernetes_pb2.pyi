@@ -443,7 +443,7 @@ Global___ConfigMap: _TypeAlias = ConfigMap  # noqa: Y015
 
 @_typing.final
 class Nothing(_message.Message):
-    """Knows no fields, so that all fields of a message are unknown ones."""
+    """Has no fields, so that every field parses as an unknown field."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -78,7 +78,7 @@ class Event(_message.Message):
     type: Global___Event.EventType.ValueType
     @_builtins.property
     def kv(self) -> Global___KeyValue:
-        """of a DELETE only key and mod_revision are set"""
+        """for a DELETE, only key and mod_revision are set"""
 
     @_builtins.property
     def prev_kv(self) -> Global___KeyValue:
