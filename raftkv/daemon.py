@@ -89,7 +89,7 @@ async def _run(config: Config) -> int:
         node.on_tick(recorder.on_tick)
     health, registry = health_pages(node), new_registry_counts()
     metrics = MetricsPage(node, server, health, registry, recorder)
-    pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.answer})
+    pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder)
     try:
         await server.open_probes(pages.handle_probe)

@@ -1,5 +1,5 @@
-"""What clients talk to: the gRPC services of etcd, the JSON gateway, and the HTTP pages.
+"""The client API: etcd's gRPC services, the JSON gateway, and the HTTP endpoints.
 
-`member` runs a member from start to exit. `services` makes the gRPC services, one module each; `methods` says in one
-table what a call must pass before it reaches them, and `admission` checks that.
+`services` builds the gRPC services. `methods` lists in one table the checks that a call must pass before it reaches
+them, and `admission` runs those checks.
 """

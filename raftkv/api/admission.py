@@ -1,8 +1,8 @@
-"""What every call passes before its handler runs, made from the rows of `methods` when the member starts.
+"""The checks that run before each handler, built at startup from the table in `methods`.
 
-A unary call is checked in this order: is it one that a learner serves; is there a leader, if the caller wants one; the
-caller's identity and right; the request itself. On a voter without authentication, that costs two attributes and the
-parsing.
+A unary call is checked in this order: whether a learner may serve it; whether there is a leader, if the caller requires
+one; the caller's identity and permissions; the request itself. On a voter without authentication, this costs two
+attribute reads and the parsing.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, reject, status_of
 from raftkv.api.leader_watch import Member
-from raftkv.api.methods import MethodRow, OnLearner, Right, method_rows
+from raftkv.api.methods import Access, MethodRow, OnLearner, method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.state.auth import AuthError, AuthStore, Identity
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from raftkv.api.methods import Check
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
 
-_RIGHTS: Final[Mapping[Right, Callable[[AuthStore, Identity], None]]] = {
-    Right.USER: AuthStore.check_authenticated,
-    Right.ROOT: AuthStore.check_root,
+_ACCESS_CHECKS: Final[Mapping[Access, Callable[[AuthStore, Identity], None]]] = {
+    Access.USER: AuthStore.check_authenticated,
+    Access.ROOT: AuthStore.check_root,
 }
 
 
 class Admission:
-    """The routes of a member, for its servers."""
+    """Builds the routes that a member's servers dispatch to."""
 
     def __init__(self, context: ApiContext, member: Member, max_txn_ops: int, *services: Handlers) -> None:
         self._context = context
@@ -49,13 +49,13 @@ class Admission:
         }
 
     def routes(self) -> Routes:
-        """The table to serve from now on. A learner's table also serves it after its promotion, because connections
-        remember what they looked up. A voter never becomes a learner."""
+        """The routes to serve. A learner's routes keep working after its promotion, because connections cache their
+        lookups. A voter never becomes a learner."""
         return self._for_learners if self._member.is_learner else self.for_voters
 
     def _admitted(self, name: str, row: MethodRow, handler: Any) -> Method:
-        made = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
-        return Method(f"/{name}", row.kind, made, check_client_version)
+        admit = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
+        return Method(f"/{name}", row.kind, admit, check_client_version)
 
     # --- unary calls --------------------------------------------------------------------------------------------------
 
@@ -64,7 +64,7 @@ class Admission:
         parse = row.request.FromString
         if row.check is not None and not row.handler_checks:
             handler = _checked(row.check, handler)
-        needs_identity = row.right is not Right.NONE
+        needs_identity = row.access is not Access.NONE
         needs_leader = row.wants_leader
         traffic = context.traffic
         tallies = traffic.tallies
@@ -78,8 +78,8 @@ class Admission:
                 return
             try:
                 request = parse(message)
-            except Exception as damage:
-                context.reject_malformed(call, damage)
+            except Exception as error:
+                context.reject_malformed(call, error)
                 return
             if tallies:
                 call = traffic.counted(call, request)
@@ -87,7 +87,7 @@ class Admission:
 
         def on_identified(waiting: tuple[Call, bytes], found: Identity | Exception) -> None:
             call, message = waiting
-            if self._has_right(row, call, message, found):
+            if self._has_access(row, call, message, found):
                 request = context.parse(call, parse, message)
                 if request is not None:
                     handler(traffic.counted(call, request) if tallies else call, request, message)
@@ -97,8 +97,8 @@ class Admission:
     # --- streams ------------------------------------------------------------------------------------------------------
 
     def _stream(self, row: MethodRow, handler: StreamHandler) -> StreamHandler:
-        """A stream that the client writes to identifies the caller itself, for each request anew."""
-        opens_with_request = row.kind is MethodKind.SERVER_STREAM and row.right is not Right.NONE
+        """Bidirectional streams authenticate the caller themselves, once per request."""
+        opens_with_request = row.kind is MethodKind.SERVER_STREAM and row.access is not Access.NONE
         traffic = self._context.traffic
 
         def admit(call: Call) -> StreamReceiver:
@@ -112,26 +112,26 @@ class Admission:
             return identify(call)
 
         def identify(call: Call) -> StreamReceiver:
-            return _IdentifiedStream(self._context, call, partial(self._has_right, row, call), handler(call))
+            return _IdentifiedStream(self._context, call, partial(self._has_access, row, call), handler(call))
 
         return admit
 
-    # --- rights -------------------------------------------------------------------------------------------------------
+    # --- permissions --------------------------------------------------------------------------------------------------
 
-    def _has_right(self, row: MethodRow, call: Call, message: bytes, found: Identity | Exception) -> bool:
-        """Remember the caller. False: the call is refused, first of all for what is wrong with the request."""
+    def _has_access(self, row: MethodRow, call: Call, message: bytes, found: Identity | Exception) -> bool:
+        """Record the caller. Returns False if the call was rejected; an invalid request is reported before a denial."""
         if not isinstance(found, Exception):
-            call.identity = found  # the audit log names the user of a refused call too
-        denied = self._why_denied(row.right, found)
+            call.identity = found  # the audit log names the user of a rejected call too
+        denied = self._auth_error(row.access, found)
         if denied is None:
             return True
-        reject(call, _why_invalid(row, message) or status_of(denied))
+        reject(call, _validation_error(row, message) or status_of(denied))
         return False
 
-    def _why_denied(self, right: Right, found: Identity | Exception) -> Exception | None:
+    def _auth_error(self, access: Access, found: Identity | Exception) -> Exception | None:
         if isinstance(found, Exception):
             return found
-        check = _RIGHTS.get(right)
+        check = _ACCESS_CHECKS.get(access)
         if check is not None:
             try:
                 check(self._context.auth, found)
@@ -171,11 +171,11 @@ class Admission:
 
 def _checked(check: Check, handler: Handler) -> Handler:
     def checked(call: Call, request: Any, message: bytes) -> None:
-        refused = check(request)
-        if refused is None:
+        rejection = check(request)
+        if rejection is None:
             handler(call, request, message)
         else:
-            reject(call, refused)
+            reject(call, rejection)
 
     return checked
 
@@ -184,8 +184,8 @@ def _wants_leader(call: Call) -> bool:
     return call.metadata("hasleader") == "true"
 
 
-def _why_invalid(row: MethodRow, message: bytes) -> Status | None:
-    """None also for bytes that are no request: then the caller is told of the missing right."""
+def _validation_error(row: MethodRow, message: bytes) -> Status | None:
+    """None also for a malformed message, so that the caller gets the permission error."""
     if row.check is None:
         return None
     try:
@@ -196,7 +196,7 @@ def _why_invalid(row: MethodRow, message: bytes) -> Status | None:
 
 
 def _is_serializable(message: bytes) -> bool:
-    """True also for bytes that are no request: then the caller is told so."""
+    """True also for a malformed message, so that the caller gets the parse error."""
     try:
         return rpc_pb2.RangeRequest.FromString(message).serializable
     except Exception:
@@ -204,7 +204,7 @@ def _is_serializable(message: bytes) -> bool:
 
 
 class RejectedStream:
-    """Receives what a client still sends on a refused stream, and drops it."""
+    """Discards whatever the client still sends on a rejected stream."""
 
     def on_message(self, _message: bytes) -> None: ...
 
@@ -216,26 +216,26 @@ class RejectedStream:
 
 
 class _IdentifiedStream:
-    """Holds the one request of a stream back until the caller is known.
+    """Holds back a stream's only request until the caller is identified.
 
-    Whether authentication is on is asked when the request comes: the stream may have been opened long before.
+    Whether authentication is enabled is checked when the request arrives: the stream may have been opened long before.
     """
 
-    __slots__ = ("_call", "_context", "_has_right", "_held", "_receiver")
+    __slots__ = ("_call", "_context", "_has_access", "_held", "_receiver")
 
     def __init__(
         self,
         context: ApiContext,
         call: Call,
-        has_right: Callable[[bytes, Identity | Exception], bool],
+        has_access: Callable[[bytes, Identity | Exception], bool],
         receiver: StreamReceiver,
     ) -> None:
         self._context = context
         self._call = call
-        self._has_right = has_right
+        self._has_access = has_access
         self._receiver = receiver
         self._held: deque[Callable[[], None]] | None = None
-        """What came while the caller was being identified: at most the end of the request."""
+        """Events that arrived while the caller was being identified: at most the half-close."""
 
     def on_message(self, message: bytes) -> None:
         if not self._context.auth.enabled:
@@ -247,8 +247,8 @@ class _IdentifiedStream:
     def _on_identified(self, message: bytes, found: Identity | Exception) -> None:
         held, self._held = self._held, None
         if held is None:
-            return  # the stream is over
-        if self._has_right(message, found):
+            return  # the stream is closed
+        if self._has_access(message, found):
             self._receiver.on_message(message)
             for each in held:
                 each()
@@ -268,9 +268,9 @@ class _IdentifiedStream:
 
 
 def check_client_version(metadata: Callable[[str], str | None]) -> Status | None:
-    """The version that a client reports must be UTF-8. Nothing else follows from it.
+    """The version that a client reports must be UTF-8. It has no other effect.
 
-    This depends on the metadata alone, so a server asks once for all calls with the same request head.
+    This depends on the metadata alone, so a server checks once for all calls with the same headers.
     """
     version = metadata("client-api-version")
     if version is None or version.isascii():

@@ -1,4 +1,4 @@
-"""What the services share: the response header, the way of a write, the caller's rights, and the ways a call ends."""
+"""Shared by all services: response headers, proposing writes, permission checks, and rejecting calls."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ Request = TypeVar("Request")
 Argument = TypeVar("Argument")
 
 Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
-"""handler(call, request, message): the request, and the bytes that it came as; a write goes into the log as those."""
+"""handler(call, request, message): the parsed request and its bytes. A write enters the Raft log as those bytes."""
 Handlers: TypeAlias = "Mapping[str, Handler | StreamHandler]"
 """By the name of the method, as in `etcdserverpb.KV/Range`."""
 
 IdentityCheck: TypeAlias = Callable[[Identity], None]
-"""Raises AuthError if this caller may not do what was asked."""
+"""Raises AuthError if this caller lacks the permission."""
 
 Spawn: TypeAlias = "Callable[[Coroutine[Any, Any, None]], object]"
-"""Starts a task that ends with the member at the latest."""
+"""Starts a task that is cancelled when the member stops."""
 
 REQUEST_HEADER_BYTES: Final = 18
-"""What etcd's log adds to a request before it compares the size with --max-request-bytes. Added here too, so that the
-same requests fit (LIM-01)."""
+"""The overhead that etcd adds to a request before it compares the size with --max-request-bytes. Added here too, so
+that the same requests fit."""
 _REQUEST_ID_BYTES: Final = 11
-"""The part of it that is a message of its own, which also holds the user's name."""
+"""The part of that overhead which is a nested message. It also holds the user's name."""
 
 
 class ApiContext:
@@ -110,16 +110,15 @@ class ApiContext:
         return self._encoder.encode(self._store.current_revision, self._applier.term)
 
     def header_without_revision(self) -> bytes:
-        """For the Cluster service, whose answers have none (G-15)."""
+        """For the Cluster service, whose responses have no revision."""
         return self._encoder.without_revision(self._applier.term)
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def propose(self, call: Call, kind: int, message: bytes, finish: Finish[Call] | None = None) -> None:
-        """Have the request applied. `finish(call, result)` answers; by default with header and body.
+        """Propose the request. `finish(call, result)` responds, by default with header and body.
 
-        With authentication on, the caller's identity goes into the log too, and the rights are checked when the
-        request is applied.
+        With authentication enabled, the caller's identity is proposed too, and permissions are checked at apply time.
         """
         size = len(message)
         if self.auth.enabled:
@@ -132,11 +131,11 @@ class ApiContext:
         self._propose(kind, message, finish or self.finish, call)
 
     def propose_deletion(self, call: Call, kind: int, message: bytes) -> None:
-        """The same for a request that may delete many keys. It is refused if the disk has no room for that.
+        """Propose a request that may delete many keys. It is rejected if there is not enough disk space for that.
 
-        So the rights are checked here too: the alarm stops the writes of everybody, and a member with less room waits
-        before it applies the request, even if it will refuse it. This member may not know the newest rights yet, so it
-        denies nothing before it is up to date.
+        So permissions are checked here too: the alarm blocks everyone's writes, and a member with less space stalls
+        before it applies the request, even one that it will deny. This member's permissions may be stale, so it denies
+        nothing until it is up to date.
         """
 
         deletion = call, kind, message
@@ -166,22 +165,22 @@ class ApiContext:
             if len(body) <= LARGE_BYTES:
                 call.reply(header + body)
             else:
-                self._answer_large(call, header, body)
+                self._respond_large(call, header, body)
         else:
             reject(call, status_of(result))
 
-    def _answer_large(self, call: Call, header: bytes, body: bytes) -> None:
-        """The answer is in memory already. So it counts in the budget, but did not wait for it."""
+    def _respond_large(self, call: Call, header: bytes, body: bytes) -> None:
+        """The response is already in memory, so it counts against the budget without waiting for it."""
         size_bytes = len(header) + len(body)
         share = self._budget.count(size_bytes)
         share.sends(size_bytes, call.cut_off)
         call.reply_in_parts([header, body], share.release)
 
-    # --- the caller's rights ------------------------------------------------------------------------------------------
+    # --- permissions --------------------------------------------------------------------------------------------------
 
     @staticmethod
     def identity(call: Call) -> Identity:
-        """The caller's identity, if known. A call that came before authentication was on has none."""
+        """The caller's identity, if known. A call that arrived before authentication was enabled has none."""
         found = call.identity
         return NO_IDENTITY if found is None else found
 
@@ -190,7 +189,7 @@ class ApiContext:
         return Caller(identity, self.auth, self._lessor, self._backend.read())
 
     def permits(self, call: Call, check: IdentityCheck) -> bool:
-        """False: the check says no, and the call is refused."""
+        """Returns False, after rejecting the call, if the check fails."""
         try:
             check(self.identity(call))
         except AuthError as rejection:
@@ -201,7 +200,7 @@ class ApiContext:
     def authorise_up_to_date(
         self, call: Call, check: IdentityCheck, then: Callable[[Argument], None], argument: Argument
     ) -> None:
-        """`authorise`, once this member knows everything that was done before the call."""
+        """`authorise`, once this member has applied everything that was committed before the call."""
 
         def on_confirmed(_call: Call, error: Exception | None) -> None:
             if error is not None:
@@ -212,9 +211,9 @@ class ApiContext:
         self._linearizable(on_confirmed, call)
 
     def authorise(self, call: Call, check: IdentityCheck, then: Callable[[Argument], None], argument: Argument) -> None:
-        """Call `then(argument)` if the caller may read; otherwise refuse the call.
+        """Call `then(argument)` if the caller may read; otherwise reject the call.
 
-        For a read whose index is confirmed. Users and rights may have changed while it waited for that; then the
+        For a read whose index is confirmed. Users and permissions may have changed while it waited for that; then the
         caller is identified again.
         """
         known = call.identity
@@ -228,7 +227,7 @@ class ApiContext:
     def _authorise_as(
         self, waiting: tuple[Call, IdentityCheck, Callable[[Any], None], Any], found: Identity | Exception
     ) -> None:
-        """A signed token may still be as old as before: `check` decides whether it is good enough."""
+        """A signed token may still carry the old auth revision: `check` decides whether that is acceptable."""
         call, check, then, argument = waiting
         if isinstance(found, Exception):
             reject(call, status_of(found))
@@ -237,30 +236,30 @@ class ApiContext:
         if self.permits(call, check):
             then(argument)
 
-    # --- requests that are refused ------------------------------------------------------------------------------------
+    # --- rejections ---------------------------------------------------------------------------------------------------
 
     def parse(self, call: Call, read: Callable[[bytes], Request], message: bytes) -> Request | None:
-        """The request. None: the bytes are not one, and the call is refused."""
+        """Returns the request, or None after rejecting the call if the message is malformed."""
         try:
             return read(message)
-        except Exception as damage:
-            self.reject_malformed(call, damage)
+        except Exception as error:
+            self.reject_malformed(call, error)
             return None
 
-    def reject_malformed(self, call: Call, damage: Exception) -> None:
-        """The wording is grpc-go's, so that tools show the same."""
-        call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {damage}")
+    def reject_malformed(self, call: Call, error: Exception) -> None:
+        """The wording is grpc-go's, so that tools show the same error."""
+        call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
     def reject_no_space(self, call: Call) -> None:
-        """The request is refused before it is proposed. The alarm tells the other members (AL-23). It stops the writes
-        of everybody, so a caller without a login cannot raise it."""
+        """Reject a request before it is proposed, and raise the NOSPACE alarm. The alarm blocks everyone's writes, so
+        an unauthenticated caller cannot raise it."""
         if self.permits(call, self.auth.check_authenticated):
             self._space.raise_alarm()
             reject(call, errors.NO_SPACE)
 
 
 def _header_bytes(identity: Identity) -> int:
-    """What a user adds to a request in etcd's log: user_name and auth_revision of its header (LIM-01)."""
+    """The bytes that a user adds to a request in etcd's Raft log: user_name and auth_revision in its header."""
     user, revision = identity
     if not user:
         return 0

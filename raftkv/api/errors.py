@@ -1,6 +1,6 @@
-"""The one table from an error to the code and text that etcd's clients know.
+"""The only mapping from internal errors to the status codes and texts that etcd clients expect.
 
-Clients compare the whole text (ER-01). So never change one, and write none anywhere else.
+Clients compare the whole text, so never change one of etcd's, and do not define them anywhere else.
 """
 
 from __future__ import annotations
@@ -163,9 +163,9 @@ _BY_TYPE: Final[dict[type[Exception], Status]] = {
 
 
 def status_of(error: Exception) -> Status:
-    """What a client is told of an error. One that is not in the table becomes UNKNOWN with its own text.
+    """The status that a client gets for an error. One that is not in the table becomes UNKNOWN with its own text.
 
-    A refusal that came from the leader has been through the leader's table, and stays as it is.
+    An error forwarded from the leader is already translated, and is passed on unchanged.
     """
     if isinstance(error, node.Forwarded):
         return Status(error.code, error.text)

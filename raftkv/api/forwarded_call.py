@@ -1,4 +1,4 @@
-"""Calls and receivers in front of others, for what changes or watches the answers of a handler."""
+"""Wrappers for calls and stream receivers, to observe or change a handler's responses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class ForwardedCall:
-    """Passes everything on. Subclasses change what they want to."""
+    """Delegates everything to the wrapped call. Subclasses override what they need."""
 
     __slots__ = ("_call",)
 
@@ -79,23 +79,23 @@ class ForwardedCall:
         self._call.finish()
 
 
-class WatchedCall(ForwardedCall):
-    """Knows the request."""
+class ObservedCall(ForwardedCall):
+    """Also keeps the request."""
 
     __slots__ = ("message",)
 
     def __init__(self, call: Call, message: bytes = b"") -> None:
         super().__init__(call)
         self.message = message
-        """For a stream the newest one."""
+        """For a stream, the latest request."""
 
 
-class WatchedReceiver:
-    """Tells the call of a stream each request."""
+class ObservedReceiver:
+    """Stores each request of a stream in its call."""
 
     __slots__ = ("_receiver", "_stream", "on_closed", "on_half_close", "on_writable")
 
-    def __init__(self, stream: WatchedCall, receiver: StreamReceiver) -> None:
+    def __init__(self, stream: ObservedCall, receiver: StreamReceiver) -> None:
         self._stream = stream
         self._receiver = receiver
         self.on_half_close = receiver.on_half_close

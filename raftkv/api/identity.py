@@ -1,6 +1,6 @@
 """Finds the caller's identity: the one place where a token or a certificate becomes an Identity.
 
-Only used while authentication is on. While it is off, tokens and certificates name no users.
+Used only while authentication is enabled. Otherwise tokens and certificates are ignored.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from raftkv.state.auth import AuthStore
 
 OnIdentified: TypeAlias = Callable[[Any, "Identity | Exception"], None]
-"""on_identified(argument, identity), or the reason why there is none in its place."""
+"""on_identified(argument, identity), with an error in place of the identity on failure."""
 
 _BEARER: Final = "Bearer "
 
 
 class KnownUser(NamedTuple):
-    """Stands in `Call.identity` of a call that the member makes itself, for a user that it has identified before. The
+    """The `Call.identity` of an internal call on behalf of a user who was identified earlier. The
     user's token may have expired since."""
 
     user: str
@@ -38,9 +38,9 @@ class Identifier:
         self._by_certificate = by_certificate
 
     def identify(self, call: Call, on_identified: OnIdentified, argument: Any) -> None:
-        """Find the identity; the answer may come at once. NO_IDENTITY for a call with neither token nor certificate.
+        """Find the identity, possibly synchronously. NO_IDENTITY for a call with neither token nor certificate.
 
-        A token counts before a certificate (AU-61), and the header `token` before `authorization`.
+        A token takes precedence over a certificate, and the header `token` over `authorization`.
         """
         if type(call.identity) is KnownUser:
             on_identified(argument, Identity(call.identity.user, self._auth.revision))
@@ -56,7 +56,7 @@ class Identifier:
     def _identity_of_certificate(self, call: Call) -> Identity:
         """The user that a verified client certificate names.
 
-        Not for the JSON gateway: there it would be the certificate of the gateway, not of its client (AU-62).
+        Not for the JSON gateway: there it would be the certificate of the gateway, not of its client.
         """
         if not self._by_certificate or call.metadata("grpcgateway-accept") is not None:
             return NO_IDENTITY

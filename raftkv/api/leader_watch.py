@@ -1,4 +1,4 @@
-"""Streams with `hasleader: true` in their metadata end when no leader is known for three election timeouts (G-21)."""
+"""Streams with `hasleader: true` in their metadata are closed after three election timeouts without a leader."""
 
 from __future__ import annotations
 

@@ -2,11 +2,11 @@
 
     --listen-client-urls         gRPC and pages on one port, or gRPC alone when the pages are elsewhere
     --listen-client-http-urls    the pages and no gRPC
-    --listen-metrics-urls        metrics and probes, also while the member still joins
-    --listen-peer-urls           calls of the other members, also while the member still joins
+    --listen-metrics-urls        metrics and probes, also while the member is joining
+    --listen-peer-urls           calls from peers, also while the member is joining
 
-Owns the sockets, and the order in which they are opened and closed. Knows no service and no page: it is given routes
-and handlers.
+This module owns the sockets, and the order in which they are opened and closed. The caller supplies routes and
+handlers.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ _log = logging.getLogger(__name__)
 MAX_PEER_MESSAGE_BYTES: Final = 1 << 30
 """For calls between members. An append holds at least one entry, whose requests may be as large as clients may send."""
 INCOMPLETE_MESSAGES: Final = 32
-"""At least so many of the largest size may be under way on one connection."""
+"""At least this many messages of the maximum size may be partially received on one connection."""
 JSON_FACTOR: Final = 2
 """A gateway request may be this much longer than the message in it: base64 takes four bytes for three."""
-OWN_FILES: Final = 150
-"""So many of the files that the process may open are not for clients: the log must be able to open its next one."""
+RESERVED_FDS: Final = 150
+"""File descriptors that clients cannot use up, so that the WAL can always open its next segment."""
 PEER_DRAIN_S: Final = 0.5
-"""How long a stopping member waits for answers to other members. Their streams never end by themselves."""
+"""How long a stopping member waits for calls from peers to finish. Their streams never close on their own."""
 
 
 class Purpose(Enum):
@@ -74,7 +74,7 @@ class BoundUrl(NamedTuple):
     """If port 0 was asked for, it has the port that the kernel chose."""
     sock: socket.socket
     allow_plaintext: bool = False
-    """The address is listed with http and with https: the first byte of each connection tells which one it is.
+    """The address is listed with http and with https: the first byte of each connection decides which.
     `url` is the https one."""
 
     @property
@@ -86,7 +86,7 @@ _PLAIN: Final = {"https": "http", "unixs": "unix"}
 
 
 def bind(config: Config) -> list[BoundUrl]:
-    """Bind every listen URL. Done before any data is opened, so that a port in use is reported at once.
+    """Bind every listen URL. Done before any data is opened, so that a port in use is reported immediately.
 
     As in etcd, 0.0.0.0 and [::] both mean every address of IPv4 and of IPv6.
 
@@ -106,18 +106,18 @@ def bind(config: Config) -> list[BoundUrl]:
                 sock = _bound_socket(url, all_urls, config.socket_reuse_port)
             except OSError as failure:
                 close(bound_urls)
-                raise _rejection(purpose, url, failure) from failure
+                raise _listen_error(purpose, url, failure) from failure
             bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, allow_plaintext))
     return bound_urls
 
 
-def _rejection(purpose: Purpose, url: Url, failure: OSError) -> StartError:
+def _listen_error(purpose: Purpose, url: Url, failure: OSError) -> StartError:
     hint = f"Choose another address with {purpose.value}"
     if failure.errno == errno.EADDRINUSE:
         hint = f"Is another server running there? {hint}"
     elif failure.errno in (errno.EMFILE, errno.ENFILE):
         hint = remedy_for(failure)
-    # A path that is too long has no errno, and so no text of the system.
+    # A path that is too long has no errno, and so no strerror.
     return StartError(f"cannot listen on {url}: {failure.strerror or failure}", hint)
 
 
@@ -195,8 +195,8 @@ def _remove_stale_socket(path: str) -> None:
         return
     if not is_socket:
         return
-    # A member that waits for others has bound its socket and does not listen yet. To a stream that looks like a stale
-    # file. To a socket of another type the kernel tells the two apart.
+    # A member that is waiting for peers has bound its socket but is not listening yet. A stream socket cannot tell that
+    # from a stale file, but a datagram socket gets a different error for each.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(path)
@@ -228,7 +228,7 @@ class Serving:
         tls: MemberTls,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """`scheduler`: the slices of the member's long work. Connections with much to send take turns with them."""
+        """`scheduler`: runs the member's long work. Connections with a lot to send share its time slices."""
         self._loop = loop
         self._scheduler = scheduler
         self._config = config
@@ -237,9 +237,9 @@ class Serving:
         self._limits = _limits(config)
         self._servers: list[_Server] = []
         self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
-        """Of all client connections, through any URL."""
+        """For all client connections, on any URL."""
         self.peer_stats = Stats()
-        """Of the connections of other members."""
+        """For peer connections."""
 
     def tls_sides(self) -> dict[str, Tls]:
         """The TLS settings in use, by name."""
@@ -264,18 +264,18 @@ class Serving:
         await self._open_listener(Purpose.PEER, build_routes((service,)), handler, limits)
 
     async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
-        pages_apart = bool(self.urls(Purpose.HTTP))
+        has_http_urls = bool(self.urls(Purpose.HTTP))
         if self._config.rpc_server == "grpcio":
             await self._open_grpcio(routes)
         else:
-            await self._open_listener(Purpose.CLIENT, routes, None if pages_apart else handler)
+            await self._open_listener(Purpose.CLIENT, routes, None if has_http_urls else handler)
         await self._open_listener(Purpose.HTTP, {}, handler)
         names = ("client_urls", Purpose.CLIENT), ("http_urls", Purpose.HTTP), ("metrics_urls", Purpose.PROBES)
         fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
         _log.info("ready to serve client requests", extra={"kv": fields})
 
     async def drain(self) -> None:
-        """Stop accepting, wait for the calls under way, then close."""
+        """Stop accepting, wait for the calls in flight, then close."""
         await asyncio.gather(*(server.drain() for server in self._servers))
         close(self._bound_urls)
 
@@ -293,7 +293,7 @@ class Serving:
                 # Another server may have taken the port since `bind`. uvloop listens too, but hides the error.
                 bound.sock.listen(BACKLOG)
             except OSError as failure:
-                raise _rejection(purpose, bound.url, failure) from failure
+                raise _listen_error(purpose, bound.url, failure) from failure
             await listener.start(bound.sock, self._tls_of(bound), allow_plaintext=bound.allow_plaintext)
 
     def _tls_of(self, bound: BoundUrl) -> Tls | None:
@@ -317,10 +317,10 @@ class Serving:
 
 
 def _connections(open_files: int) -> int:
-    """How many clients may connect if the process may open so many files."""
+    """How many clients may connect if the process may open this many files."""
     if open_files == resource.RLIM_INFINITY:
         return DEFAULT_LIMITS.max_connections
-    return max(min(DEFAULT_LIMITS.max_connections, open_files - OWN_FILES), 1)
+    return max(min(DEFAULT_LIMITS.max_connections, open_files - RESERVED_FDS), 1)
 
 
 def _limits(config: Config) -> Limits:

@@ -1,4 +1,4 @@
-"""Ties a job of the scheduler to the call that it serves: an error rejects the call, and its end closes the job."""
+"""Ties a scheduler job to the call that it serves: an error rejects the call, and closing the call cancels the job."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def start_unary(scheduler: Scheduler, call: Call, job: Job) -> None:
 
 
 def rejecting(call: Call, job: Job) -> Job:
-    """`job`, with the errors that a read may meet sent to the client."""
+    """Run `job`, and send the expected errors of a read to the client."""
     try:
         yield from job
     except SchemaError:

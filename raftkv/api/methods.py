@@ -1,7 +1,7 @@
-"""Every gRPC method, one row each: what a call must pass before its handler runs.
+"""Every gRPC method, one row each: the checks that a call must pass before its handler runs.
 
-`admission` turns the rows into handlers when the member starts. What depends on keys, leases or users is not here: the
-handler of a read checks it, and for a write it is checked where the request is applied.
+`admission` turns the rows into handlers when the member starts. Checks that depend on keys, leases or users are not
+here: a read's handler runs them, and for a write they run at apply time.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from raftkv.pb import backup_pb2, election_pb2, health_pb2, history_pb2, inspect
 from raftkv.rpc.service import MethodKind
 
 Check: TypeAlias = Callable[[Any], Status | None]
-"""Returns the refusal of a request that is invalid for every caller, or None for a valid one."""
+"""Returns the error for a request that is invalid for every caller, or None for a valid one."""
 
 
-class Right(Enum):
-    """What a caller needs while authentication is on."""
+class Access(Enum):
+    """What a caller needs while authentication is enabled."""
 
     NONE = "none"
     """The caller is not identified: for logging in, and for probes, which have no token."""
     IDENTITY = "identity"
-    """A bad token is refused, but a call without one goes on. If the method needs more, it is checked later."""
+    """An invalid token is rejected, but a call without one proceeds. If the method needs more, it is checked later."""
     USER = "user"
     ROOT = "root"
 
 
 class OnLearner(Enum):
-    """What a learner does with a call (G-30, G-31)."""
+    """What a learner does with a call."""
 
-    REFUSED = "refused"
+    REJECTED = "rejected"
     SERVED = "served"
     IF_SERIALIZABLE = "if serializable"
     """A linearizable read would need the leader."""
@@ -49,14 +49,14 @@ class OnLearner(Enum):
 class MethodRow(NamedTuple):
     kind: MethodKind
     request: type[Message]
-    right: Right = Right.IDENTITY
+    access: Access = Access.IDENTITY
     check: Check | None = None
-    """As in etcd, a caller without the right is told first of what is wrong with the request, if anything is."""
+    """Validates the request. As in etcd, a validation error takes precedence over a permission error."""
     handler_checks: bool = False
-    """The handler calls `check` itself, because it counts the request or asks for space first (AL-23)."""
-    on_learner: OnLearner = OnLearner.REFUSED
+    """The handler calls `check` itself, because it counts the request or checks the quota first."""
+    on_learner: OnLearner = OnLearner.REJECTED
     wants_leader: bool = True
-    """A call with `hasleader: true` in its metadata is refused while no leader is known (G-20)."""
+    """A call with `hasleader: true` in its metadata is rejected while no leader is known."""
 
 
 def served_rows(config: Config) -> Mapping[str, MethodRow]:
@@ -71,12 +71,12 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
     def check_sized_txn(request: rpc_pb2.TxnRequest) -> Status | None:
         return check_txn(request, max_txn_ops)
 
-    def of_operators(request: type[Message], right: Right = Right.ROOT) -> MethodRow:
-        """Also served by a member that is cut off, or a learner."""
-        return MethodRow(unary, request, right, on_learner=OnLearner.SERVED, wants_leader=False)
+    def inspect_row(request: type[Message], access: Access = Access.ROOT) -> MethodRow:
+        """Also served by a partitioned member or a learner."""
+        return MethodRow(unary, request, access, on_learner=OnLearner.SERVED, wants_leader=False)
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
-    none, user, root = Right.NONE, Right.USER, Right.ROOT
+    none, user, root = Access.NONE, Access.USER, Access.ROOT
     return {
         "etcdserverpb.KV/Range": MethodRow(
             unary, rpc_pb2.RangeRequest, check=check_range, handler_checks=True, on_learner=OnLearner.IF_SERIALIZABLE
@@ -113,12 +113,12 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.Auth/AuthEnable": MethodRow(unary, rpc_pb2.AuthEnableRequest),
         "etcdserverpb.Auth/AuthDisable": MethodRow(unary, rpc_pb2.AuthDisableRequest),
         "etcdserverpb.Auth/AuthStatus": MethodRow(unary, rpc_pb2.AuthStatusRequest),
-        # root here already: see UserChangePassword.
+        # Checked before proposing: see UserChangePassword.
         "etcdserverpb.Auth/UserAdd": MethodRow(unary, rpc_pb2.AuthUserAddRequest, root),
         "etcdserverpb.Auth/UserGet": MethodRow(unary, rpc_pb2.AuthUserGetRequest),
         "etcdserverpb.Auth/UserList": MethodRow(unary, rpc_pb2.AuthUserListRequest),
         "etcdserverpb.Auth/UserDelete": MethodRow(unary, rpc_pb2.AuthUserDeleteRequest),
-        # root here already: hashing a password costs too much to do it for every caller.
+        # Checked before proposing: hashing a password costs too much to do it for every caller.
         "etcdserverpb.Auth/UserChangePassword": MethodRow(unary, rpc_pb2.AuthUserChangePasswordRequest, root),
         "etcdserverpb.Auth/UserGrantRole": MethodRow(unary, rpc_pb2.AuthUserGrantRoleRequest),
         "etcdserverpb.Auth/UserRevokeRole": MethodRow(unary, rpc_pb2.AuthUserRevokeRoleRequest),
@@ -137,15 +137,15 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "v3electionpb.Election/Resign": MethodRow(unary, election_pb2.ResignRequest, check=check_leader_key),
         "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, user),
         "raftkvpb.History/TimeOf": MethodRow(unary, history_pb2.TimeOfRequest, user),
-        "raftkvpb.Inspect/Cluster": of_operators(inspect_pb2.ClusterRequest),
-        "raftkvpb.Inspect/Settings": of_operators(inspect_pb2.SettingsRequest, user),
-        "raftkvpb.Inspect/Usage": of_operators(inspect_pb2.UsageRequest),
-        "raftkvpb.Inspect/Watchers": of_operators(inspect_pb2.WatchersRequest),
-        "raftkvpb.Inspect/Requests": of_operators(inspect_pb2.RequestsRequest),
-        "raftkvpb.Inspect/Authors": of_operators(inspect_pb2.AuthorsRequest),
-        "raftkvpb.Inspect/Children": of_operators(inspect_pb2.ChildrenRequest, Right.IDENTITY),
-        "raftkvpb.Inspect/Changes": of_operators(inspect_pb2.ChangesRequest, Right.IDENTITY),
-        "raftkvpb.Inspect/Value": of_operators(inspect_pb2.ValueRequest, Right.IDENTITY),
+        "raftkvpb.Inspect/Cluster": inspect_row(inspect_pb2.ClusterRequest),
+        "raftkvpb.Inspect/Settings": inspect_row(inspect_pb2.SettingsRequest, user),
+        "raftkvpb.Inspect/Usage": inspect_row(inspect_pb2.UsageRequest),
+        "raftkvpb.Inspect/Watchers": inspect_row(inspect_pb2.WatchersRequest),
+        "raftkvpb.Inspect/Requests": inspect_row(inspect_pb2.RequestsRequest),
+        "raftkvpb.Inspect/Authors": inspect_row(inspect_pb2.AuthorsRequest),
+        "raftkvpb.Inspect/Children": inspect_row(inspect_pb2.ChildrenRequest, Access.IDENTITY),
+        "raftkvpb.Inspect/Changes": inspect_row(inspect_pb2.ChangesRequest, Access.IDENTITY),
+        "raftkvpb.Inspect/Value": inspect_row(inspect_pb2.ValueRequest, Access.IDENTITY),
         "raftkvpb.Backup/Entries": MethodRow(
             server_stream, backup_pb2.EntriesRequest, root, on_learner=OnLearner.SERVED
         ),

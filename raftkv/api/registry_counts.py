@@ -1,8 +1,8 @@
 """Counts requests and bytes for keys below /registry/, by resource: what a Kubernetes API server reads and writes.
 
-The resource is the first word behind /registry/. Clients can make up any number of them, so the number of counters is
-bounded. A handler that has parsed a request counts it here if the key begins with ROOT; for other keys that test is
-the only cost.
+The resource is the first path segment after /registry/. Clients can make up any number of them, so the number of
+counters is bounded. A handler that has parsed a request counts it here if the key starts with ROOT; for other keys that
+test is the only cost.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Final
 ROOT: Final = b"/registry/"
 METHODS: Final = ("Range", "RangeStream", "Put", "DeleteRange", "Txn", "Watch")
 READS: Final = ("Range", "RangeStream")
-"""The methods whose answers are counted too."""
+"""The methods whose responses are counted too."""
 MAX_PREFIXES: Final = 256
 """Per method. A cluster with many custom resources has about 150."""
 MAX_PREFIX_BYTES: Final = 128
 OTHER: Final = b"other"
 
-_BEHIND_ROOT: Final = len(ROOT)
+_ROOT_LENGTH: Final = len(ROOT)
 
 
 class PrefixCount:
@@ -27,9 +27,9 @@ class PrefixCount:
     def __init__(self) -> None:
         self.requests = 0
         self.received_bytes = 0
-        """Of the request messages."""
+        """Request bytes."""
         self.sent_bytes = 0
-        """Of the answers. The code that sends them adds to it."""
+        """Response bytes, added by the code that sends them."""
 
 
 class MethodCounts:
@@ -42,8 +42,8 @@ class MethodCounts:
         """Prefix, such as `/registry/pods`, -> its counts. At most MAX_PREFIXES and OTHER."""
 
     def note(self, key: bytes, size: int) -> PrefixCount:
-        """Count a request of `size` bytes for a key below ROOT. Its answer is to be counted in the result."""
-        end = key.find(b"/", _BEHIND_ROOT)
+        """Count a request of `size` bytes for a key below ROOT. The caller adds the response to the result."""
+        end = key.find(b"/", _ROOT_LENGTH)
         prefix = key if end < 0 else key[:end]
         count = self.by_prefix.get(prefix) or self._new(prefix)
         count.requests += 1

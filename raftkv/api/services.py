@@ -1,6 +1,6 @@
 """Every gRPC service of a member, and the routes to their methods.
 
-The one module that knows which parts of the member each service uses.
+The one module that knows which components of the member each service uses.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Services:
     def __init__(
         self, node: Node, registry: RegistryCounts, metrics: MetricsExcerpt, recorder: Recorder | None = None
     ) -> None:
-        """`recorder`: of the audit log, if there is one."""
+        """`recorder`: for the audit log, if it is enabled."""
         config = node.config
         context = _context(node, registry)
         reads = ReadParts(
@@ -122,7 +122,7 @@ class Services:
         self._recorder = recorder
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
-            # Imported here, because few members need it.
+            # Imported lazily, because few members need it.
             from raftkv.api.grpc.reflection import Reflection
 
             names = dict.fromkeys(method.partition("/")[0] for handlers in services for method in handlers)
@@ -133,17 +133,17 @@ class Services:
         local.bind(self._admission.for_voters)
 
     def routes(self) -> Routes:
-        """Every method of every service. Ask again when the member has started: a learner gets other routes."""
+        """Every method of every service. Call again after startup: a learner gets different routes."""
         routes = self._admission.routes()
         if self._recorder is None:
             return routes
-        # Imported here, because few members need it.
+        # Imported lazily, because few members need it.
         from raftkv.api.audit.calls import audited
 
         return audited(routes, self._admission.rows, self._recorder)
 
     def end_streams(self) -> None:
-        """Tell the clients of streams to go on with another member."""
+        """Close all streams, so that their clients reconnect to another member."""
         for each in self._streaming:
             each.end_streams()
 
@@ -168,7 +168,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
 
 
 def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
-    """The methods of etcdserverpb.Maintenance but Status."""
+    """The methods of etcdserverpb.Maintenance except Status."""
     return [
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
         Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),

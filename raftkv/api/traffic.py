@@ -1,13 +1,13 @@
-"""Counts what clients ask, by prefix and by client, while somebody wants to know: Inspect.Requests.
+"""Counts requests by prefix and by client while an Inspect.Requests call is sampling.
 
-`tallies` is empty nearly always. Then a call costs one look at that list.
+`tallies` is nearly always empty, and then a call costs only one check of that list.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftkv.api.forwarded_call import ForwardedCall, WatchedCall, WatchedReceiver
+from raftkv.api.forwarded_call import ForwardedCall, ObservedCall, ObservedReceiver
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import has_succeeded
 from raftkv.state.mvcc.usage import prefix_of
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call, Release, StreamHandler, StreamReceiver
 
 MAX_NAMES: Final = 20_000
-"""Prefixes and clients that one tally tells apart. The rest counts as one without a name."""
-BEGINNING_BYTES: Final = 64
-"""The first so many bytes of an answer hold its header, and whether a transaction has succeeded."""
+"""Distinct prefixes and clients per tally. The rest are counted together, under an empty name."""
+HEAD_BYTES: Final = 64
+"""Enough of a response to hold its header and a transaction's `succeeded` field."""
 
 K = TypeVar("K")
 
@@ -51,8 +51,8 @@ class Tally:
         self.prefixes: dict[bytes, Count] = {}
         self.clients: dict[Who, Count] = {}
 
-    def add(self, call: Call, request: Any, response: bytes, answer_bytes: int) -> None:
-        """`answer`: its beginning."""
+    def add(self, call: Call, request: Any, response: bytes, response_bytes: int) -> None:
+        """`response`: at least its first HEAD_BYTES."""
         host, _, port = call.peer.rpartition(":")
         identity = call.identity
         who = host, "" if identity is None else identity.user, call.tls_common_name or ""
@@ -71,7 +71,7 @@ class Tally:
             client.writes += 1
         else:
             client.reads += 1
-        client.read_bytes += answer_bytes
+        client.read_bytes += response_bytes
         for each in operations:
             count = _count(self.prefixes, prefix_of(each.key, 0, self._depth), b"")
             if isinstance(each, _WRITES):
@@ -81,7 +81,7 @@ class Tally:
                 client.written_bytes += size
             else:
                 count.reads += 1
-                count.read_bytes += answer_bytes // (len(operations) - len(written))
+                count.read_bytes += response_bytes // (len(operations) - len(written))
 
 
 _READS: Final = (rpc_pb2.RangeRequest,)
@@ -96,7 +96,7 @@ def _count(counts: dict[K, Count], name: K, rest: K) -> Count:
 
 
 def _operations(operations: Iterable[rpc_pb2.RequestOp]) -> Iterable[Any]:
-    """With those of inner transactions. Their first branch counts: which one was done is deep in the answer."""
+    """Includes nested transactions, by their success branch: which one ran is buried in the response."""
     for each in operations:
         kind = each.WhichOneof("request")
         if kind == "request_txn":
@@ -110,15 +110,15 @@ class Traffic:
         self.tallies: Final[list[Tally]] = []
 
     def counted(self, call: Call, request: Message) -> Call:
-        """A call that counts its answer."""
+        """A call that counts its response."""
         return _CountedCall(self.tallies, call, request)
 
     def counted_stream(
         self, call: Call, open_stream: StreamHandler, parse: Callable[[bytes], Message]
     ) -> StreamReceiver:
-        """The receiver of a stream with one request, whose answers count."""
+        """The receiver of a stream with one request, whose responses are counted."""
         stream = _CountedStream(self.tallies, call, parse)
-        return WatchedReceiver(stream, open_stream(stream))
+        return ObservedReceiver(stream, open_stream(stream))
 
 
 class _CountedCall(ForwardedCall):
@@ -135,7 +135,7 @@ class _CountedCall(ForwardedCall):
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         # The first part may hold the header alone.
-        self._count(b"".join(part[:BEGINNING_BYTES] for part in parts[:2]), sum(map(len, parts)))
+        self._count(b"".join(part[:HEAD_BYTES] for part in parts[:2]), sum(map(len, parts)))
         super().reply_in_parts(parts, release)
 
     def _count(self, response: bytes, size: int) -> None:
@@ -143,7 +143,7 @@ class _CountedCall(ForwardedCall):
             tally.add(self, self._request, response, size)
 
 
-class _CountedStream(WatchedCall):
+class _CountedStream(ObservedCall):
     __slots__ = ("_parse", "_sent_bytes", "_tallies")
 
     def __init__(self, tallies: list[Tally], call: Call, parse: Callable[[bytes], Message]) -> None:

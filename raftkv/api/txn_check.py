@@ -1,8 +1,8 @@
-"""What can be wrong with a Range, a Put, a DeleteRange or a Txn itself: missing fields, too many operations, and keys
-that a transaction writes twice.
+"""Validates Range, Put, DeleteRange and Txn requests: missing fields, too many operations, and keys that a transaction
+writes twice.
 
 Pure functions of the request. A Txn is checked in etcd's order, because that decides which error a client sees: first
-counts and fields of the whole tree, then doubled keys in the success branch, then those in the failure branch.
+counts and fields of the whole tree, then duplicate keys in the success branch, then those in the failure branch.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def check_txn(txn: rpc_pb2.TxnRequest, max_ops: int) -> Status | None:
 class TxnSummary:
     """Validates a transaction, and notes in the same pass what it may do in either branch.
 
-    `max_ops`: of each branch, and of the compares. If there is an `error`, the other attributes are incomplete."""
+    `max_ops` limits each branch and the compares. If there is an `error`, the other attributes are incomplete."""
 
     __slots__ = ("_writes", "deletes_interval", "error", "scans")
 
@@ -109,7 +109,7 @@ class TxnSummary:
 
 
 def is_serializable(txn: rpc_pb2.TxnRequest) -> bool:
-    """Whether all its ranges are. Without any, it is read linearizably; etcd does not do so (TXN-62)."""
+    """Whether all its ranges are. Without any, it is read linearizably; unlike in etcd."""
     ranges = [op.request_range for branch in (txn.success, txn.failure) for op in branch]
     return bool(ranges) and all(each.serializable for each in ranges)
 
@@ -129,7 +129,7 @@ class _Intervals:
 
     def add(self, key: bytes, range_end: bytes) -> None:
         """An empty interval adds nothing. Neither does range_end `\\0`, which means "all keys from here on": etcd's
-        check takes it for an end below every key. So one transaction may delete all these keys and write some again."""
+        check treats it as an end below every key. So one transaction may delete all these keys and write some again."""
         end = range_end or key + b"\x00"
         if end <= key:
             return
@@ -169,8 +169,8 @@ def _written(branch: Sequence[rpc_pb2.RequestOp]) -> tuple[set[bytes], _Interval
     for op in branch:
         if op.HasField("request_txn"):
             nested = _written_by_nested(op.request_txn)
-            # A nested put must miss the deletes of this level and of earlier siblings (TXN-23), and every put of an
-            # earlier sibling (TXN-25).
+            # A nested put must not overlap the deletes of this level or of earlier siblings, or the put of an earlier
+            # sibling.
             if nested is None or any(key in deletes for key in nested[0]) or not puts.isdisjoint(nested[0]):
                 return None
             puts |= nested[0]
@@ -185,7 +185,7 @@ def _written(branch: Sequence[rpc_pb2.RequestOp]) -> tuple[set[bytes], _Interval
 
 
 def _written_by_nested(txn: rpc_pb2.TxnRequest) -> tuple[set[bytes], _Intervals] | None:
-    """What both branches of a nested transaction write. Only one of them runs, so they may collide (TXN-25)."""
+    """What both branches of a nested transaction write. Only one of them runs, so they may collide."""
     success, failure = _written(txn.success), _written(txn.failure)
     if success is None or failure is None:
         return None

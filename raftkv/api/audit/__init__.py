@@ -1,5 +1,5 @@
-"""The audit log: a line for each write, and for each call that is refused.
+"""The audit log: one line for each write and for each rejected call.
 
-`calls` sees how each call ends, `requests` finds out what it was about, and `recorder` passes that on to a process of
-its own (`writer`). Formatting and writing a line takes longer than many a put, so the member does neither.
+`calls` observes the outcome of each call, `requests` extracts what it touched, and `recorder` sends the record to a
+separate process (`writer`). Formatting and writing a line takes longer than many puts do, so the member does neither.
 """

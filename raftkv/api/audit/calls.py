@@ -1,4 +1,4 @@
-"""Puts the audit between the servers and the handlers: it sees how each call ends."""
+"""Wraps the handlers so that the outcome of each call is recorded in the audit log."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from time import time
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from raftkv.api.audit import requests
-from raftkv.api.forwarded_call import WatchedCall, WatchedReceiver
+from raftkv.api.forwarded_call import ObservedCall, ObservedReceiver
 from raftkv.pb import backup_pb2, rpc_pb2
 from raftkv.rpc.codes import GO_NAMES, Code
 from raftkv.rpc.service import Method, MethodKind
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from raftkv.api.methods import MethodRow
     from raftkv.rpc.service import Call, Release, Routes, StreamHandler, StreamReceiver, UnaryHandler
 
-Record: TypeAlias = tuple[float, str, str, str | None, str, int, str, bytes, "requests.About | bytes"]
-"""time, method, address, common name of the certificate, user, code, error text, start of the answer, and what it was
-about; for a put only the key."""
+Record: TypeAlias = tuple[float, str, str, str | None, str, int, str, bytes, "requests.Details | bytes"]
+"""time, method, address, common name of the certificate, user, code, error text, start of the response, and the
+request's details (for a put, only the key)."""
 
 HEADER_BYTES: Final = 64
-"""A response begins with its header, which is shorter."""
+"""Enough to hold the header, with which every response starts."""
 _DENIED: Final = b"code = "
-"""In the reason with which a watch is refused. The name of a code follows."""
+"""Precedes the name of the status code in the cancel reason of a denied watch."""
 _CODES: Final = {name: code for code, name in GO_NAMES.items()}
 
 
@@ -34,7 +34,7 @@ class Recorder(Protocol):
 
 
 def audited(routes: Routes, rows: Mapping[str, MethodRow], recorder: Recorder) -> Routes:
-    """The same methods, with a record of each write and each refusal."""
+    """The same methods, with a record of each write and each rejection."""
     return {path: _audited(method, rows[method.path[1:]].request, recorder) for path, method in routes.items()}
 
 
@@ -49,17 +49,17 @@ def _audited(method: Method, request: type[Message], recorder: Recorder) -> Meth
 
         return method._replace(handler=handle)
     open_stream = cast("StreamHandler", method.handler)
-    made: Callable[[Subject, Call], AuditedCall] = _STREAMS.get(request, AuditedCall)
+    wrap: Callable[[Subject, Call], AuditedCall] = _STREAMS.get(request, AuditedCall)
 
     def open_audited(call: Call) -> StreamReceiver:
-        stream = made(subject, call)
-        return WatchedReceiver(stream, open_stream(stream))
+        stream = wrap(subject, call)
+        return ObservedReceiver(stream, open_stream(stream))
 
     return method._replace(handler=open_audited)
 
 
 class Subject:
-    """A method, as its records name it."""
+    """The method that a record refers to."""
 
     __slots__ = ("add", "is_put", "is_write", "name", "request")
 
@@ -71,8 +71,8 @@ class Subject:
         self.add = recorder.add
 
 
-class AuditedCall(WatchedCall):
-    """Records how the call ends."""
+class AuditedCall(ObservedCall):
+    """Records the outcome of the call."""
 
     __slots__ = ("subject",)
 
@@ -94,8 +94,8 @@ class AuditedCall(WatchedCall):
         self._call.reply_in_parts(parts, release)
 
     def fail(self, code: Code, text: str) -> None:
-        if not self._call.cancelled:  # else it is the client that gave up
-            self._record(b"", requests.asked(self.subject.request, self.message), code, text)
+        if not self._call.cancelled:  # a cancellation by the client is not recorded
+            self._record(b"", requests.attempted(self.subject.request, self.message), code, text)
         super().fail(code, text)
 
     def finish(self) -> None:
@@ -104,18 +104,18 @@ class AuditedCall(WatchedCall):
         self._call.finish()
 
     def _record_write(self, response: bytes) -> None:
-        about = requests.written(self.subject.request, self.message, response)
-        if about is not None:
-            self._record(response[:HEADER_BYTES], about)
+        details = requests.written(self.subject.request, self.message, response)
+        if details is not None:
+            self._record(response[:HEADER_BYTES], details)
 
-    def _record(self, response: bytes, about: requests.About | bytes, code: Code = Code.OK, text: str = "") -> None:
+    def _record(self, response: bytes, details: requests.Details | bytes, code: Code = Code.OK, text: str = "") -> None:
         call, subject, identity = self._call, self.subject, self.identity
         user = "" if identity is None else identity.user
-        subject.add((time(), subject.name, call.peer, call.tls_common_name, user, int(code), text, response, about))
+        subject.add((time(), subject.name, call.peer, call.tls_common_name, user, int(code), text, response, details))
 
 
 class AuditedWatch(AuditedCall):
-    """A refused watch does not end its stream: the answer says so."""
+    """A denied watch does not close its stream: the denial is in a response."""
 
     __slots__ = ()
 
@@ -124,30 +124,30 @@ class AuditedWatch(AuditedCall):
             response = rpc_pb2.WatchResponse.FromString(message)
             _, is_denied, denied = response.cancel_reason.partition(_DENIED.decode())
             if response.canceled and is_denied:
-                about = requests.asked(self.subject.request, self.message)
-                self._record(b"", about, _CODES[denied.partition(" ")[0]], response.cancel_reason)
+                details = requests.attempted(self.subject.request, self.message)
+                self._record(b"", details, _CODES[denied.partition(" ")[0]], response.cancel_reason)
         return super().send(message)
 
 
-class AuditedCopy(AuditedCall):
-    """A snapshot, or the log for a backup, hands out all data, also if the client leaves before the end. So its first
-    piece makes the record."""
+class AuditedExport(AuditedCall):
+    """A snapshot or backup stream exposes all data, even if the client disconnects early, so it is recorded at its
+    first message."""
 
-    __slots__ = ("_has_begun",)
+    __slots__ = ("_has_started",)
 
     def __init__(self, subject: Subject, call: Call) -> None:
         super().__init__(subject, call)
-        self._has_begun = False
+        self._has_started = False
 
     def send(self, message: bytes) -> bool:
-        if not self._has_begun:
-            self._has_begun = True
-            self._record(b"", requests.asked(self.subject.request, self.message))
+        if not self._has_started:
+            self._has_started = True
+            self._record(b"", requests.attempted(self.subject.request, self.message))
         return super().send(message)
 
 
 _STREAMS: Final[Mapping[type[Message], Callable[[Subject, Call], AuditedCall]]] = {
     rpc_pb2.WatchRequest: AuditedWatch,
-    rpc_pb2.SnapshotRequest: AuditedCopy,
-    backup_pb2.EntriesRequest: AuditedCopy,
+    rpc_pb2.SnapshotRequest: AuditedExport,
+    backup_pb2.EntriesRequest: AuditedExport,
 }

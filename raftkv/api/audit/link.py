@@ -1,8 +1,8 @@
 """A Unix socket that carries batches of messages between the member and the process that writes its audit log.
 
-Everything that one side has to say in a turn of its event loop leaves in one write. Messages are packed by `marshal`,
+All messages of one loop iteration are sent in one write. Messages are packed by `marshal`,
 which is in C and several times as fast as anything else in the standard library. Both processes run the same Python,
-and neither reads what a client could have written: a client's bytes are always the content of a bytes object.
+and neither unmarshals client input: a client's bytes are always the content of a bytes object.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ Message: TypeAlias = tuple[int, int, Any]
 """Kind, count and content. `writer.py` defines the kinds."""
 
 BUFFER_BYTES: Final = 1 << 20
-"""Asked for in the kernel, and kept here for reading. The kernel may give less."""
-KEPT_BYTES: Final = 8 << 20
+"""Size of the read buffer, and of the socket buffers requested from the kernel, which may grant less."""
+MAX_IDLE_BUFFER_BYTES: Final = 8 << 20
 """A buffer that had to grow is kept up to this size."""
 JOINED_BYTES: Final = 64 << 10
-"""A smaller batch is joined with its length, to be written at once. A larger one is not copied for that."""
+"""A smaller batch is joined with its length, for a single write. A larger one is not copied."""
 FORMAT: Final = 2
 """The newest format of `marshal` that does not look for repeated objects, which takes longer than it saves."""
 
 _LENGTH: Final = Struct("<I")
-"""In front of each batch."""
+"""The length prefix of each batch."""
 
 
 class Link:
-    """One end. `send` takes one message; it leaves at the end of this turn of the event loop, or with `flush`."""
+    """One end of the socket. `send` buffers a message until the end of the loop iteration, or until `flush`."""
 
     def __init__(
         self,
@@ -42,20 +42,20 @@ class Link:
         on_batch: Callable[[list[Message]], None],
         on_lost: Callable[[], None],
         *,
-        may_wait: bool,
+        may_block: bool,
     ) -> None:
-        """`may_wait`: if the other side does not keep up, wait for it, instead of holding what it does not read."""
+        """`may_block`: block if the other side does not keep up, instead of buffering."""
         self._loop = loop
         self._sock = sock
         self._on_batch = on_batch
         self._on_lost = on_lost
-        self._may_wait = may_wait
+        self._may_block = may_block
         self._out: list[Message] = []
         self._unsent: deque[memoryview] = deque()
-        """The sender bounds it by waiting for `is_clear`."""
+        """The sender bounds it by waiting for `is_drained`."""
         self._buffer = bytearray(BUFFER_BYTES)
         self._held = 0
-        """Bytes in the buffer that are no whole batch yet."""
+        """Buffered bytes of an incomplete batch."""
         self.closed = False
         sock.setblocking(False)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
@@ -63,8 +63,8 @@ class Link:
         loop.add_reader(sock.fileno(), self._read)
 
     @property
-    def is_clear(self) -> bool:
-        """Everything that was flushed is with the kernel."""
+    def is_drained(self) -> bool:
+        """Whether the kernel has accepted everything that was flushed."""
         return not self._unsent
 
     def send(self, message: Message) -> None:
@@ -94,33 +94,33 @@ class Link:
     # --- writing
 
     def _queue(self, *data: memoryview) -> None:
-        waits = bool(self._unsent)
+        is_blocked = bool(self._unsent)
         self._unsent += data
-        if not waits:
+        if not is_blocked:
             self._write()
 
     def _write(self) -> None:
-        """Write as much as the kernel takes."""
+        """Write as much as the kernel accepts."""
         unsent = self._unsent
         while unsent:
             data = unsent[0]
             try:
                 sent = self._sock.send(data)
             except BlockingIOError:
-                if self._may_wait:
+                if self._may_block:
                     self._wait()
                     continue
-                self._loop.add_writer(self._sock.fileno(), self._write_on)
+                self._loop.add_writer(self._sock.fileno(), self._resume_writing)
                 return
             except OSError:
-                self._loop.call_soon(self._lose)  # not now: the sender does not expect a callback
+                self._loop.call_soon(self._disconnect)  # not now: the sender does not expect a callback
                 return
             if sent == len(data):
                 unsent.popleft()
             else:
                 unsent[0] = data[sent:]
 
-    def _write_on(self) -> None:
+    def _resume_writing(self) -> None:
         self._loop.remove_writer(self._sock.fileno())
         self._write()
 
@@ -140,7 +140,7 @@ class Link:
         except OSError:
             size = 0
         if not size:
-            self._lose()
+            self._disconnect()
             return
         self._held += size
         view = memoryview(self._buffer)[: self._held]
@@ -156,19 +156,19 @@ class Link:
         if at:
             self._buffer[: len(view) - at] = bytes(view[at:])
             self._held -= at
-        self._make_room()
+        self._resize_buffer()
 
-    def _make_room(self) -> None:
-        """The buffer must hold all of the batch that has begun."""
+    def _resize_buffer(self) -> None:
+        """The buffer must be able to hold all of the batch being received."""
         needed = BUFFER_BYTES
         if self._held >= _LENGTH.size:
             needed = max(needed, _LENGTH.size + _LENGTH.unpack_from(self._buffer)[0])
-        if needed > len(self._buffer) or (needed == BUFFER_BYTES and len(self._buffer) > KEPT_BYTES):
+        if needed > len(self._buffer) or (needed == BUFFER_BYTES and len(self._buffer) > MAX_IDLE_BUFFER_BYTES):
             buffer = bytearray(needed)
             buffer[: self._held] = memoryview(self._buffer)[: self._held]
             self._buffer = buffer
 
-    def _lose(self) -> None:
+    def _disconnect(self) -> None:
         if not self.closed:
             self.close()
             self._on_lost()

@@ -1,7 +1,7 @@
-"""Hands the records of the audit log to the process that writes them.
+"""Sends audit records to the writer process.
 
-The event loop never waits for that process. If the disk is too slow, records wait here up to a limit; further ones are
-dropped, and the log says how many.
+The event loop never waits for that process. If the disk is too slow, records queue here up to a limit; further ones are
+dropped, and the audit log reports how many.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.audit.link import Link, Message
-from raftkv.api.audit.subprocesses import END_TIMEOUT_S, own_python, wait_for
+from raftkv.api.audit.subprocesses import EXIT_TIMEOUT_S, python_command, wait_for
 from raftkv.api.audit.writer import LOST, RECORDS, STDOUT
 from raftkv.errors import StartError
 from raftkv.system.remedies import remedy_for
@@ -39,15 +39,15 @@ class AuditRecorder:
         self._loop = loop
         self._config = config
         self._new: list[Record] = []
-        """Of this turn of the event loop."""
+        """Records of the current loop iteration."""
         self._waiting: deque[list[Record]] = deque()
-        """For these the process has had no room yet."""
+        """Batches that the writer has not accepted yet."""
         self._waiting_count = 0
         self.records = 0
         self.lost = 0
-        self._told = 0
-        """Lost records that the log knows of."""
-        self._ended = False
+        self._reported_lost = 0
+        """Lost records that the audit log has already reported."""
+        self._closed = False
         if config.file != STDOUT:
             _check(config.file)
         self._link: Link | None = None
@@ -56,10 +56,10 @@ class AuditRecorder:
 
     def add(self, record: Record) -> None:
         if not self._new:
-            self._loop.call_soon(self._pass_on)
+            self._loop.call_soon(self._enqueue)
         self._new.append(record)
 
-    def _pass_on(self) -> None:
+    def _enqueue(self) -> None:
         records, self._new = self._new, []
         self.records += len(records)
         if self._waiting_count + len(records) > MAX_WAITING:
@@ -70,28 +70,28 @@ class AuditRecorder:
         self.on_tick(0)
 
     def on_tick(self, _now_s: float) -> None:
-        """Send what waits, if the process has read everything before."""
+        """Send the queued records, for as long as the writer keeps up."""
         link = self._link
-        while link is not None and link.is_clear and self._waiting:
+        while link is not None and link.is_drained and self._waiting:
             records = self._waiting.popleft()
             self._waiting_count -= len(records)
             link.send((RECORDS, 0, records))
             link.flush()
-        if link is not None and link.is_clear and self.lost != self._told:
-            link.send((LOST, self.lost - self._told, None))
-            self._told = self.lost
+        if link is not None and link.is_drained and self.lost != self._reported_lost:
+            link.send((LOST, self.lost - self._reported_lost, None))
+            self._reported_lost = self.lost
 
     async def close(self) -> None:
-        """Wait a little until everything is written."""
-        self._ended = True
+        """Wait a bounded time for the remaining records to be written."""
+        self._closed = True
         link, process = self._link, self._process
         if link is None or process is None:
             return
-        give_up_s = self._loop.time() + END_TIMEOUT_S
-        while self._loop.time() < give_up_s and not link.closed:
+        deadline_s = self._loop.time() + EXIT_TIMEOUT_S
+        while self._loop.time() < deadline_s and not link.closed:
             self.on_tick(0)
             link.flush()
-            if link.is_clear and not self._waiting:
+            if link.is_drained and not self._waiting:
                 break
             await asyncio.sleep(0.01)
         link.close()
@@ -100,11 +100,11 @@ class AuditRecorder:
     # --- the process
 
     def _start(self) -> None:
-        if self._ended:
+        if self._closed:
             return
         try:
             self._link = self._start_process()
-        except OSError as failure:  # too many processes or files, perhaps only for a moment
+        except OSError as failure:  # too many processes or files, possibly transient
             _log.error("failed to start the audit log writer, retrying", extra={"kv": {"problem": str(failure)}})
             self._loop.call_later(RESTART_S, self._start)
 
@@ -112,7 +112,7 @@ class AuditRecorder:
         config = self._config.file, json.dumps(asdict(self._config.rotation))
         ours, theirs = socket.socketpair()
         with theirs:
-            command, environment = own_python("raftkv.api.audit.writer", str(theirs.fileno()), *config)
+            command, environment = python_command("raftkv.api.audit.writer", str(theirs.fileno()), *config)
             try:
                 self._process = subprocess.Popen(
                     command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(),), env=environment
@@ -120,23 +120,23 @@ class AuditRecorder:
             except OSError:
                 ours.close()
                 raise
-        return Link(self._loop, ours, self._on_batch, self._on_lost, may_wait=False)
+        return Link(self._loop, ours, self._on_batch, self._on_lost, may_block=False)
 
     def _on_batch(self, batch: list[Message]) -> None:
-        """The process could not write some lines."""
+        """The writer reports lines that it failed to write."""
         for _, count, _ in batch:
             self.lost += count
-            self._told += count  # it says so itself, as soon as it can write again
+            self._reported_lost += count  # the writer logs the loss itself, as soon as it can write again
 
     def _on_lost(self) -> None:
         self._link = None
-        if not self._ended:
+        if not self._closed:
             _log.warning("audit log writer exited, restarting; the last records may be missing")
             self._loop.call_later(RESTART_S, self._start)
 
 
 def _check(file: str) -> None:
-    """A log that can never be written is an error of the start."""
+    """Fail at startup if the audit log is not writable."""
     try:
         os.close(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600))
     except OSError as failure:

@@ -1,4 +1,4 @@
-"""What a request was about, in the terms of the audit log."""
+"""Extracts from a request the details that the audit log records."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.pb.responses import has_succeeded
 
-About: TypeAlias = "dict[str, Any]"
-"""`keys`: single keys, and intervals as (key, range_end). `request`: the fields of a request that has none of these."""
+Details: TypeAlias = "dict[str, Any]"
+"""`keys`: single keys, and ranges as (key, range_end). `request`: the fields of a request that has none of these."""
 
 PUT: Final = "etcdserverpb.KV/Put"
 WRITES: Final = frozenset(
@@ -50,44 +50,44 @@ WRITES: Final = frozenset(
     }
 )
 """Methods that change something."""
-_MAY_ONLY_ASK: Final = (rpc_pb2.AlarmRequest, rpc_pb2.DowngradeRequest)
+_READ_ONLY_WITHOUT_ACTION: Final = (rpc_pb2.AlarmRequest, rpc_pb2.DowngradeRequest)
 """These change nothing without an `action`."""
 
 _CLAIMED: Final[Mapping[type[Message], Callable[[Any, bytes], bytes]]] = {
     lock_pb2.LockRequest: lambda _request, response: lock_pb2.LockResponse.FromString(response).key,
-    lock_pb2.UnlockRequest: lambda request, _answer: request.key,
+    lock_pb2.UnlockRequest: lambda request, _response: request.key,
     election_pb2.CampaignRequest: lambda _request, response: (
         election_pb2.CampaignResponse.FromString(response).leader.key
     ),
-    election_pb2.ProclaimRequest: lambda request, _answer: request.leader.key,
-    election_pb2.ResignRequest: lambda request, _answer: request.leader.key,
+    election_pb2.ProclaimRequest: lambda request, _response: request.leader.key,
+    election_pb2.ResignRequest: lambda request, _response: request.leader.key,
 }
-"""The one key that a call for a lock or an election writes. Only the answer has that of a new claim."""
+"""The one key that a call for a lock or an election writes. A new claim's key is only in the response."""
 
 _SECRET: Final = frozenset({"password", "hashedPassword", "value"})
 
 
-def written(kind: type[Message], message: bytes, response: bytes) -> About | None:
-    """What an answered request has changed. None: nothing."""
+def written(kind: type[Message], message: bytes, response: bytes) -> Details | None:
+    """The details of what a successful request changed, or None if it changed nothing."""
     request: Any = kind.FromString(message)
     if kind is rpc_pb2.TxnRequest:
         keys = list(_keys_of(request.success if has_succeeded(response) else request.failure, reads=False))
         return {"keys": keys} if keys else None
-    if isinstance(request, _MAY_ONLY_ASK) and not request.action:
+    if isinstance(request, _READ_ONLY_WITHOUT_ACTION) and not request.action:
         return None
-    about, claimed = _about(request), _CLAIMED.get(kind)
-    return about if claimed is None else about | {"keys": [claimed(request, response)]}
+    details, claimed = _details(request), _CLAIMED.get(kind)
+    return details if claimed is None else details | {"keys": [claimed(request, response)]}
 
 
-def asked(kind: type[Message], message: bytes) -> About:
-    """What a refused request wanted."""
+def attempted(kind: type[Message], message: bytes) -> Details:
+    """The details of a rejected request."""
     try:
-        return _about(kind.FromString(message))
+        return _details(kind.FromString(message))
     except DecodeError:
         return {}
 
 
-def _about(request: Any) -> About:
+def _details(request: Any) -> Details:
     if isinstance(request, rpc_pb2.TxnRequest):
         return {"keys": list(_keys_of([*request.success, *request.failure], reads=True))}
     if isinstance(request, rpc_pb2.WatchRequest):
@@ -101,7 +101,7 @@ def _about(request: Any) -> About:
 def _keys_of(operations: Iterable[rpc_pb2.RequestOp], *, reads: bool) -> Iterable[bytes | tuple[bytes, bytes]]:
     for each in operations:
         kind = each.WhichOneof("request")
-        if kind == "request_txn":  # which of its branches was done is deep in the answer
+        if kind == "request_txn":  # both branches: which one ran is buried in the response
             yield from _keys_of([*each.request_txn.success, *each.request_txn.failure], reads=reads)
         elif kind is not None and (reads or kind != "request_range"):
             yield _interval(getattr(each, kind))
@@ -113,8 +113,8 @@ def _interval(request: Any) -> bytes | tuple[bytes, bytes]:
 
 
 def _fields(request: Message) -> dict[str, Any]:
-    """Those that are set, without passwords and values. A choice has its name, or its number if it has no name here.
-    It is shown even if it is the first one."""
+    """The fields that are set, except passwords and values. An enum appears by name, or by number if it is unknown,
+    even if it has its default value."""
     found = {field.name: _plain(value) for field, value in request.ListFields() if field.name not in _SECRET}
     for field in request.DESCRIPTOR.fields:
         if field.enum_type is not None:

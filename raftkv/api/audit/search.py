@@ -1,6 +1,6 @@
-"""Finds in audit logs which calls have changed a key (docs/operations/security.md, "Audit log").
+"""Searches audit logs for the calls that changed a key (docs/operations/security.md, "Audit log").
 
-A member has its own log searched by a process of its own, because that may take seconds.
+A member runs the search in a subprocess, because it may take seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raftkv.api.audit.subprocesses import own_python
+from raftkv.api.audit.subprocesses import python_command
 from raftkv.observability.logging.files import backups_of
 
 _GZIP: Final = b"\x1f\x8b"
@@ -40,14 +40,14 @@ class Author(NamedTuple):
 
 
 _TIME: Final = attrgetter("time")
-"""A call that changed nothing has the revision of the change before it. So the first call with a revision made it."""
+"""A no-op call reports the revision of the previous change, so the earliest call with a revision created it."""
 
 
 class Search:
-    """For the changes of one key. `bad_lines`: those that are no records."""
+    """A search for the changes of one key. `bad_lines` counts lines that are not valid records."""
 
     def __init__(self, key: bytes, deleted: Mapping[int, bool]) -> None:
-        """`deleted`: the revisions that are wanted, and whether the key was deleted there."""
+        """`deleted`: maps each revision of interest to whether it deleted the key."""
         self._key = key
         self._deleted = deleted
         numbers = "|".join(map(str, deleted)) or "none"
@@ -61,18 +61,18 @@ class Search:
         for record in self._records(file):
             revision = record["revision"]
             method = str(record.get("method", "")).rpartition("/")[2]
-            # The end of a lease deletes keys that the call does not name.
-            if _names(record.get("keys"), self._key) or (method == _REVOKE and self._deleted[revision]):
+            # Revoking a lease deletes keys that the call does not name.
+            if _contains_key(record.get("keys"), self._key) or (method == _REVOKE and self._deleted[revision]):
                 who = [str(record.get(field, "")) for field in ("user", "certificate", "address")]
                 author = Author(str(record.get("time", "")), method, *who)
                 self.found[revision] = min(self.found.get(revision, author), author, key=_TIME)
 
     def _records(self, file: str | Path) -> Iterator[dict[str, Any]]:
-        """The calls with one of these revisions that were done."""
+        """The records of successful calls with one of the wanted revisions."""
         with open(file, "rb") as plain:
-            is_packed = plain.read(2) == _GZIP
+            is_compressed = plain.read(2) == _GZIP
             plain.seek(0)
-            for line in gzip.GzipFile(fileobj=plain) if is_packed else plain:
+            for line in gzip.GzipFile(fileobj=plain) if is_compressed else plain:
                 if line.strip() and not line.startswith(b"{"):
                     self.bad_lines += 1
                 if self._hint.search(line) is None:
@@ -87,8 +87,8 @@ class Search:
                     yield record
 
 
-def _names(keys: Any, key: bytes) -> bool:
-    """Whether `keys` of a record has this key, alone or in an interval."""
+def _contains_key(keys: Any, key: bytes) -> bool:
+    """Whether `keys` of a record contains this key, directly or within a range."""
     for each in keys if isinstance(keys, list) else ():
         if isinstance(each, dict) and "start" in each:
             start, end = _bytes(each["start"]), _bytes(each.get("end"))
@@ -108,17 +108,18 @@ def _bytes(text: Any) -> bytes | None:
         return None
 
 
-# --- in a process of its own ------------------------------------------------------------------------------------------
+# --- subprocess
+# --------------------------------------------------------------------------------------------------------
 
 
 async def search_log(file: str, key: bytes, deleted: Mapping[int, bool], timeout_s: float) -> dict[int, Author]:
-    """In the file and in the old ones. Raises OSError and TimeoutError."""
-    command, environment = own_python("raftkv.api.audit.search")
+    """Search the file and its rotated predecessors. Raises OSError and TimeoutError."""
+    command, environment = python_command("raftkv.api.audit.search")
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, env=environment)
-    question = json.dumps([file, key.hex(), list(deleted.items())]).encode()
+    query = json.dumps([file, key.hex(), list(deleted.items())]).encode()
     try:
-        response, _ = await asyncio.wait_for(process.communicate(question), timeout_s)
+        response, _ = await asyncio.wait_for(process.communicate(query), timeout_s)
     except TimeoutError:
         process.kill()
         await process.wait()

@@ -7,11 +7,11 @@ import subprocess
 import sys
 from typing import Final
 
-END_TIMEOUT_S: Final = 5.0
-"""Then a process that does not end by itself is killed."""
+EXIT_TIMEOUT_S: Final = 5.0
+"""A process that has not exited after this long is killed."""
 
 
-def own_python(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]:
+def python_command(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]:
     """Command line and environment of a process that finds the same modules as this one."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     return [sys.executable, "-P", "-m", module, *arguments], environment
@@ -20,7 +20,7 @@ def own_python(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]
 def wait_for(process: subprocess.Popen[bytes]) -> None:
     """Runs in a thread, after the link to the process is closed, which makes it exit."""
     try:
-        process.wait(END_TIMEOUT_S)
+        process.wait(EXIT_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

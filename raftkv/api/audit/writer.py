@@ -1,4 +1,4 @@
-"""The process that writes the audit log. `recorder` starts it, and it ends when the member has ended."""
+"""The process that writes the audit log. `recorder` starts it, and it exits when the member does."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 STDOUT: Final = "-"
 RECORDS: Final = 0
 LOST: Final = 1
-"""Kinds of messages from the recorder. The number of a LOST message says how many records it had to drop."""
+"""Kinds of messages from the recorder. The count of a LOST message is the number of records dropped."""
 
 MAX_CALLERS: Final = 10_000
 _TO_THE_END: Final = b"\x00"
@@ -35,7 +35,7 @@ _TO_THE_END: Final = b"\x00"
 
 
 class Lines:
-    """Makes the lines. What many have in common is kept: a put has less than a line's time to spare."""
+    """Formats records. Common parts are cached, because formatting must keep up with the rate of puts."""
 
     def __init__(self) -> None:
         self._second = 0
@@ -44,24 +44,24 @@ class Lines:
 
     def line(self, record: Record) -> str:
         """One JSON object."""
-        at, method, address, certificate, user, code, error, response, about = record
+        at, method, address, certificate, user, code, error, response, details = record
         caller = (address, certificate, user, method)
         who = self._callers.get(caller) or self._remember(caller)
-        if isinstance(about, bytes):
+        if isinstance(details, bytes):
             try:
-                what = f',"keys":[{encode_text(about.decode())}]'
+                what = f',"keys":[{encode_text(details.decode())}]'
             except UnicodeDecodeError:
-                what = f',"keys":[{_json(_text(about))}]'
+                what = f',"keys":[{_json(_text(details))}]'
         else:
-            what = "".join(f',"{name}":{_json(_readable(value))}' for name, value in about.items())
+            what = "".join(f',"{name}":{_json(_readable(value))}' for name, value in details.items())
         revision = revision_of(response)
         at_revision = f',"revision":{revision}' if revision else ""
         result = '"OK"' if code == Code.OK else f'"{Code(code).name}","error":{encode_text(error)}'
-        return f'{{"time":"{self._moment(at)}",{who}{what}{at_revision},"result":{result}}}'
+        return f'{{"time":"{self._timestamp(at)}",{who}{what}{at_revision},"result":{result}}}'
 
     def lost(self, count: int) -> str:
-        """About records that are missing."""
-        return f'{{"time":"{self._moment(time())}","lost":{count}}}'
+        """The line that reports dropped records."""
+        return f'{{"time":"{self._timestamp(time())}","lost":{count}}}'
 
     def _remember(self, caller: tuple[str, str | None, str, str]) -> str:
         address, certificate, user, method = caller
@@ -76,7 +76,7 @@ class Lines:
         text = self._callers[caller] = _json(who)[1:-1]
         return text
 
-    def _moment(self, at: float) -> str:
+    def _timestamp(self, at: float) -> str:
         second = int(at)
         if second != self._second:
             self._second = second
@@ -89,7 +89,7 @@ def _json(value: Any) -> str:
 
 
 def _text(value: bytes) -> str | dict[str, str]:
-    """Bytes that are no text cannot be mistaken for one."""
+    """Non-UTF-8 bytes become an object, so that they cannot be mistaken for text."""
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -110,42 +110,42 @@ def _readable(value: Any) -> Any:
 
 
 class Writer:
-    """Writes each batch at once. Lines that cannot be written are counted, and a later line says how many."""
+    """Writes each batch immediately. Lines that cannot be written are counted, and a later line reports the count."""
 
-    def __init__(self, output: LogOutput, tell: Callable[[int], None]) -> None:
-        """`tell` gets the number of lines that were lost."""
+    def __init__(self, output: LogOutput, report_lost: Callable[[int], None]) -> None:
+        """`report_lost` gets the number of lines that were lost."""
         self._output = output
-        self._tell = tell
+        self._report_lost = report_lost
         self._lines = Lines()
         self._lost = 0
 
     def write(self, batch: list[Message]) -> None:
-        made = self._lines
-        lines = [made.lost(self._lost)] if self._lost else []
+        formatter = self._lines
+        lines = [formatter.lost(self._lost)] if self._lost else []
         for kind, count, records in batch:
             if kind == RECORDS:
-                lines += map(made.line, records)
+                lines += map(formatter.line, records)
             else:
-                lines.append(made.lost(count))
+                lines.append(formatter.lost(count))
         try:
             self._output.write("".join(f"{line}\n" for line in lines).encode("utf-8", "backslashreplace"))
         except OSError:
             lost = sum(len(records) for kind, _, records in batch if kind == RECORDS)
             self._lost += lost
-            self._tell(lost)
+            self._report_lost(lost)
         else:
             self._lost = 0
 
 
 def main(descriptor: str, file: str, rotation: str) -> None:
     for each in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(each, signal.SIG_IGN)  # the member still writes when it is told to stop
+        signal.signal(each, signal.SIG_IGN)  # the member still sends records while it shuts down
     output: LogOutput = (
         StreamOutput(sys.stdout) if file == STDOUT else RotatingFile(file, LogRotation(**json.loads(rotation)))
     )
     loop = asyncio.new_event_loop()
     writer = Writer(output, lambda lost: link.send((LOST, lost, None)))
-    link = Link(loop, socket.socket(fileno=int(descriptor)), writer.write, loop.stop, may_wait=True)
+    link = Link(loop, socket.socket(fileno=int(descriptor)), writer.write, loop.stop, may_block=True)
     loop.run_forever()
     output.close()
 

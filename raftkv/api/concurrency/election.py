@@ -47,7 +47,7 @@ class Election:
             leader = election_pb2.LeaderKey(
                 name=request.name, key=ownership.key, rev=ownership.revision, lease=ownership.lease
             )
-            # etcd answers with the header of the claim, however long the claim has waited.
+            # etcd responds with the header of the claim, however long the claim has waited.
             response = election_pb2.CampaignResponse(header=ownership.claimed, leader=leader)
             call.reply(response.SerializeToString())
 
@@ -56,8 +56,8 @@ class Election:
     def proclaim(self, call: Call, request: election_pb2.ProclaimRequest, _message: bytes) -> None:
         """Change the value, if the caller still leads. A leader key without a lease gets a new lease."""
 
-        def on_granted(answer: rpc_pb2.LeaseGrantResponse) -> None:
-            self._proclaim(call, request.leader, request.value, answer.ID)
+        def on_granted(response: rpc_pb2.LeaseGrantResponse) -> None:
+            self._proclaim(call, request.leader, request.value, response.ID)
 
         if request.leader.lease:
             self._proclaim(call, request.leader, request.value, request.leader.lease)
@@ -65,30 +65,30 @@ class Election:
             self._local.grant(call, DEFAULT_TTL_S, or_reject(call, on_granted))
 
     def _proclaim(self, call: Call, leader: election_pb2.LeaderKey, value: bytes, lease: int) -> None:
-        def on_put(answer: rpc_pb2.TxnResponse) -> None:
-            if not answer.succeeded:
+        def on_put(response: rpc_pb2.TxnResponse) -> None:
+            if not response.succeeded:
                 reject(call, errors.ELECTION_NOT_LEADER)
             else:
-                call.reply(election_pb2.ProclaimResponse(header=answer.header).SerializeToString())
+                call.reply(election_pb2.ProclaimResponse(header=response.header).SerializeToString())
 
         put = _Op(request_put=rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease))
         self._local.txn(call, if_unchanged(leader.key, leader.rev, put), or_reject(call, on_put))
 
     def leader(self, call: Call, request: election_pb2.LeaderRequest, _message: bytes) -> None:
 
-        def on_read(answer: rpc_pb2.RangeResponse) -> None:
-            if not answer.kvs:
+        def on_read(response: rpc_pb2.RangeResponse) -> None:
+            if not response.kvs:
                 reject(call, errors.ELECTION_NO_LEADER)
             else:
-                call.reply(election_pb2.LeaderResponse(header=answer.header, kv=answer.kvs[0]).SerializeToString())
+                call.reply(election_pb2.LeaderResponse(header=response.header, kv=response.kvs[0]).SerializeToString())
 
         self._local.range(call, oldest_claim(request.name), or_reject(call, on_read))
 
     def resign(self, call: Call, request: election_pb2.ResignRequest, _message: bytes) -> None:
-        """Give up the leadership. It is no error if the caller does not lead any more (EL-07)."""
+        """Give up the leadership. Succeeds even if the caller is no longer the leader."""
 
-        def on_deleted(answer: rpc_pb2.TxnResponse) -> None:
-            call.reply(election_pb2.ResignResponse(header=answer.header).SerializeToString())
+        def on_deleted(response: rpc_pb2.TxnResponse) -> None:
+            call.reply(election_pb2.ResignResponse(header=response.header).SerializeToString())
 
         delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=request.leader.key))
         unchanged = if_unchanged(request.leader.key, request.leader.rev, delete)
@@ -106,7 +106,7 @@ class Election:
             observer.end(errors.STOPPED)
 
     def on_tick(self, now: float) -> None:
-        """End the streams that want a Raft leader and have had none for too long (G-21)."""
+        """Close the streams that require a Raft leader and have had none for too long."""
         for observer in list(self._observers):
             observer.on_tick(now)
 
@@ -120,9 +120,9 @@ class Observer:
     """The receiver of one Observe call, and the watch hub's sink. It follows the key of the leader; without a leader it
     waits for the first claim.
 
-    Values are sent in the order of their revisions: none twice, and none of the followed leader is left out, however
-    slowly the client reads. If the client is so slow that the next events are compacted, the observer goes on from the
-    current value. etcd ends the stream then.
+    Values are sent in revision order, without duplicates or gaps for the current leader, however slowly the client
+    reads. If the client is so slow that the next events are compacted, the observer resumes from the current value,
+    whereas etcd closes the stream.
     """
 
     __slots__ = (
@@ -131,13 +131,13 @@ class Observer:
         "_closed",
         "_context",
         "_followed",
-        "_forget",
         "_full",
         "_hub",
         "_leader_watch",
         "_name",
         "_sent",
-        "_turning",
+        "_switching",
+        "_unregister",
     )
 
     def __init__(
@@ -146,19 +146,19 @@ class Observer:
         claims: Claims,
         call: Call,
         leader_watch: LeaderWatch,
-        forget: Callable[[Observer, None], object],
+        unregister: Callable[[Observer, None], object],
     ) -> None:
         self._context = context
         self._claims = claims
         self._hub = claims.hub
         self._call = call
-        self._forget = forget
+        self._unregister = unregister
         self._name = b""
         self._followed = b""
         """The leader's key. Empty while there is no leader."""
         self._sent = 0
         """Mod revision of the last value sent."""
-        self._turning = False
+        self._switching = False
         """The current watcher has done its job, and the next step is scheduled."""
         self._full = False
         self._closed = False
@@ -173,23 +173,23 @@ class Observer:
     # --- the leader ---------------------------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """From now on this member's own store is enough: it has everything that the watcher saw."""
-        self._turning = False
+        """A serializable read is enough from now on: the local store has everything that the watcher saw."""
+        self._switching = False
         if not self._closed:
             self._hub.sink_closed(self)
             self._claims.local.range(self._call, oldest_claim(self._name, serializable=True), self._on_read)
 
-    def _on_read(self, answer: rpc_pb2.RangeResponse | Status) -> None:
+    def _on_read(self, response: rpc_pb2.RangeResponse | Status) -> None:
         if self._closed:
             return
-        if isinstance(answer, Status):
-            self.end(answer)
+        if isinstance(response, Status):
+            self.end(response)
             return
-        revision = answer.header.revision
-        if not answer.kvs:
+        revision = response.header.revision
+        if not response.kvs:
             self._wait_for_first(revision)
             return
-        kv = answer.kvs[0]
+        kv = response.kvs[0]
         if kv.mod_revision > self._sent or kv.key != self._followed:
             self._send(revision, kv)
         self._follow(kv.key, revision)
@@ -208,11 +208,11 @@ class Observer:
         if not watcher.synced:
             self._claims.wake_hub()
 
-    # --- what the hub delivers ----------------------------------------------------------------------------------------
+    # --- events from the hub ------------------------------------------------------------------------------------------
 
     def deliver(self, _watcher: Watcher, batch: EventBatch) -> bool:
-        if self._turning:
-            return True  # the next watcher begins at the event that ended this one
+        if self._switching:
+            return True  # the next watcher starts at the event that retired this one
         if self._full:
             return False
         events = rpc_pb2.WatchResponse.FromString(batch.body).events
@@ -225,7 +225,7 @@ class Observer:
     def _on_followed(self, revision: int, events: Iterable[kv_pb2.Event]) -> None:
         for event in events:
             if event.type == kv_pb2.Event.DELETE:
-                self._turn(self._read)
+                self._switch(self._read)
                 return
             self._send(revision, event.kv)
 
@@ -233,19 +233,19 @@ class Observer:
         self._send(kv.mod_revision, kv)
 
         def follow() -> None:
-            self._turning = False
+            self._switching = False
             if not self._closed:
                 self._hub.sink_closed(self)
                 self._follow(kv.key, kv.mod_revision)
 
-        self._turn(follow)
+        self._switch(follow)
 
     def cancelled(self, _watcher: Watcher, _compact_revision: int) -> None:
-        self._turn(self._read)
+        self._switch(self._read)
 
-    def _turn(self, step: Callable[[], None]) -> None:
-        """Not at once: the hub, which calls this, must not be called from within."""
-        self._turning = True
+    def _switch(self, step: Callable[[], None]) -> None:
+        """Deferred, because the hub calls this and is not reentrant."""
+        self._switching = True
         self._claims.loop.call_soon(step)
 
     def _send(self, revision: int, kv: kv_pb2.KeyValue) -> None:
@@ -272,5 +272,5 @@ class Observer:
 
     def on_closed(self) -> None:
         self._closed = True
-        self._forget(self, None)
+        self._unregister(self, None)
         self._hub.sink_closed(self)

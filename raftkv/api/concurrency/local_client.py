@@ -1,8 +1,8 @@
-"""A client inside the member: Lock and Election use it to call the KV and Lease services.
+"""An in-process client through which Lock and Election call the KV and Lease services.
 
-A request takes the same way as one from the network, admission included, with the metadata and the certificate of the
-call that it is made for. So quota, size limits, validation and permissions hold for Lock and Election too, and a token
-is checked at every step, not only when the outer call began. Only `clean_up` needs no valid token.
+Its requests take the same path as those from the network, including admission, with the metadata and certificate of the
+outer call. So quota, size limits, validation and permissions apply to Lock and Election too, and the token is checked
+at every step, not only when the outer call starts. Only `clean_up` needs no valid token.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call, Method, Release, Routes
 
 Response = TypeVar("Response")
-Answered: TypeAlias = Callable[[Response | Status], None]
-"""answered(response), or answered(status) if the request was refused. Called once, perhaps within the request. A read
-whose client has gone may end without it."""
+OnResponse: TypeAlias = Callable[[Response | Status], None]
+"""Receives the response, or the status if the request was rejected. Called once, possibly synchronously. May be skipped
+for a read whose client has disconnected."""
 
 _READ: Final = "/etcdserverpb.KV/Range"
 
 _OUTER_CALL_ONLY: Final = frozenset({"hasleader"})
-"""Metadata that counts for the client's own call only. Its steps wait for the end of an election."""
+"""Metadata that applies only to the outer call. Inner calls wait for a Raft election to finish."""
 
 
-def or_reject(caller: Call, then: Callable[[Response], None]) -> Answered[Response]:
-    """Call `then` with the response; or, if the inner call was refused, refuse the outer one with the same status."""
+def or_reject(caller: Call, then: Callable[[Response], None]) -> OnResponse[Response]:
+    """Call `then` with the response; or, if the inner call was rejected, reject the outer one with the same status."""
 
-    def answered(response: Response | Status) -> None:
+    def on_response(response: Response | Status) -> None:
         if isinstance(response, Status):
             reject(caller, response)
         else:
             then(response)
 
-    return answered
+    return on_response
 
 
 class LocalClient:
@@ -49,27 +49,33 @@ class LocalClient:
         """Called after the constructor, because the routes contain the services that use this client."""
         self._routes = routes
 
-    def range(self, caller: Call, request: rpc_pb2.RangeRequest, answered: Answered[rpc_pb2.RangeResponse]) -> None:
-        self._call(b"/etcdserverpb.KV/Range", caller, request, rpc_pb2.RangeResponse.FromString, answered)
+    def range(
+        self, caller: Call, request: rpc_pb2.RangeRequest, on_response: OnResponse[rpc_pb2.RangeResponse]
+    ) -> None:
+        self._call(b"/etcdserverpb.KV/Range", caller, request, rpc_pb2.RangeResponse.FromString, on_response)
 
-    def txn(self, caller: Call, request: rpc_pb2.TxnRequest, answered: Answered[rpc_pb2.TxnResponse]) -> None:
-        self._call(b"/etcdserverpb.KV/Txn", caller, request, rpc_pb2.TxnResponse.FromString, answered)
+    def txn(self, caller: Call, request: rpc_pb2.TxnRequest, on_response: OnResponse[rpc_pb2.TxnResponse]) -> None:
+        self._call(b"/etcdserverpb.KV/Txn", caller, request, rpc_pb2.TxnResponse.FromString, on_response)
 
-    def clean_up(self, caller: Call, request: rpc_pb2.TxnRequest, answered: Answered[rpc_pb2.TxnResponse]) -> None:
-        """A transaction that undoes what the call has done. It has the rights that the user has now, even if the token
-        has expired."""
+    def clean_up(self, caller: Call, request: rpc_pb2.TxnRequest, on_response: OnResponse[rpc_pb2.TxnResponse]) -> None:
+        """A transaction that undoes what the call has done. It runs with the user's current permissions, even if the
+        token has expired."""
         known = caller.identity
         user = KnownUser(known.user) if known is not None and known.user else None
-        self._call(b"/etcdserverpb.KV/Txn", caller, request, rpc_pb2.TxnResponse.FromString, answered, user)
+        self._call(b"/etcdserverpb.KV/Txn", caller, request, rpc_pb2.TxnResponse.FromString, on_response, user)
 
     def delete(
-        self, caller: Call, request: rpc_pb2.DeleteRangeRequest, answered: Answered[rpc_pb2.DeleteRangeResponse]
+        self, caller: Call, request: rpc_pb2.DeleteRangeRequest, on_response: OnResponse[rpc_pb2.DeleteRangeResponse]
     ) -> None:
-        self._call(b"/etcdserverpb.KV/DeleteRange", caller, request, rpc_pb2.DeleteRangeResponse.FromString, answered)
+        self._call(
+            b"/etcdserverpb.KV/DeleteRange", caller, request, rpc_pb2.DeleteRangeResponse.FromString, on_response
+        )
 
-    def grant(self, caller: Call, ttl_s: int, answered: Answered[rpc_pb2.LeaseGrantResponse]) -> None:
+    def grant(self, caller: Call, ttl_s: int, on_response: OnResponse[rpc_pb2.LeaseGrantResponse]) -> None:
         request = rpc_pb2.LeaseGrantRequest(TTL=ttl_s)
-        self._call(b"/etcdserverpb.Lease/LeaseGrant", caller, request, rpc_pb2.LeaseGrantResponse.FromString, answered)
+        self._call(
+            b"/etcdserverpb.Lease/LeaseGrant", caller, request, rpc_pb2.LeaseGrantResponse.FromString, on_response
+        )
 
     def _call(
         self,
@@ -77,17 +83,17 @@ class LocalClient:
         caller: Call,
         request: Any,
         read: Callable[[bytes], Any],
-        answered: Answered[Any],
+        on_response: OnResponse[Any],
         user: KnownUser | None = None,
     ) -> None:
         method: Any = self._routes[path]
-        method.handler(_InnerCall(method, caller, read, answered, user), request.SerializeToString())
+        method.handler(_InnerCall(method, caller, read, on_response, user), request.SerializeToString())
 
 
 class _InnerCall:
     """A unary call from inside the member. Implements `raftkv.rpc.service.Call`."""
 
-    __slots__ = ("_answered", "_caller", "_on_failed", "_read", "identity", "method")
+    __slots__ = ("_caller", "_on_failed", "_on_response", "_read", "identity", "method")
 
     deadline = None
     queued_bytes = 0
@@ -97,20 +103,20 @@ class _InnerCall:
         method: Method,
         caller: Call,
         read: Callable[[bytes], Any],
-        answered: Answered[Any],
+        on_response: OnResponse[Any],
         user: KnownUser | None,
     ) -> None:
         self.method = method
         self.identity: Any = user
-        """Found by admission at each step: the outer call's identity may be outdated."""
+        """Set by admission at each step: the outer call's identity may be outdated."""
         self._caller = caller
         self._read = read
-        self._answered = answered
+        self._on_response = on_response
         self._on_failed: Callable[[], None] | None = None
 
     @property
     def cancelled(self) -> bool:
-        """Only a read: when a client has gone, the steps that clean up behind it must still run."""
+        """Only reads are cancelled: cleanup must still run after the client has disconnected."""
         return self.method.path == _READ and self._caller.cancelled
 
     @property
@@ -125,7 +131,7 @@ class _InnerCall:
         return None if key in _OUTER_CALL_ONLY else self._caller.metadata(key)
 
     def reply(self, message: bytes) -> None:
-        self._answered(self._read(message))
+        self._on_response(self._read(message))
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         release(sum(map(len, parts)))
@@ -134,20 +140,20 @@ class _InnerCall:
     def fail(self, code: Code, text: str) -> None:
         if self._on_failed is not None:
             self._on_failed()
-        self._answered(Status(code, text))
+        self._on_response(Status(code, text))
 
     def when_closed(self, callback: Callable[[], None]) -> None:
-        """This call ends only with its answer, so `callback` runs when it fails."""
+        """An inner call cannot be disconnected, so `callback` runs when it fails."""
         self._on_failed = callback
 
     def cut_off(self) -> None:
-        raise AssertionError("an inner call takes its answer at once")
+        raise AssertionError("an inner call consumes its response immediately")
 
     def send(self, message: bytes) -> bool:
-        raise AssertionError("a unary call has one answer")
+        raise AssertionError("a unary call has one response")
 
     def send_counted(self, message: bytes, release: Release) -> bool:
-        raise AssertionError("a unary call has one answer")
+        raise AssertionError("a unary call has one response")
 
     def finish(self) -> None:
-        raise AssertionError("a unary call has one answer")
+        raise AssertionError("a unary call has one response")

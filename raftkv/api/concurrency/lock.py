@@ -29,7 +29,7 @@ class Lock:
         self._claims.claim(call, request.name, request.lease, _on_owned)
 
     def unlock(self, call: Call, request: lock_pb2.UnlockRequest, _message: bytes) -> None:
-        """Delete the key. Any caller that knows it may do so, and it is no error if the key does not exist (LK-09)."""
+        """Delete the key. Any caller that knows it may do so, and a missing key is not an error."""
 
         def on_deleted(response: rpc_pb2.DeleteRangeResponse) -> None:
             call.reply(lock_pb2.UnlockResponse(header=response.header).SerializeToString())

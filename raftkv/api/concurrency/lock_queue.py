@@ -1,14 +1,14 @@
-"""The queue in which calls of Lock and Election wait to own a name.
+"""The queue in which Lock and Election calls wait to own a name.
 
 A *claim* is a key below `name/` that is attached to a lease. The oldest claim owns the name. Every other claim watches
-only the one before it, so a deletion wakes one waiting call and not all of them. Clients that follow the same recipe
+only its predecessor, so a deletion wakes one waiting call and not all of them. Clients that follow the same recipe
 themselves, as etcd's Go client does, wait in the same queue.
 
-The claims before a claim can only be deleted, so reads of this member's own store are enough to find them. Whether a
-claim that has waited still exists is read last, and linearizably.
+Older claims can only disappear, so serializable reads are enough to find them. The final check that a claim which has
+waited still exists is linearizable.
 
-Owns the keys, their order, the waiting, and the deletion of claims that are given up. Knows nothing of replies. Every
-step is a callback on the event loop; only another try to delete a claim waits for a time.
+This module manages the keys, their order, the waiting, and the deletion of abandoned claims; it builds no responses.
+Every step is a callback on the event loop, and the only timer is for retrying a deletion.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub
 
 DEFAULT_TTL_S: Final = 60
-"""Of the lease that a call without one gets. It is never renewed."""
+"""TTL of the lease granted to a call that has none. That lease is never renewed."""
 RETRY_S: Final = 0.5
 RETRIES: Final = 20
-"""Of deleting a claim: that is ten seconds if the cluster refuses at once, or two minutes if every try times out."""
+"""Retries to delete a claim: ten seconds if each is rejected immediately, two minutes if each times out."""
 
-_NOT_DONE: Final = frozenset(
+_RETRYABLE: Final = frozenset(
     {
         errors.TIMED_OUT,
         errors.TIMED_OUT_LEADER_FAILED,
@@ -43,10 +43,10 @@ _NOT_DONE: Final = frozenset(
         errors.NO_LEADER_IN_TIME,
         errors.PROPOSAL_DROPPED,
         errors.TOO_MANY_REQUESTS,
-        errors.AUTH_OLD_REVISION,  # a user or role changed while the deletion was on its way
+        errors.AUTH_OLD_REVISION,  # a user or role changed while the deletion was in flight
     }
 )
-"""After these refusals the deletion may not have happened, and another try may succeed."""
+"""After these errors the deletion may not have happened, and a retry may succeed."""
 
 _Compare: Final = rpc_pb2.Compare
 _Op: Final = rpc_pb2.RequestOp
@@ -55,19 +55,19 @@ _NOPUT: Final = rpc_pb2.WatchCreateRequest.NOPUT
 
 
 class Ownership(NamedTuple):
-    """What a call is told when its claim has become the oldest."""
+    """The result of a claim that has become the oldest."""
 
     key: bytes
     revision: int
-    """The create revision of the key. It tells this claim from a later one with the same key."""
+    """The create revision of the key. It distinguishes this claim from a later one with the same key."""
     lease: int
     claimed: rpc_pb2.ResponseHeader
-    """From the transaction that made the claim."""
+    """From the transaction that created the claim."""
     confirmed: rpc_pb2.ResponseHeader
     """From the read that showed it to be the oldest."""
 
 
-Owned: TypeAlias = Callable[["Call", Ownership], None]
+OnOwned: TypeAlias = Callable[["Call", Ownership], None]
 
 
 def prefix_of(name: bytes) -> bytes:
@@ -79,7 +79,7 @@ def prefix_end(name: bytes) -> bytes:
 
 
 def claim_key(name: bytes, lease: int) -> bytes:
-    """`name/` and the lease in hex, as etcd does. A negative id begins with its sign, as Go prints it."""
+    """`name/` and the lease in hex, as etcd does. A negative id starts with its sign, as Go prints it."""
     return prefix_of(name) + b"%x" % lease
 
 
@@ -95,16 +95,16 @@ def oldest_claim(name: bytes, *, serializable: bool = False) -> rpc_pb2.RangeReq
 
 
 def if_unchanged(key: bytes, revision: int, then: rpc_pb2.RequestOp) -> rpc_pb2.TxnRequest:
-    """Do `then` only if the key still is the one that was created at this revision."""
+    """Run `then` only if the key is still the one that was created at this revision."""
     created = _Compare(key=key, result=_Compare.EQUAL, target=_Compare.CREATE, create_revision=revision)
     return rpc_pb2.TxnRequest(compare=(created,), success=(then,))
 
 
-def _claiming(name: bytes, key: bytes, value: bytes, lease: int) -> rpc_pb2.TxnRequest:
-    """Make the claim unless it exists, and count the claims in the queue.
+def _claim_txn(name: bytes, key: bytes, value: bytes, lease: int) -> rpc_pb2.TxnRequest:
+    """Create the claim unless it exists, and count the claims in the queue.
 
-    The transaction does not look up the owner: then every member would read the whole queue while it applies this.
-    Counting costs next to nothing, and needs the same rights.
+    The transaction does not look up the owner, because every member would then scan the whole queue during apply.
+    Counting is almost free, and needs the same permissions.
     """
     request = if_unchanged(key, 0, _Op(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease)))
     queue = _Op(request_range=_Range(key=prefix_of(name), range_end=prefix_end(name), count_only=True))
@@ -114,11 +114,11 @@ def _claiming(name: bytes, key: bytes, value: bytes, lease: int) -> rpc_pb2.TxnR
 
 
 class SharedKey:
-    """The key of a claim, and how many calls of this member make that claim.
+    """The key of a claim, and the number of calls on this member that share it.
 
-    A client that gave up waiting may call again with the same lease before the end of its first call is noticed. Both
-    calls have the same key then, and the second one may be told that it owns the name. So a call that gives up deletes
-    the key only if it is the last one, and never after one of them has become the owner.
+    A client that timed out may retry with the same lease before the cancellation of its first call is noticed. Both
+    calls then have the same key, and the second may become the owner. So an abandoned call deletes the key only if it
+    is the last one, and never after one of them has become the owner.
     """
 
     __slots__ = ("calls", "key", "revision")
@@ -127,11 +127,11 @@ class SharedKey:
         self.key = key
         self.calls = 0
         self.revision = 0
-        """Create revision of the key, if it must be deleted when the calls give up: one of them made it, or waited."""
+        """Create revision of the key, if it must be deleted when the calls are abandoned: one created it, or waited."""
 
 
 class Claims:
-    """The claims that calls of this member are making."""
+    """The claims in progress on this member."""
 
     __slots__ = ("_open", "_seen", "_seen_at", "hub", "local", "loop", "shared_keys", "stopping", "wake_hub")
 
@@ -147,14 +147,14 @@ class Claims:
         """By key. Holds a key as long as a call uses it."""
         self._open: dict[Claim, None] = {}
         self._seen: dict[bytes, list[tuple[int, bytes, int]]] = {}
-        """Name -> its claims that calls were told of since `_seen_at`: create revision, key, and a revision at which it
-        existed. The oldest claim first."""
+        """Name -> the claims created since `_seen_at`, oldest first: create revision, key, and a revision at which it
+        existed."""
         self._seen_at = 0
-        """What watchers had been told of then."""
+        """The hub's revision when `_seen` was last cleared."""
         self.stopping = False
 
-    def claim(self, call: Call, name: bytes, lease: int, owned: Owned, *, value: bytes | None = None) -> None:
-        """Call `owned(call, ownership)` when the claim is the oldest. If that cannot be, refuse the call.
+    def claim(self, call: Call, name: bytes, lease: int, owned: OnOwned, *, value: bytes | None = None) -> None:
+        """Call `owned(call, ownership)` when the claim is the oldest. If that fails, reject the call.
 
         If the lease has a claim to this name already, that one is used. Its value is replaced by `value`; None keeps
         it. A new claim without a value is empty.
@@ -167,7 +167,7 @@ class Claims:
         self._open.pop(claim, None)
 
     def end_streams(self) -> None:
-        """This member stops: tell the waiting clients to go on with another member."""
+        """The member is stopping: fail the waiting calls, so that their clients retry on another member."""
         self.stopping = True
         for claim in list(self._open):
             claim.on_stopping()
@@ -175,16 +175,16 @@ class Claims:
     def find_older(self, name: bytes, key: bytes, created: int, revision: int) -> tuple[bytes, int] | None:
         """A claim before this one, and a revision at which it existed; None if the queue must be read.
 
-        Hundreds of clients may ask at once, and their claims come in one log entry. If each of them read the queue, the
-        event loop would stand still for seconds. So they wait for each other. `revision`: this claim existed then.
-        Watchers have yet to be told of all that came later, so no deletion is missed.
+        Hundreds of concurrent claims may arrive in one Raft entry. If each of them read the queue, the event loop would
+        stall for seconds, so they find each other here. `revision` is one at which this claim existed. The hub has not
+        delivered any later revision yet, so no deletion is missed.
         """
         if self._seen_at != self.hub.revision:
             self._seen_at = self.hub.revision
             self._seen.clear()
         seen = self._seen.setdefault(name, [])
         at = bisect_left(seen, created, key=itemgetter(0))
-        if at == len(seen) or seen[at][0] != created:  # an owner may ask again and again while nothing is written
+        if at == len(seen) or seen[at][0] != created:  # an owner may lock repeatedly while nothing is written
             seen.insert(at, (created, key, revision))
         return seen[at - 1][1:] if at else None
 
@@ -210,6 +210,7 @@ class Claim:
         "_claimed",
         "_claims",
         "_has_waited",
+        "_is_waiting",
         "_lease",
         "_name",
         "_over",
@@ -219,10 +220,9 @@ class Claim:
         "_revision",
         "_shared",
         "_value",
-        "_waits",
     )
 
-    def __init__(self, claims: Claims, call: Call, name: bytes, value: bytes | None, owned: Owned) -> None:
+    def __init__(self, claims: Claims, call: Call, name: bytes, value: bytes | None, owned: OnOwned) -> None:
         self._claims = claims
         self._call = call
         self._name = name
@@ -232,17 +232,17 @@ class Claim:
         self._shared: SharedKey
         """Known as soon as the lease is."""
         self._revision = 0
-        """Create revision of the key; 0 until the claim is made."""
+        """Create revision of the key; 0 until the claim is created."""
         self._claimed = rpc_pb2.ResponseHeader()
-        self._waits = False
+        self._is_waiting = False
         """A watcher waits for the deletion of the claim before this one."""
         self._has_waited = False
         self._awake = False
-        """The watcher has seen an event, and `_look_again` is scheduled."""
+        """The watcher has seen an event, and `_recheck` is scheduled."""
         self._over = False
-        """Owned, refused, or the client has gone. An answer that still comes can only lead to deleting the claim."""
+        """Owned, rejected or disconnected. A late response can only lead to deleting the claim."""
         self._rejection: Status | None = None
-        """What the client is told when the claim has been deleted."""
+        """The error to send once the claim has been deleted."""
         self._retries = 0
 
     # --- the claim ----------------------------------------------------------------------------------------------------
@@ -252,7 +252,7 @@ class Claim:
         if self._over:
             return
         if lease:
-            self._make(lease)
+            self._create(lease)
         else:
             self._claims.local.grant(self._call, DEFAULT_TTL_S, self._on_granted)
 
@@ -260,17 +260,17 @@ class Claim:
         if isinstance(response, Status):
             self._reject(response)
         elif not self._over:  # otherwise the lease expires by itself
-            self._make(response.ID)
+            self._create(response.ID)
 
-    def _make(self, lease: int) -> None:
+    def _create(self, lease: int) -> None:
         self._lease = lease
         key = claim_key(self._name, lease)
         self._shared = self._claims.join(key)
-        self._claims.local.txn(self._call, _claiming(self._name, key, self._value or b"", lease), self._on_made)
+        self._claims.local.txn(self._call, _claim_txn(self._name, key, self._value or b"", lease), self._on_created)
 
-    def _on_made(self, response: rpc_pb2.TxnResponse | Status) -> None:
+    def _on_created(self, response: rpc_pb2.TxnResponse | Status) -> None:
         if isinstance(response, Status):
-            self._give_up(response)
+            self._abandon(response)
             return
         self._claimed = response.header
         if response.succeeded:
@@ -279,7 +279,7 @@ class Claim:
         else:
             mine = response.responses[0].response_range.kvs[0]
             self._revision = mine.create_revision
-        if self._over:  # the client has gone meanwhile
+        if self._over:  # the client has disconnected in the meantime
             self._delete()
             return
         if mine is not None and self._value is not None and mine.value != self._value:
@@ -289,31 +289,31 @@ class Claim:
         else:
             older = self._claims.find_older(self._name, self._shared.key, self._revision, self._claimed.revision)
             if older is None or self._claims.stopping:
-                self._look()
+                self._find_predecessor()
             else:
                 self._wait_for(*older)
 
     def _replace_value(self) -> None:
-        """A candidate that campaigns again has a new value to show."""
+        """A candidate that campaigns again has a new value to publish."""
         put = _Op(request_put=rpc_pb2.PutRequest(key=self._shared.key, value=self._value or b"", lease=self._lease))
 
         def on_replaced(response: rpc_pb2.TxnResponse | Status) -> None:
             if self._over:
                 return
             if isinstance(response, Status):
-                self._give_up(response)
+                self._abandon(response)
             elif not response.succeeded:
-                self._lose()
+                self._on_key_lost()
             else:
-                self._look()
+                self._find_predecessor()
 
         self._claims.local.txn(self._call, if_unchanged(self._shared.key, self._revision, put), on_replaced)
 
     # --- waiting for the claim before this one ------------------------------------------------------------------------
 
-    def _look(self) -> None:
-        """Read the claim before this one. This member's own store is enough: it has this claim, so it also has every
-        older one that still exists."""
+    def _find_predecessor(self) -> None:
+        """Read the claim before this one. A serializable read is enough: the local store has this claim, so it also has
+        every older one that still exists."""
         request = _Range(
             key=prefix_of(self._name),
             range_end=prefix_end(self._name),
@@ -323,26 +323,26 @@ class Claim:
             max_create_revision=self._revision - 1,
             serializable=True,
         )
-        self._claims.local.range(self._call, request, self._on_looked)
+        self._claims.local.range(self._call, request, self._on_predecessor)
 
-    def _on_looked(self, response: rpc_pb2.RangeResponse | Status) -> None:
+    def _on_predecessor(self, response: rpc_pb2.RangeResponse | Status) -> None:
         if self._over:
             return
         if isinstance(response, Status):
-            self._give_up(response)
+            self._abandon(response)
         elif response.kvs and self._claims.stopping:
-            self._give_up(errors.STOPPED)
+            self._abandon(errors.STOPPED)
         elif response.kvs:
             self._wait_for(response.kvs[0].key, response.header.revision)
         else:
-            # A claim that was just made is in this member's store. One that has waited may have been deleted, and this
-            # member may not know it yet: that takes a linearizable read.
+            # A claim that was just created is in the local store. One that has waited may have been deleted without
+            # this member knowing yet, which only a linearizable read can rule out.
             request = _Range(key=self._shared.key, serializable=not self._has_waited)
             self._claims.local.range(self._call, request, self._on_confirmed)
 
     def _wait_for(self, key: bytes, revision: int) -> None:
         """Wait for the deletion of a key that existed at this revision."""
-        self._waits = self._has_waited = True
+        self._is_waiting = self._has_waited = True
         self._shared.revision = max(self._shared.revision, self._revision)
         watcher = self._claims.hub.watch(self, 0, key, b"", revision + 1, (_NOPUT,))
         if not watcher.synced:
@@ -353,25 +353,25 @@ class Claim:
         return True
 
     def cancelled(self, _watcher: Watcher, _compact_revision: int) -> None:
-        """The events of the key were compacted before this member saw them, or its store was replaced by another
-        member's. Look at what exists now."""
+        """The events of the key were compacted before this member saw them, or it installed a snapshot. Read the
+        queue again."""
         self._wake()
 
     def _wake(self) -> None:
-        """Not at once: the hub, which calls this, must not be called from within."""
+        """Deferred, because the hub calls this and is not reentrant."""
         if not self._awake:
             self._awake = True
-            self._claims.loop.call_soon(self._look_again)
+            self._claims.loop.call_soon(self._recheck)
 
-    def _look_again(self) -> None:
+    def _recheck(self) -> None:
         self._awake = False
         if not self._over:
             self._stop_waiting()
-            self._look()
+            self._find_predecessor()
 
     def _stop_waiting(self) -> None:
-        if self._waits:
-            self._waits = False
+        if self._is_waiting:
+            self._is_waiting = False
             self._claims.hub.sink_closed(self)
 
     def _on_confirmed(self, response: rpc_pb2.RangeResponse | Status) -> None:
@@ -379,13 +379,13 @@ class Claim:
         if self._over:
             return
         if isinstance(response, Status):
-            self._give_up(response)
+            self._abandon(response)
         elif not response.kvs or response.kvs[0].create_revision != self._revision:
-            self._lose()
+            self._on_key_lost()
         else:
             self._succeed(response.header)
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- completion ---------------------------------------------------------------------------------------------------
 
     def _succeed(self, confirmed: rpc_pb2.ResponseHeader) -> None:
         self._over = True
@@ -394,16 +394,13 @@ class Claim:
         self._claims.leave(shared)
         self._claims.closed(self)
         call = self._call
-        del self._call  # the call refers to this claim: break the cycle, so that both are freed at once
+        del self._call  # the call refers to this claim: break the cycle, so that both are freed immediately
         self._owned(call, Ownership(shared.key, self._revision, self._lease, self._claimed, confirmed))
 
-    def _lose(self) -> None:
-        """The key is deleted.
-
-        etcd tells a candidate even then that it has won. raftkv refuses the call (EL-01).
-        """
+    def _on_key_lost(self) -> None:
+        """Fail the call, because its key was deleted. etcd would report a candidate elected even then."""
         self._forget_key()
-        self._give_up(errors.SESSION_EXPIRED if self._value is None else errors.ELECTION_NOT_LEADER)
+        self._abandon(errors.SESSION_EXPIRED if self._value is None else errors.ELECTION_NOT_LEADER)
 
     def _forget_key(self) -> None:
         """It needs no deletion: it is owned, or deleted. A key of a later revision is another claim."""
@@ -415,20 +412,20 @@ class Claim:
         self._claims.closed(self)
         reject(self._call, status)
 
-    def _give_up(self, status: Status) -> None:
-        """Delete the claim, then tell the client. If it calls again at once, perhaps another member, it must make a new
-        claim and not find the old one."""
+    def _abandon(self, status: Status) -> None:
+        """Delete the claim, then fail the call. An immediate retry, possibly on another member, must create a new claim
+        and not find the old one."""
         self._over = True
         self._stop_waiting()
         self._rejection = status
         self._delete()
 
     def on_stopping(self) -> None:
-        if self._waits and not self._over:
-            self._give_up(errors.STOPPED)
+        if self._is_waiting and not self._over:
+            self._abandon(errors.STOPPED)
 
     def _on_closed(self) -> None:
-        """The client has gone, or its call was refused."""
+        """The client has disconnected, or its call was rejected."""
         self._claims.closed(self)
         if self._over:
             return
@@ -436,7 +433,7 @@ class Claim:
         self._stop_waiting()
         if self._revision:
             self._delete()
-        # Otherwise the claim is still being made, and `_on_made` deletes it.
+        # Otherwise the claim is still being created, and `_on_created` deletes it.
 
     # --- deleting the claim -------------------------------------------------------------------------------------------
 
@@ -451,7 +448,7 @@ class Claim:
     def _on_deleted(self, response: rpc_pb2.TxnResponse | Status | None) -> None:
         if self._rejection is not None:
             self._reject(self._rejection)
-        if isinstance(response, Status) and response in _NOT_DONE and self._retries < RETRIES:
+        if isinstance(response, Status) and response in _RETRYABLE and self._retries < RETRIES:
             self._retries += 1
             self._claims.loop.call_later(RETRY_S, self._delete)
         else:

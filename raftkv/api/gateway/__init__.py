@@ -1,1 +1,1 @@
-"""The JSON gateway: the gRPC services for clients that speak HTTP and JSON. Begins in `gateway`."""
+"""The JSON gateway: the gRPC services for clients that speak HTTP and JSON. Start reading at `gateway`."""

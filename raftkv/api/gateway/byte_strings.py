@@ -1,6 +1,6 @@
 """Keys and values as JSON strings: in base64, as in etcd, or as plain text if they are UTF-8.
 
-Knows no messages. A `forms.Form` is made with one of the encodings here.
+Each `forms.Form` uses one of these codecs.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def _show(value: bytes) -> str:
     return f'"{text}"' if len(text) <= _MAX_SHOWN_CHARS else f'"{text[:_MAX_SHOWN_CHARS]}..."'
 
 
-class Way(NamedTuple):
+class BytesCodec(NamedTuple):
     read: Callable[[Any], bytes]
     """From the JSON value to bytes. Raises ValueError or TypeError if it is not such a string."""
     writer: Callable[[str], Callable[[bytes], str]]
@@ -44,7 +44,7 @@ class Way(NamedTuple):
 
 
 def read_base64(value: Any) -> bytes:
-    """Takes the standard and the URL-safe alphabet, but not mixed, and correct padding or none."""
+    """Accepts the standard and the URL-safe alphabet, but not mixed, and correct padding or none."""
     if type(value) is not str:
         raise TypeError
     if "-" in value or "_" in value:
@@ -78,14 +78,15 @@ def _text_writer(field: str) -> Callable[[bytes], str]:
     return write_text
 
 
-def _write_text_if_it_is(value: bytes) -> str:
+def _write_text_or_base64(value: bytes) -> str:
     try:
         return encode_basestring(value.decode())
     except UnicodeDecodeError:
         return f'{{"base64":{write_base64(value)}}}'
 
 
-BASE64: Final = Way(read_base64, lambda _field: write_base64)
-TEXT: Final = Way(_read_text, _text_writer)
-TEXT_IF_IT_IS: Final = Way(_read_text, lambda _field: _write_text_if_it_is)
-"""For answers to writes. The write is done, so its answer must not become an error: other bytes are in base64."""
+BASE64: Final = BytesCodec(read_base64, lambda _field: write_base64)
+TEXT: Final = BytesCodec(_read_text, _text_writer)
+TEXT_OR_BASE64: Final = BytesCodec(_read_text, lambda _field: _write_text_or_base64)
+"""For responses to writes. The write has happened, so non-UTF-8 bytes fall back to base64 instead of causing an
+error."""

@@ -1,6 +1,6 @@
-"""A call that came as JSON, in the form that the gRPC handlers expect, and the ways in which it is answered.
+"""Adapts a JSON request to the `Call` interface of the gRPC handlers.
 
-Owns the conversion of replies to JSON, the HTTP status codes, and the end of a call. Knows no paths.
+Converts responses to JSON, maps status codes to HTTP, and manages the call's lifetime.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ _log = logging.getLogger(__name__)
 Headers: TypeAlias = Sequence[tuple[str, str]]
 
 LONG_REPLY_BYTES: Final = 64 << 10
-"""A larger reply is converted in slices, between other work: JSON costs a hundred times as much per byte as gRPC."""
+"""A larger response is converted in steps: JSON costs a hundred times as much per byte as gRPC."""
 STEP_S: Final = 0.004
-_PIECES_PER_LOOK: Final = 32
-"""Pieces to write before looking at the clock again."""
+_CHUNKS_PER_CLOCK_CHECK: Final = 32
+"""Chunks to encode between two reads of the clock."""
 
 _JSON: Final = ("content-type", "application/json")
 
@@ -79,11 +79,11 @@ def _error_headers(headers: Headers, code: Code, text: str) -> Headers:
     return [_JSON, *headers]
 
 
-# --- ways to answer ---------------------------------------------------------------------------------------------------
+# --- responders -------------------------------------------------------------------------------------------------------
 
 
-class Answer(Protocol):
-    """Is given the JSON of each reply. `fail` or `finish` comes once, at the end."""
+class Responder(Protocol):
+    """Receives the JSON of each response. `fail` or `finish` is called once, at the end."""
 
     def send(self, text: str) -> bool:
         """False: wait until the exchange is writable again."""
@@ -93,7 +93,7 @@ class Answer(Protocol):
     def finish(self) -> None: ...
 
 
-class WholeAnswer:
+class UnaryResponder:
     """For a unary method."""
 
     __slots__ = ("_exchange", "_headers", "_started")
@@ -107,8 +107,8 @@ class WholeAnswer:
         self._exchange.respond(200, [_JSON, *self._headers], text.encode())
         return True
 
-    def send_some(self, text: str) -> bool:
-        """Send a part of a reply that is too long for memory. `finish` ends it."""
+    def send_chunk(self, text: str) -> bool:
+        """Send part of a response that is too large to hold in memory. `finish` completes it."""
         if not self._started:
             self._started = True
             self._exchange.start(200, [_JSON, *self._headers])
@@ -125,10 +125,10 @@ class WholeAnswer:
             self._exchange.finish()
 
 
-class LinesAnswer:
-    """For a stream: each reply is a line with a `result`. An error is the last line.
+class LinesResponder:
+    """For a stream: each response is a line with a `result`. An error is the last line.
 
-    Each line is sent at once and in one chunk, because some clients (etcd3gw) take an HTTP/1.1 chunk for a line.
+    Each line is sent immediately as one chunk, because some clients (etcd3gw) treat each HTTP/1.1 chunk as a line.
     """
 
     __slots__ = ("_exchange", "_headers", "_started")
@@ -158,8 +158,8 @@ class LinesAnswer:
             self._exchange.start(HTTP_STATUS[code], _error_headers(self._headers, code, text))
 
 
-class SocketAnswer:
-    """For a WebSocket: the same lines as messages. `is_stream`: replies are wrapped in a `result`."""
+class WebSocketResponder:
+    """For a WebSocket: the same lines as messages. `is_stream`: responses are wrapped in a `result`."""
 
     __slots__ = ("_exchange", "_is_stream")
 
@@ -183,15 +183,16 @@ class SocketAnswer:
 
 
 class GatewayCall:
-    """Implements `raftkv.rpc.service.Call`. Ends with its answer, at its deadline, or when the client disconnects."""
+    """Implements `raftkv.rpc.service.Call`. Completes with its response, at its deadline, or when the client
+    disconnects."""
 
     __slots__ = (
-        "_answer",
         "_exchange",
         "_form",
         "_is_rejected",
         "_metadata",
         "_receiver",
+        "_responder",
         "_response",
         "_scheduler",
         "_stats",
@@ -207,7 +208,7 @@ class GatewayCall:
     )
 
     tls_common_name = None
-    """Clients of the gateway are identified by token only (G-25, AU-62)."""
+    """Clients of the gateway are identified by token only."""
     queued_bytes = 0
 
     def __init__(
@@ -216,7 +217,7 @@ class GatewayCall:
         method: Method,
         metadata: Mapping[str, str],
         binding: Binding,
-        answer: Answer,
+        responder: Responder,
         stats: MethodStats,
         scheduler: Scheduler,
     ) -> None:
@@ -231,14 +232,14 @@ class GatewayCall:
         self._metadata = metadata
         self._form = binding.form
         self._is_rejected = False
-        """A reply of the stream cannot be written as text. The call is about to fail."""
+        """A response on the stream cannot be written as text. The call is about to fail."""
         self._response: Any = binding.response
-        self._answer = answer
+        self._responder = responder
         self._stats = stats
         self._scheduler = scheduler
         self._receiver: StreamReceiver | None = None
         self._task: Task | None = None
-        """Converts a long response. The end of the call cancels it."""
+        """Converts a long response. Cancelled when the call completes."""
         self._writable = Signal()
         self._timer: asyncio.TimerHandle | None = None
         stats.started += 1
@@ -264,7 +265,7 @@ class GatewayCall:
             return
         self._stats.sent += 1
         if len(message) > LONG_REPLY_BYTES:
-            self._start(self._write_whole(self._form.pieces(self._response.FromString(message))))
+            self._start(self._write_whole(self._form.chunks(self._response.FromString(message))))
             return
         try:
             text = self._form.to_json(self._response.FromString(message))
@@ -277,29 +278,29 @@ class GatewayCall:
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         if self.done:
             release(sum(map(len, parts)))
-        elif isinstance(self._answer, WholeAnswer):
+        elif isinstance(self._responder, UnaryResponder):
             self._stats.sent += 1
             self._exchange.on_writable = self.on_writable
-            self._start(self._write_parts(self._answer, deque(parts), release))
+            self._start(self._write_parts(self._responder, deque(parts), release))
             parts.clear()
-        else:  # a WebSocket message begins with its length, so it must be whole
+        else:  # a WebSocket message starts with its length, so it must be whole
             release(sum(map(len, parts)))
             self.reply(b"".join(parts))
 
     def finish_reply(self, text: str) -> None:
-        """Send the only reply, now that it is JSON."""
+        """Send the unary response, now that it is JSON."""
         if self.done:
             return
         self._receiver = None
-        self._settle(Code.OK)
-        self._answer.send(text)
-        self._answer.finish()
+        self._complete(Code.OK)
+        self._responder.send(text)
+        self._responder.finish()
 
     def fail(self, code: Code, text: str) -> None:
         if self.done:
             return
-        self._settle(code)
-        self._answer.fail(code, text)
+        self._complete(code)
+        self._responder.fail(code, text)
         self._notify_closed()
 
     def send(self, message: bytes) -> bool:
@@ -313,13 +314,13 @@ class GatewayCall:
             # Not now: the handler is still sending, and does not expect the call to end in the middle.
             self._scheduler.start(self._reject_later(rejection))
             return True
-        if self._answer.send(text):
+        if self._responder.send(text):
             return True
         self.full = True
         return False
 
     def send_counted(self, message: bytes, release: Release) -> bool:
-        """Counts as sent at once. Its JSON has another size, and is bounded by the high mark of the queue."""
+        """Released immediately: the JSON has a different size, and is bounded by the queue's high-water mark."""
         release(len(message))
         return self.send(message)
 
@@ -331,20 +332,20 @@ class GatewayCall:
     def finish(self) -> None:
         if self.done or self._is_rejected:
             return
-        self._settle(Code.OK)
-        self._answer.finish()
+        self._complete(Code.OK)
+        self._responder.finish()
         self._notify_closed()
 
     # --- for the gateway
 
-    def meet(self, receiver: StreamReceiver) -> None:
-        """`receiver`: what the handler of the stream has returned."""
+    def attach(self, receiver: StreamReceiver) -> None:
+        """`receiver`: as returned by the stream's handler."""
         self._receiver = receiver
         if self.done:
             self._notify_closed()
 
     def reject(self, rejection: NotTextError) -> None:
-        """The client asked for text, and the answer is not."""
+        """The client asked for text, and the response is not UTF-8."""
         self.fail(Code.FAILED_PRECONDITION, str(rejection))
 
     def expire_in(self, loop: asyncio.AbstractEventLoop, timeout_s: float) -> None:
@@ -376,34 +377,34 @@ class GatewayCall:
             _log.exception("failed to encode response as JSON", extra={"kv": {"method": self.method.path}})
             self.fail(Code.INTERNAL, "internal error")
 
-    def _write_whole(self, pieces: Iterator[str]) -> Steps[None]:
-        """At the end the text is in memory twice, because the response begins with its length."""
+    def _write_whole(self, chunks: Iterator[str]) -> Steps[None]:
+        """At the end the text is in memory twice, because the response needs a Content-Length."""
         texts, more = [], True
         while more:
             yield
-            text, more = _some_of(pieces)
+            text, more = _next_chunks(chunks)
             texts.append(text)
         self.finish_reply("".join(texts))
 
-    def _write_parts(self, answer: WholeAnswer, parts: deque[bytes], release: Release) -> Job:
-        """Each part becomes JSON only when the client has taken the one before."""
+    def _write_parts(self, responder: UnaryResponder, parts: deque[bytes], release: Release) -> Job:
+        """Each part becomes JSON only when the client has read the previous one."""
 
         def messages() -> Iterator[Message]:
             while parts:
                 yield self._response.FromString(parts[0])
                 release(len(parts.popleft()))
 
-        pieces = self._form.pieces_of_parts(messages())
+        chunks = self._form.chunks_of_parts(messages())
         if self._form is TEXT:
-            # Raise NotTextError before the response begins: later it could only be cut short.
-            checking = ("" for part in parts for _ in self._form.pieces(self._response.FromString(part)))
-            pieces = chain(checking, pieces)
+            # Raise NotTextError before the response starts: later it could only be truncated.
+            checking = ("" for part in parts for _ in self._form.chunks(self._response.FromString(part)))
+            chunks = chain(checking, chunks)
         try:
             more = is_writable = True
             while more:
                 yield None if is_writable else self._writable
-                text, more = _some_of(pieces)
-                is_writable = not text or answer.send_some(text)
+                text, more = _next_chunks(chunks)
+                is_writable = not text or responder.send_chunk(text)
             self.finish()
         finally:
             if parts:
@@ -424,18 +425,18 @@ class GatewayCall:
     def _on_disconnect(self) -> None:
         if not self.done:
             self.cancelled = True
-            self._settle(Code.CANCELLED)
+            self._complete(Code.CANCELLED)
             self._notify_closed()
 
     def _on_deadline(self) -> None:
         self.cancelled = True
         self.fail(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
 
-    def _settle(self, code: Code) -> None:
-        """The call ends with this status."""
+    def _complete(self, code: Code) -> None:
+        """Complete the call with this status."""
         self.done = True
         self._stats.handled[code] += 1
-        # The exchange refers to this call: break the cycle, so that both are freed at once.
+        # The exchange refers to this call: break the cycle, so that both are freed immediately.
         self._exchange.on_closed = self._exchange.on_writable = _do_nothing
         if self._timer is not None:
             self._timer.cancel()
@@ -453,12 +454,12 @@ class GatewayCall:
 def _do_nothing() -> None: ...
 
 
-def _some_of(pieces: Iterator[str]) -> tuple[str, bool]:
-    """As many pieces as STEP_S allows, and whether there are more."""
+def _next_chunks(chunks: Iterator[str]) -> tuple[str, bool]:
+    """As many chunks as STEP_S allows, and whether there are more."""
     end_s = monotonic() + STEP_S
     taken: list[str] = []
     while monotonic() < end_s:
-        some = list(islice(pieces, _PIECES_PER_LOOK))
+        some = list(islice(chunks, _CHUNKS_PER_CLOCK_CHECK))
         if not some:
             return "".join(taken), False
         taken += some

@@ -1,7 +1,7 @@
 """Converts JSON to protobuf messages and back, as etcd's gateway does.
 
-A `Form` has a table of fields for each message type, made from the descriptor when it is first needed. protobuf's own
-json_format is not used, because it accepts bad base64 and other values that etcd refuses.
+A `Form` has a table of fields for each message type, built from the descriptor on first use. protobuf's own
+json_format is not used, because it accepts bad base64 and other values that etcd rejects.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from raftkv.api.gateway import byte_strings
-from raftkv.api.gateway.byte_strings import NotTextError, Way, write_base64
+from raftkv.api.gateway.byte_strings import BytesCodec, NotTextError, write_base64
 
 MAX_DEPTH: Final = 100
 """How deep messages may be nested, as in protobuf. Objects in unknown fields may be nested deeper."""
@@ -32,7 +32,7 @@ _MAX_NUMBER_CHARS: Final = 400
 
 
 class MalformedJSON(ValueError):
-    """Its text tells what is wrong, and where."""
+    """The message says what is wrong, and where."""
 
 
 # --- text to values ---------------------------------------------------------------------------------------------------
@@ -63,7 +63,7 @@ def decode_text(body: bytes) -> str:
 
 
 def next_value(text: str, at: int) -> tuple[Any, int] | None:
-    """The first value at or behind position `at`, and its end. None at the end of the text.
+    """The first value at or after position `at`, and its end. None at the end of the text.
 
     Values may follow each other without a separator. Raises MalformedJSON.
     """
@@ -143,18 +143,18 @@ def _read_integer(value: Any) -> int:
     if len(value) > _MAX_NUMBER_CHARS or _NUMBER.fullmatch(value) is None:
         raise ValueError
     number = Decimal(value)
-    # Look at the exponent first: as an integer, 1e999999999 has a billion digits.
+    # Check the exponent first: as an integer, 1e999999999 has a billion digits.
     if number.adjusted() > _MAX_DIGITS or number != number.to_integral_value():
         raise ValueError
     return int(number)
 
 
-_BEYOND_NUMBERS: Final = {"inf": "Infinity", "-inf": "-Infinity", "nan": "NaN"}
+_NON_FINITE: Final = {"inf": "Infinity", "-inf": "-Infinity", "nan": "NaN"}
 """As JSON has no such numbers, they are strings."""
 
 
 def _read_double(value: Any) -> float:
-    if value in _BEYOND_NUMBERS.values():
+    if value in _NON_FINITE.values():
         return float(value)
     if type(value) is not int and not isinstance(value, str):
         raise TypeError
@@ -175,7 +175,7 @@ def _read_bool(value: Any) -> bool:
 def _read_string(value: Any) -> str:
     if type(value) is not str:
         raise TypeError
-    return value  # protobuf refuses a lone surrogate
+    return value  # protobuf rejects a lone surrogate
 
 
 def _enum_reader(field: Any) -> Callable[[Any], int | None]:
@@ -198,15 +198,15 @@ _READERS: Final[dict[int, Callable[[Any], Any]]] = {
     FieldDescriptor.TYPE_STRING: _read_string,
 }
 """By field type; bytes, enums and messages have their own. The API uses no other types: one would raise KeyError when
-the table of its message is made."""
+the table of its message is built."""
 
 
 # --- messages to text -------------------------------------------------------------------------------------------------
 
 Writer = Callable[[Any], str]
 
-PIECE_BYTES: Final = 16 << 10
-"""`Form.pieces` splits a message that is larger than this when encoded."""
+CHUNK_BYTES: Final = 16 << 10
+"""`Form.chunks` splits a message that is larger than this when encoded."""
 
 
 def _write_quoted(value: int) -> str:
@@ -215,7 +215,7 @@ def _write_quoted(value: int) -> str:
 
 
 def _write_double(value: float) -> str:
-    return repr(value) if isfinite(value) else f'"{_BEYOND_NUMBERS[str(value)]}"'
+    return repr(value) if isfinite(value) else f'"{_NON_FINITE[str(value)]}"'
 
 
 def _write_bool(value: bool) -> str:
@@ -238,19 +238,19 @@ _WRITERS: Final[dict[int, Writer]] = {
 }
 
 
-# --- both ways --------------------------------------------------------------------------------------------------------
+# --- forms ------------------------------------------------------------------------------------------------------------
 
 _NEVER_TEXT: Final = "blob"
 """The field with the bytes of a snapshot. They stay base64 in every form."""
 
 
 class Form:
-    """One way to write messages in JSON. The forms differ only in how they write bytes."""
+    """A JSON representation of messages. Forms differ only in how they encode bytes."""
 
-    __slots__ = ("_inputs", "_outputs", "_way", "_write_message")
+    __slots__ = ("_codec", "_inputs", "_outputs", "_write_message")
 
-    def __init__(self, way: Way) -> None:
-        self._way = way
+    def __init__(self, codec: BytesCodec) -> None:
+        self._codec = codec
         self._inputs: dict[str, dict[str, _Input]] = {}
         """Full name of a message -> name of a field -> the field. One entry per message type, as in the other table."""
         self._outputs: dict[str, dict[int, tuple[str, Writer, bool]]] = {}
@@ -296,8 +296,8 @@ class Form:
         table: dict[str, _Input] = {}
         for field in descriptor.fields:
             oneof = None if field.containing_oneof is None else f"oneof {field.containing_oneof.name}"
-            made = _Input(field.name, self._setter(field), oneof)
-            table[field.name] = table[field.json_name] = made
+            entry = _Input(field.name, self._setter(field), oneof)
+            table[field.name] = table[field.json_name] = entry
         self._inputs[descriptor.full_name] = table
         return table
 
@@ -310,7 +310,7 @@ class Form:
 
     def _reader(self, field: FieldDescriptor) -> Callable[[Any], Any]:
         if field.type == FieldDescriptor.TYPE_BYTES:
-            return self._way.read
+            return self._codec.read
         if field.type == FieldDescriptor.TYPE_ENUM:
             return _enum_reader(field)
         return _READERS[field.type]
@@ -346,11 +346,11 @@ class Form:
             raise
         return f"{{{','.join(parts)}}}"
 
-    def pieces(self, message: Message) -> Iterator[str]:
-        """The same JSON in pieces of about PIECE_BYTES, for messages that take long. A single value is never split."""
-        return self.pieces_of_parts((message,))
+    def chunks(self, message: Message) -> Iterator[str]:
+        """The same JSON in chunks of about CHUNK_BYTES, for large messages. A single value is never split."""
+        return self.chunks_of_parts((message,))
 
-    def pieces_of_parts(self, parts: Iterable[Message]) -> Iterator[str]:
+    def chunks_of_parts(self, parts: Iterable[Message]) -> Iterator[str]:
         """The same for a message that comes in parts. Fields must come in order, and only a repeated field may continue
         in the next part."""
         before, array = "{", 0
@@ -366,21 +366,21 @@ class Form:
                     comma = "," if field.number == array else "["
                     for each in value:
                         yield comma
-                        yield from self._value_pieces(write, each)
+                        yield from self._value_chunks(write, each)
                         comma = ","
                 else:
-                    yield from self._value_pieces(write, value)
+                    yield from self._value_chunks(write, value)
                 before, array = ",", field.number if is_repeated else 0
         if array:
             yield "]"
         yield "{}" if before == "{" else "}"
 
-    def _value_pieces(self, write: Writer, value: Any) -> Iterator[str]:
-        if write is not self._write_message or value.ByteSize() <= PIECE_BYTES:
+    def _value_chunks(self, write: Writer, value: Any) -> Iterator[str]:
+        if write is not self._write_message or value.ByteSize() <= CHUNK_BYTES:
             yield write(value)
             return
         try:
-            yield from self.pieces(value)
+            yield from self.chunks(value)
         except NotTextError as rejection:
             rejection.found_in(value)
             raise
@@ -396,7 +396,7 @@ class Form:
         if field.type == FieldDescriptor.TYPE_MESSAGE:
             return self._write_message
         if field.type == FieldDescriptor.TYPE_BYTES:
-            return write_base64 if field.name == _NEVER_TEXT else self._way.writer(field.name)
+            return write_base64 if field.name == _NEVER_TEXT else self._codec.writer(field.name)
         if field.type == FieldDescriptor.TYPE_ENUM:
             return _enum_writer(field)
         return _WRITERS[field.type]
@@ -404,4 +404,4 @@ class Form:
 
 BASE64: Final = Form(byte_strings.BASE64)
 TEXT: Final = Form(byte_strings.TEXT)
-TEXT_IF_IT_IS: Final = Form(byte_strings.TEXT_IF_IT_IS)
+TEXT_OR_BASE64: Final = Form(byte_strings.TEXT_OR_BASE64)

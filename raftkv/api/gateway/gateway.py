@@ -1,7 +1,7 @@
 """The JSON gateway: the gRPC services for clients that speak HTTP and JSON.
 
-Owns the way from a request to a handler: path, metadata, and the messages in the body. It calls the same handlers as
-gRPC does, with the same admission, in this process. `forms` converts messages to JSON and back; `call` sends answers.
+Routes a request to its handler, with the metadata and the messages in its body. It calls the same handlers as gRPC
+does, in process and with the same admission checks. `forms` converts between messages and JSON; `call` sends responses.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import parse_qs
 
 from raftkv.api.gateway.call import (
-    Answer,
     GatewayCall,
     Headers,
-    LinesAnswer,
-    SocketAnswer,
-    WholeAnswer,
+    LinesResponder,
+    Responder,
+    UnaryResponder,
+    WebSocketResponder,
     respond_error,
 )
 from raftkv.api.gateway.forms import MalformedJSON, decode_text, next_value
@@ -41,12 +41,12 @@ if TYPE_CHECKING:
 PREFIXES: Final = ("/v3/", "/v3beta/")
 _OLD_PREFIX: Final = "/v3beta/"
 
-MESSAGES_PER_TURN: Final = 64
-"""Messages of one body that a stream gets in one turn of the event loop."""
+MESSAGES_PER_ITERATION: Final = 64
+"""Messages of one body that are delivered to a stream per loop iteration."""
 MAX_WAITING_TEXTS: Final = 1000
-"""Messages that one WebSocket may have waiting, if its client sends faster than it reads. More are refused."""
+"""Messages that may queue on a WebSocket whose client sends faster than it reads. More fail the call."""
 MAX_WAITING_CHARS: Final = 16 << 20
-"""Behind so much text no further message may wait."""
+"""No further message is queued once this much text is waiting."""
 
 _METADATA: Final = "grpc-metadata-"
 _TEXT: Final = ("content-type", "text/plain; charset=utf-8")
@@ -69,7 +69,7 @@ class Gateway:
         *,
         by_certificate: bool,
     ) -> None:
-        """`stats`: of the gRPC methods. Calls through the gateway count there too. `by_certificate`: over gRPC, client
+        """`stats`: shared with the gRPC methods. `by_certificate`: over gRPC, client
         certificates name users."""
         self._routes = routes
         self._stats = stats
@@ -80,11 +80,11 @@ class Gateway:
         self._by_certificate = by_certificate
 
     def handle(self, exchange: HttpExchange, headers: Headers) -> None:
-        """Serve a request whose path begins with one of PREFIXES. `headers` are added to every answer."""
+        """Serve a request whose path starts with one of PREFIXES. `headers` are added to every response."""
         path = exchange.path
         if path.startswith(_OLD_PREFIX):  # used by older clients
             path = "/v3/" + path[len(_OLD_PREFIX) :]
-        # Here certificates name no users. A client that relies on it gets an error that says so (AU-62).
+        # The gateway does not identify users by certificate. A client that relies on that gets an explicit error.
         if exchange.tls_common_name and self._by_certificate and self._auth.enabled:
             exchange.respond(HTTPStatus.BAD_REQUEST, [_TEXT, *headers], _IGNORED_NAME)
             return
@@ -101,9 +101,9 @@ class Gateway:
                 respond_error(exchange, headers, Code.UNIMPLEMENTED, "Method Not Allowed")
             elif self._routes[binding.path].kind is MethodKind.UNARY:
                 message = self.encode(binding, decode_text(exchange.body))
-                self.call_unary(exchange, binding, metadata_of(exchange), message, WholeAnswer(exchange, headers))
+                self.call_unary(exchange, binding, metadata_of(exchange), message, UnaryResponder(exchange, headers))
             else:
-                self._stream(exchange, binding, LinesAnswer(exchange, headers))
+                self._stream(exchange, binding, LinesResponder(exchange, headers))
         except MalformedJSON as error:
             respond_error(exchange, headers, Code.INVALID_ARGUMENT, str(error))
         except RpcError as rejection:
@@ -132,46 +132,51 @@ class Gateway:
     # --- calls --------------------------------------------------------------------------------------------------------
 
     def call_unary(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], message: bytes, response: Answer
+        self,
+        exchange: HttpExchange,
+        binding: Binding,
+        metadata: Mapping[str, str],
+        message: bytes,
+        responder: Responder,
     ) -> None:
         """Raises RpcError."""
-        call = self.open(exchange, binding, metadata, response)
+        call = self.open(exchange, binding, metadata, responder)
         call.guard(cast(UnaryHandler, call.method.handler), call, message)
 
-    def _stream(self, exchange: HttpExchange, binding: Binding, response: Answer) -> None:
+    def _stream(self, exchange: HttpExchange, binding: Binding, responder: Responder) -> None:
         """Serve a stream whose requests are all in the body.
 
-        Raises MalformedJSON or RpcError if the first one is bad, while the answer has not begun yet.
+        Raises MalformedJSON or RpcError if the first one is invalid, before the response has started.
         """
         text = decode_text(exchange.body)
         first = next_value(text, 0)
         if first is not None:
             self.encode_value(binding, first[0])
-        self.open_stream(exchange, binding, metadata_of(exchange), response).take_all(text)
+        self.open_stream(exchange, binding, metadata_of(exchange), responder).take_all(text)
 
     def open_stream(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], response: Answer
+        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], responder: Responder
     ) -> Feed:
         """Raises RpcError."""
-        call = self.open(exchange, binding, metadata, response)
+        call = self.open(exchange, binding, metadata, responder)
         feed = Feed(self, call, binding)
         exchange.on_writable = feed.on_writable
-        call.guard(feed.meet, cast(StreamHandler, call.method.handler))
+        call.guard(feed.attach, cast(StreamHandler, call.method.handler))
         return feed
 
     def open(
-        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], response: Answer
+        self, exchange: HttpExchange, binding: Binding, metadata: Mapping[str, str], responder: Responder
     ) -> GatewayCall:
         """Raises RpcError when the metadata is not acceptable."""
         method = self._routes[binding.path]
-        refused = None if method.admit is None else method.admit(metadata.get)
-        if refused is not None:
-            raise RpcError(*refused)
+        rejection = None if method.admit is None else method.admit(metadata.get)
+        if rejection is not None:
+            raise RpcError(*rejection)
         timeout = exchange.header("grpc-timeout")
         timeout_s = 0.0 if timeout is None else _timeout_s(timeout)
         stats = self._stats.of_method(binding.path)
-        call = GatewayCall(exchange, method, metadata, binding, response, stats, self._scheduler)
-        if timeout_s:  # as in etcd's gateway, zero is no deadline
+        call = GatewayCall(exchange, method, metadata, binding, responder, stats, self._scheduler)
+        if timeout_s:  # as in etcd's gateway, zero means no deadline
             call.expire_in(self._loop, timeout_s)
         return call
 
@@ -191,13 +196,13 @@ class Gateway:
             metadata["authorization"] = f"Bearer {offered[1]}"
         session = _SocketSession(self, exchange, binding, metadata, self._routes[binding.path].kind)
         exchange.open_socket(offered[0] or None, session.take)
-        session.begin()
+        session.start()
 
 
 class _SocketSession:
     """A call over a WebSocket. For a unary method, the first message is the request."""
 
-    __slots__ = ("_answer", "_binding", "_exchange", "_feed", "_gateway", "_is_stream", "_metadata", "_taken")
+    __slots__ = ("_binding", "_exchange", "_feed", "_gateway", "_is_stream", "_metadata", "_responder", "_taken")
 
     def __init__(
         self,
@@ -212,11 +217,11 @@ class _SocketSession:
         self._binding = binding
         self._metadata = metadata
         self._is_stream = kind is not MethodKind.UNARY
-        self._answer = SocketAnswer(exchange, self._is_stream)
+        self._responder = WebSocketResponder(exchange, self._is_stream)
         self._feed: Feed | None = None
         self._taken = False
 
-    def begin(self) -> None:
+    def start(self) -> None:
         if self._is_stream:
             self._guard(self._open_stream)
 
@@ -228,25 +233,25 @@ class _SocketSession:
             self._guard(self._call, text)
 
     def _open_stream(self) -> None:
-        self._feed = self._gateway.open_stream(self._exchange, self._binding, self._metadata, self._answer)
+        self._feed = self._gateway.open_stream(self._exchange, self._binding, self._metadata, self._responder)
 
     def _call(self, text: str) -> None:
         message = self._gateway.encode(self._binding, text)
-        self._gateway.call_unary(self._exchange, self._binding, self._metadata, message, self._answer)
+        self._gateway.call_unary(self._exchange, self._binding, self._metadata, message, self._responder)
 
     def _guard(self, function: Callable[..., None], *args: Any) -> None:
         try:
             function(*args)
         except MalformedJSON as error:
-            self._answer.fail(Code.INVALID_ARGUMENT, str(error))
+            self._responder.fail(Code.INVALID_ARGUMENT, str(error))
         except RpcError as rejection:
-            self._answer.fail(rejection.code, rejection.text)
+            self._responder.fail(rejection.code, rejection.text)
 
 
 class Feed:
-    """Gives a stream its requests: a few at a time, and no faster than the client takes the answers."""
+    """Delivers a stream's requests a few at a time, and no faster than the client reads the responses."""
 
-    __slots__ = ("_at", "_binding", "_call", "_ends", "_gateway", "_receiver", "_scheduled", "_texts")
+    __slots__ = ("_at", "_binding", "_call", "_gateway", "_is_last", "_receiver", "_scheduled", "_texts")
 
     def __init__(self, gateway: Gateway, call: GatewayCall, binding: Binding) -> None:
         self._gateway = gateway
@@ -257,55 +262,55 @@ class Feed:
         """The body, or messages of a WebSocket: at most MAX_WAITING_TEXTS, and MAX_WAITING_CHARS before the last."""
         self._at = 0
         """Position in the first of `_texts`."""
-        self._ends = False
+        self._is_last = False
         """Nothing comes after `_texts`."""
         self._scheduled = False
 
-    def meet(self, handler: StreamHandler) -> None:
+    def attach(self, handler: StreamHandler) -> None:
         self._receiver = handler(self._call)
-        self._call.meet(self._receiver)
+        self._call.attach(self._receiver)
 
     def take_all(self, text: str) -> None:
         """A whole body."""
-        self._ends = True
+        self._is_last = True
         self._texts.append(text)
-        self._go_on()
+        self._advance()
 
     def take(self, text: str) -> None:
         """One message of a WebSocket."""
-        if self._call.done or self._ends:  # a server stream has one request
+        if self._call.done or self._is_last:  # a server stream has one request
             return
         if len(self._texts) >= MAX_WAITING_TEXTS or sum(map(len, self._texts)) > MAX_WAITING_CHARS:
             self._call.fail(Code.RESOURCE_EXHAUSTED, _TOO_FAST)
             return
         self._texts.append(text)
-        self._go_on()
+        self._advance()
 
     def on_writable(self) -> None:
         self._call.on_writable()
-        self._go_on()
+        self._advance()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         if not self._scheduled:
-            self._call.guard(self._hand_on)
+            self._call.guard(self._deliver)
 
-    def _hand_on_later(self) -> None:
+    def _deliver_later(self) -> None:
         self._scheduled = False
-        self._call.guard(self._hand_on)
+        self._call.guard(self._deliver)
 
-    def _hand_on(self) -> None:
-        for _ in range(MESSAGES_PER_TURN):
+    def _deliver(self) -> None:
+        for _ in range(MESSAGES_PER_ITERATION):
             if self._call.done:
                 self._texts.clear()
                 return
             if self._call.full or not self._texts:
                 return
-            self._hand_on_one()
+            self._deliver_one()
         if self._texts and not self._call.done:
             self._scheduled = True
-            self._gateway.later(self._hand_on_later)
+            self._gateway.later(self._deliver_later)
 
-    def _hand_on_one(self) -> None:
+    def _deliver_one(self) -> None:
         assert self._receiver is not None, "only a stream that was opened is fed"
         is_bidi = self._call.method.kind is MethodKind.BIDI
         try:
@@ -328,8 +333,8 @@ class Feed:
             self._receiver.on_message(message)
         if not is_bidi:
             self._texts.clear()  # a server stream has one request
-            self._ends = True
-        if self._ends and not self._texts and not self._call.done:
+            self._is_last = True
+        if self._is_last and not self._texts and not self._call.done:
             self._receiver.on_half_close()
 
 

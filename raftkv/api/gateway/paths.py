@@ -1,4 +1,4 @@
-"""Which path of the JSON gateway calls which method, with which message types.
+"""Maps the paths of the JSON gateway to gRPC methods and their message types.
 
 The types come from the service descriptors, so the table only names methods.
 """
@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftkv.api.gateway.forms import BASE64, TEXT, TEXT_IF_IT_IS, Form
+from raftkv.api.gateway.forms import BASE64, TEXT, TEXT_OR_BASE64, Form
 from raftkv.pb import election_pb2, history_pb2, inspect_pb2, lock_pb2, rpc_pb2
 
 
@@ -122,16 +122,16 @@ _METHODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
     ),
     "raftkvpb.History": ("/v3/history/", {"revisionat": "RevisionAt", "timeof": "TimeOf"}),
 }
-"""Service -> (common beginning of its paths, rest of a path -> method)."""
+"""Service -> (common path prefix, rest of a path -> method)."""
 
 
 _WRITES: Final = frozenset(f"/etcdserverpb.KV/{name}".encode() for name in ("Put", "DeleteRange", "Txn"))
-"""Writes whose answers may contain keys and values."""
+"""Writes whose responses may contain keys and values."""
 
 
 def in_text(binding: Binding) -> Binding:
     """The same binding with keys and values as text."""
-    return binding._replace(form=TEXT_IF_IT_IS if binding.path in _WRITES else TEXT)
+    return binding._replace(form=TEXT_OR_BASE64 if binding.path in _WRITES else TEXT)
 
 
 def _bindings() -> dict[str, Binding]:
@@ -150,4 +150,4 @@ def _bindings() -> dict[str, Binding]:
 
 
 BINDINGS: Final[Mapping[str, Binding]] = _bindings()
-"""Path of a request -> what it calls."""
+"""By request path."""

@@ -1,8 +1,7 @@
 """etcdserverpb.Auth: users, roles, and tokens for passwords.
 
-Changes go through the log, and the caller's rights are checked when they are applied. Questions are linearizable reads
-of this member's store. A password is hashed before anything is proposed, so that neither the log nor another member
-ever sees it (AU-20).
+Changes go through Raft, and the caller's permissions are checked at apply time. Queries are linearizable reads of the
+local store. A password is hashed before it is proposed, so that neither the Raft log nor a peer ever sees it.
 """
 
 from __future__ import annotations
@@ -31,22 +30,22 @@ class Auth:
         self._spawn = spawn
 
     def handlers(self) -> Handlers:
-        change, ask = self._change, self._ask
+        change, query = self._change, self._query
         return {
             "etcdserverpb.Auth/Authenticate": self.authenticate,
             "etcdserverpb.Auth/AuthEnable": change(Kind.AUTH_ENABLE),
             "etcdserverpb.Auth/AuthDisable": change(Kind.AUTH_DISABLE),
-            "etcdserverpb.Auth/AuthStatus": ask(self._status),
+            "etcdserverpb.Auth/AuthStatus": query(self._status),
             "etcdserverpb.Auth/UserAdd": self.user_add,
-            "etcdserverpb.Auth/UserGet": ask(self._user),
-            "etcdserverpb.Auth/UserList": ask(self._users),
+            "etcdserverpb.Auth/UserGet": query(self._user),
+            "etcdserverpb.Auth/UserList": query(self._users),
             "etcdserverpb.Auth/UserDelete": change(Kind.USER_DELETE),
             "etcdserverpb.Auth/UserChangePassword": self.user_change_password,
             "etcdserverpb.Auth/UserGrantRole": change(Kind.USER_GRANT_ROLE),
             "etcdserverpb.Auth/UserRevokeRole": change(Kind.USER_REVOKE_ROLE),
             "etcdserverpb.Auth/RoleAdd": change(Kind.ROLE_ADD),
-            "etcdserverpb.Auth/RoleGet": ask(self._role),
-            "etcdserverpb.Auth/RoleList": ask(self._roles),
+            "etcdserverpb.Auth/RoleGet": query(self._role),
+            "etcdserverpb.Auth/RoleList": query(self._roles),
             "etcdserverpb.Auth/RoleDelete": change(Kind.ROLE_DELETE),
             "etcdserverpb.Auth/RoleGrantPermission": change(Kind.ROLE_GRANT_PERMISSION),
             "etcdserverpb.Auth/RoleRevokePermission": change(Kind.ROLE_REVOKE_PERMISSION),
@@ -91,7 +90,7 @@ class Auth:
         *,
         needs_hash: bool,
     ) -> None:
-        """A client may send a hash instead of a password. If it sends both, the password counts (AU-20)."""
+        """A client may send a hash instead of a password. If it sends both, the password wins."""
         if needs_hash and (request.password or not request.hashedPassword):
             self._spawn(self._hash(call, kind, request))
         else:
@@ -109,27 +108,27 @@ class Auth:
         request.hashedPassword = b2a_base64(hashed, newline=False).decode("ascii")
         self._context.propose(call, kind, request.SerializeToString())
 
-    # --- questions ----------------------------------------------------------------------------------------------------
+    # --- queries ------------------------------------------------------------------------------------------------------
 
-    def _ask(self, answer: Callable[[Identity, Any], bytes]) -> Handler:
-        """`answer(identity, request)`: the response without its header. Checks the rights: raises AuthError."""
+    def _query(self, respond: Callable[[Identity, Any], bytes]) -> Handler:
+        """`respond(identity, request)`: returns the response without its header, or raises AuthError."""
 
-        def ask(call: Call, request: Any, _message: bytes) -> None:
+        def query(call: Call, request: Any, _message: bytes) -> None:
             self._context.authorise_up_to_date(call, _allow, reply, (call, request))
 
-        def reply(asked: tuple[Call, Any]) -> None:
-            call, request = asked
+        def reply(pending: tuple[Call, Any]) -> None:
+            call, request = pending
             try:
-                body = answer(self._context.identity(call), request)
+                body = respond(self._context.identity(call), request)
             except AuthError as rejection:
                 reject(call, status_of(rejection))
             else:
                 call.reply(self._context.header_now() + body)
 
-        return ask
+        return query
 
     def _status(self, _identity: Identity, _request: rpc_pb2.AuthStatusRequest) -> bytes:
-        """Needs no right, so that a client can find out whether it needs a user."""
+        """Needs no permission, so that a client can find out whether it must authenticate."""
         response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
         return response.SerializeToString()
 
@@ -142,7 +141,7 @@ class Auth:
         return rpc_pb2.AuthRoleListResponse(roles=self._auth.role_names()).SerializeToString()
 
     def _user(self, identity: Identity, request: rpc_pb2.AuthUserGetRequest) -> bytes:
-        """Users may see themselves; to see others takes root."""
+        """Users may see themselves; seeing others requires root."""
         if not identity.user or request.name != identity.user:
             self._auth.check_root(identity)
         user = self._auth.user(request.name)
@@ -151,7 +150,7 @@ class Auth:
         return rpc_pb2.AuthUserGetResponse(roles=user.roles).SerializeToString()
 
     def _role(self, identity: Identity, request: rpc_pb2.AuthRoleGetRequest) -> bytes:
-        """Users may see their own roles; to see others takes root."""
+        """Users may see their own roles; seeing others requires root."""
         user = self._auth.user(identity.user)
         if user is None or request.role not in user.roles:
             self._auth.check_root(identity)
@@ -162,4 +161,4 @@ class Auth:
 
 
 def _allow(_identity: Identity) -> None:
-    """`answer` knows which right its question needs."""
+    """`respond` checks the permission that its query needs."""

@@ -1,8 +1,8 @@
-"""raftkvpb.Backup: the applied entries of the log, as a stream for backups.
+"""raftkvpb.Backup: streams the applied entries of the Raft log to a backup.
 
-Nothing is done for it where entries are applied: a tick looks for new ones. Each piece has the hash of the state after
-it, by which a restore proves that it came to the same state. While there are no new entries, the member asks a quorum
-now and then whether that is true, so that a backup never trusts a member that was cut off.
+It adds nothing to the apply path: each tick polls for new entries. Each chunk carries the state hash after its last
+entry, with which a restore verifies that it reached the same state. While idle, the member periodically confirms with a
+quorum that there are no new entries, so that a backup never trusts a partitioned member.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
 
-PIECE_BYTES: Final = 1 << 20
-"""Entries of one message; a larger entry is sent alone."""
-PIECES_PER_TICK: Final = 16
+CHUNK_BYTES: Final = 1 << 20
+"""Entry bytes per message; a larger entry is sent alone."""
+CHUNKS_PER_TICK: Final = 16
 CONFIRM_EVERY_S: Final = 2.0
 
 
@@ -73,25 +73,25 @@ class Backup:
 
 
 class EntryStream:
-    __slots__ = ("_confirmed_s", "_has_room", "_index", "_is_confirming", "_service", "_term", "call")
+    __slots__ = ("_confirmed_s", "_index", "_is_confirming", "_is_writable", "_service", "_term", "call")
 
     def __init__(self, service: Backup, call: Call) -> None:
         self._service = service
         self.call = call
         self._index = self._term = 0
         """The last entry that was sent, or that the caller had before."""
-        self._has_room = True
+        self._is_writable = True
         self._is_confirming = False
         self._confirmed_s = 0.0
 
     def on_message(self, message: bytes) -> None:
         request = self._service.context.parse(self.call, backup_pb2.EntriesRequest.FromString, message)
         if request is not None:
-            # Up to date first: otherwise an entry may be missing only because this member is behind.
-            self._service.linearizable(self._begin, (self.call, request))
+            # Catch up first: otherwise an entry may be missing only because this member is behind.
+            self._service.linearizable(self._start, (self.call, request))
 
-    def _begin(self, asked: tuple[Call, backup_pb2.EntriesRequest], error: Exception | None) -> None:
-        _, request = asked
+    def _start(self, pending: tuple[Call, backup_pb2.EntriesRequest], error: Exception | None) -> None:
+        _, request = pending
         if self.call.cancelled:
             return
         if error is not None:
@@ -105,10 +105,10 @@ class EntryStream:
             return
         self._service.streams[self] = None
         self._service.readers.enter()
-        self._say_up_to_date(self._service.now())
+        self._send_up_to_date(self._service.now())
 
     def _has_entry(self, index: int, term: int) -> bool:
-        """False: the call is refused."""
+        """Rejects the call if not."""
         try:
             if index <= self._service.applier.index and self._service.log.term(index) == term:
                 return True
@@ -120,8 +120,8 @@ class EntryStream:
         return False
 
     def _is_permitted(self) -> bool:
-        """The stream never ends by itself, and has the tokens of all who log in. False: the caller is not root, perhaps
-        since a moment ago, and the call is refused."""
+        """Rejects the call unless the caller is still root. Checked repeatedly, because the stream is unbounded and
+        carries the token of every login."""
         context = self._service.context
         return context.permits(self.call, context.auth.check_root)
 
@@ -129,36 +129,36 @@ class EntryStream:
         if not self._is_permitted():
             return
         self._send_new()
-        is_idle = self._index == self._service.applier.index and self._has_room
+        is_idle = self._index == self._service.applier.index and self._is_writable
         if is_idle and not self._is_confirming and now_s - self._confirmed_s >= CONFIRM_EVERY_S:
             self._is_confirming = True
             self._service.linearizable(self._on_confirmed, now_s)
 
-    def _on_confirmed(self, asked_s: float, error: Exception | None) -> None:
+    def _on_confirmed(self, requested_s: float, error: Exception | None) -> None:
         self._is_confirming = False
         if self not in self._service.streams:
             return
         if error is not None:
-            reject(self.call, status_of(error))  # another member may know more
+            reject(self.call, status_of(error))  # the client can retry on another member
             return
         if not self._is_permitted():
             return
         self._send_new()  # under load there are always new ones
         if self._index == self._service.applier.index:
-            self._say_up_to_date(asked_s)
+            self._send_up_to_date(requested_s)
 
-    def _say_up_to_date(self, now_s: float) -> None:
+    def _send_up_to_date(self, now_s: float) -> None:
         self._confirmed_s = now_s
         self._send(b"", self._index)
 
     def _send_new(self) -> None:
         service = self._service
-        for _ in range(PIECES_PER_TICK):
+        for _ in range(CHUNKS_PER_TICK):
             applied = service.applier.index
-            if not self._has_room or self._index >= applied:
+            if not self._is_writable or self._index >= applied:
                 return
             try:
-                entries = service.log.entries(self._index + 1, applied + 1, PIECE_BYTES)
+                entries = service.log.entries(self._index + 1, applied + 1, CHUNK_BYTES)
             except Compacted:
                 reject(self.call, LOG_TOO_SHORT)
                 return
@@ -167,9 +167,9 @@ class EntryStream:
 
     def _send(self, entries: bytes, last: int) -> None:
         service = self._service
-        # A torn store has revisions of an entry that is not complete yet, and so not in the backup.
+        # A partially applied store has revisions of an entry that is not complete yet, and so not in the backup.
         is_current = last == service.applier.index and not service.backend.is_partially_applied
-        piece = backup_pb2.LogPiece(
+        chunk = backup_pb2.LogPiece(
             cluster_id=service.cluster_id,
             index=self._index,
             term=self._term,
@@ -178,12 +178,12 @@ class EntryStream:
             revision=service.store.current_revision if is_current else 0,
             time=int(time.time()),
         )
-        self._has_room = self.call.send(piece.SerializeToString())
+        self._is_writable = self.call.send(chunk.SerializeToString())
 
     def on_half_close(self) -> None: ...
 
     def on_writable(self) -> None:
-        self._has_room = True
+        self._is_writable = True
 
     def on_closed(self) -> None:
         if self in self._service.streams:

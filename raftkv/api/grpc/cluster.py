@@ -1,7 +1,7 @@
 """etcdserverpb.Cluster: the list of members, and changes to it.
 
-`server.cluster` decides whether the cluster can take a change. The member lists in the answers are those that applying
-the change gave.
+`server.cluster` decides whether the cluster can accept a change. The member list in a response is the one that resulted
+from applying the change.
 """
 
 from __future__ import annotations
@@ -97,13 +97,13 @@ def are_peer_urls(urls: Sequence[str]) -> bool:
 
 
 def _stripped(urls: Iterable[str]) -> list[str]:
-    """As in etcd, white space around a URL does not count."""
+    """As in etcd, whitespace around a URL is ignored."""
     return [url.strip() for url in urls]
 
 
 def _is_peer_url(url: str) -> bool:
     if not url.isprintable():
-        return False  # `urlsplit` would leave out line ends
+        return False  # `urlsplit` would drop line breaks
     try:
         parts = urlsplit(url)
         if parts.scheme in ("unix", "unixs"):

@@ -1,4 +1,4 @@
-"""Maintenance.Downgrade: always refused, because raftkv has no older version to go back to (MT-50 to MT-58).
+"""Maintenance.Downgrade: always rejected, because raftkv has no older storage version to return to.
 
 It writes one storage format and advertises one version, so no target version is valid and a downgrade never runs. The
 request is checked in etcd's order, so that clients see the same errors.
@@ -31,8 +31,6 @@ _VALIDATE, _ENABLE, _CANCEL = (
 
 
 class Downgrade:
-    """The handler of that method."""
-
     def __init__(self, context: ApiContext, applier: Applier, linearizable: Linearizable) -> None:
         self._context = context
         self._applier = applier
@@ -51,15 +49,15 @@ class Downgrade:
         elif request.action == _CANCEL:
             self._cancel(call)
         else:
-            self._linearizable(self._reject_target, call)  # etcd asks the leader too (MT-57)
+            self._linearizable(self._reject_target, call)  # etcd does a linearizable read here too
 
     def _reject_target(self, call: Call, error: Exception | None) -> None:
-        """etcd accepts one target: the minor version before the cluster's (MT-52). Its storage format is etcd's and not
-        raftkv's, so it is refused here too (MT-58)."""
+        """etcd accepts one target: the minor version before the cluster's. Its storage format is etcd's and not
+        raftkv's, so it is rejected here too."""
         reject(call, errors.INVALID_DOWNGRADE_TARGET if error is None else status_of(error))
 
     def _cancel(self, call: Call) -> None:
-        """As in etcd since 3.6, it succeeds although no downgrade runs (MT-56)."""
+        """As in etcd since 3.6, it succeeds although no downgrade is in progress."""
         major, minor, *_ = self._applier.cluster_version.split(".")
         response = rpc_pb2.DowngradeResponse(version=f"{major}.{minor}")
         call.reply(self._context.header_now() + response.SerializeToString())

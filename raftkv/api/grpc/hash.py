@@ -1,7 +1,7 @@
 """Maintenance.Hash and HashKV: checksums by which the stores of members are compared.
 
-They are computed from this member's store alone, so they work without a leader. Both read the whole store, in slices
-between other work and on a snapshot of their own.
+They are computed from this member's store alone, so they work without a leader. Both read the whole store, in steps
+and on a pinned read transaction.
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 
 class Hashes:
-    """The handlers of both methods."""
-
     def __init__(
         self,
         context: ApiContext,
@@ -65,17 +63,17 @@ class Hashes:
         start_unary(self._scheduler, call, self._hash_kv(call, revision))
 
     def _hash_store(self, call: Call) -> Steps[None]:
-        began_s, header = perf_counter(), self._context.header_now()
+        started_s, header = perf_counter(), self._context.header_now()
         with closing(self._backend.pin()) as pin:
             crc = yield from hash_store(pin.txn, self._backend.tables)
-        self._durations.hash.observe(perf_counter() - began_s)
+        self._durations.hash.observe(perf_counter() - started_s)
         call.reply(header + rpc_pb2.HashResponse(hash=crc).SerializeToString())
 
     def _hash_kv(self, call: Call, revision: int) -> Steps[None]:
-        began_s, header = perf_counter(), self._context.header_now()
+        started_s, header = perf_counter(), self._context.header_now()
         with closing(self._backend.pin()) as pin:
             found = yield from self._store.hash_kv(lambda: pin.txn, revision)
-        self._durations.hash_kv.observe(perf_counter() - began_s)
+        self._durations.hash_kv.observe(perf_counter() - started_s)
         call.reply(header + _body(found))
 
 

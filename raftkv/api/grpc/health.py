@@ -51,9 +51,9 @@ class Health:
 class HealthWatch:
     """Sends one status and keeps the stream open: the status does not change while the member serves."""
 
-    def __init__(self, call: Call, forget: Callable[[HealthWatch, None], object]) -> None:
+    def __init__(self, call: Call, unregister: Callable[[HealthWatch, None], object]) -> None:
         self._call = call
-        self._forget = forget
+        self._unregister = unregister
 
     def end(self, status: Status) -> None:
         reject(self._call, status)
@@ -61,8 +61,8 @@ class HealthWatch:
     def on_message(self, message: bytes) -> None:
         try:
             request = health_pb2.HealthCheckRequest.FromString(message)
-        except Exception as damage:
-            self._call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {damage}")
+        except Exception as error:
+            self._call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
         status = _Status.SERVICE_UNKNOWN if request.service else _Status.SERVING
         self._call.send(_Status(status=status).SerializeToString())
@@ -70,6 +70,6 @@ class HealthWatch:
     def on_half_close(self) -> None: ...
 
     def on_closed(self) -> None:
-        self._forget(self, None)
+        self._unregister(self, None)
 
     def on_writable(self) -> None: ...

@@ -1,4 +1,4 @@
-"""raftkvpb.History: which revision was the newest at a time, and when a revision was written (state/mvcc/times.py)."""
+"""raftkvpb.History: maps a point in time to a revision, and a revision to its timestamp (state/mvcc/times.py)."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ class History:
         return {"raftkvpb.History/RevisionAt": self.revision_at, "raftkvpb.History/TimeOf": self.time_of}
 
     def revision_at(self, call: Call, request: history_pb2.RevisionAtRequest, _message: bytes) -> None:
-        self._when_up_to_date(call, lambda _: self._answer_revision(call, request.time))
+        self._when_up_to_date(call, lambda _: self._respond_revision(call, request.time))
 
     def time_of(self, call: Call, request: history_pb2.TimeOfRequest, _message: bytes) -> None:
-        self._when_up_to_date(call, lambda _: self._answer_time(call, request.revision))
+        self._when_up_to_date(call, lambda _: self._respond_time(call, request.revision))
 
     def _when_up_to_date(self, call: Call, then: Callable[[None], None]) -> None:
         self._context.authorise_up_to_date(call, self._context.auth.check_authenticated, then, None)
 
-    def _answer_revision(self, call: Call, time_s: int) -> None:
+    def _respond_revision(self, call: Call, time_s: int) -> None:
         txn, tables, store = self._backend.read(), self._backend.tables, self._store
         span = times.span_s(txn, tables)
         if span is None or time_s < span[0]:
@@ -49,7 +49,7 @@ class History:
         else:
             self._reply(call, revision)
 
-    def _answer_time(self, call: Call, revision: int) -> None:
+    def _respond_time(self, call: Call, revision: int) -> None:
         try:
             self._store.check_readable(revision)
         except MvccError as rejection:

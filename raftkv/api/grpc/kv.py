@@ -1,7 +1,6 @@
-"""etcdserverpb.KV: hand writes on to the log, and answer reads from the store.
+"""etcdserverpb.KV: proposes writes, and serves reads from the store.
 
-Knows the shapes of requests and replies. How a write reaches the log, and when a read may be done, is the node's job;
-what a write does is in `apply`.
+Only validation and responses are here. The node replicates writes and confirms reads; `apply` executes writes.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 
 class KV:
     """A read goes through three steps: *confirmed* (this member's store is new enough), *authorised*, and *scanned*,
-    which ends with the reply. A large answer is finished by `LongRead`."""
+    which produces the response. A large response is finished by `LongRead`."""
 
     __slots__ = (
         "_auth",
@@ -107,10 +106,10 @@ class KV:
             self._context.propose(call, Kind.DELETE_RANGE, message)
 
     def txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
-        # A Kubernetes API server writes the one key that it compares, so that key says which resource is meant.
+        # A Kubernetes API server writes the one key that it compares, so that key identifies the resource.
         if request.compare and request.compare[0].key.startswith(ROOT):
             self._txns.note(request.compare[0].key, len(message))
-        # etcd asks for space before it validates the request (AL-23).
+        # etcd checks the quota before it validates the request.
         if not self._quota.allows(txn_cost(request)):
             self._context.reject_no_space(call)
             return
@@ -139,7 +138,7 @@ class KV:
             self._context.propose(call, Kind.COMPACT, message)
 
     def _finish_physical(self, call: Call, result: Result) -> None:
-        """The reply waits until this member has deleted what the compaction made unreadable (CMP-06)."""
+        """The response waits until this member has deleted what the compaction made unreadable."""
         if isinstance(result, Response):
             self._compactor.when_finished(lambda: self._context.finish(call, result))
         else:
@@ -150,9 +149,9 @@ class KV:
     def range(self, call: Call, request: rpc_pb2.RangeRequest, message: bytes) -> None:
         key = request.key
         count = self._ranges.note(key, len(message)) if key.startswith(ROOT) else None
-        refused = check_range(request)
-        if refused is not None:
-            reject(call, refused)
+        rejection = check_range(request)
+        if rejection is not None:
+            reject(call, rejection)
         elif request.serializable:
             self._on_range_confirmed((call, request, count), None)
         else:
@@ -162,18 +161,18 @@ class KV:
         return RangeStream(self._context, self._parts, call)
 
     def _on_range_confirmed(
-        self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], error: Exception | None
+        self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], error: Exception | None
     ) -> None:
         """`error`: why the read cannot be linearizable."""
         if error is not None:
-            reject(asked[0], status_of(error))
+            reject(pending[0], status_of(error))
         elif self._auth.enabled:
-            self._context.authorise(asked[0], self._access(check_range_access, asked[1]), self._scan_range, asked)
+            self._context.authorise(pending[0], self._access(check_range_access, pending[1]), self._scan_range, pending)
         else:
-            self._scan_range(asked)
+            self._scan_range(pending)
 
-    def _scan_range(self, asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
-        call, request, count = asked
+    def _scan_range(self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
+        call, request, count = pending
         store = self._store
         header = self._context.header(store.current_revision)
         try:
@@ -185,7 +184,7 @@ class KV:
                 steps = scan.steps()
                 next(steps, None)
                 if not scan.is_done or scan.held_bytes > LARGE_BYTES:
-                    self._finish_long_range(asked, query, scan, steps)
+                    self._finish_long_range(pending, query, scan, steps)
                     return
                 body = scan.result().body
         except MvccError as rejection:
@@ -197,28 +196,28 @@ class KV:
 
     def _finish_long_range(
         self,
-        asked: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None],
+        pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None],
         query: RangeQuery,
         scan: Scan,
         steps: Steps[None],
     ) -> None:
-        """Apart from `_scan_range`, where a closure would make every short range slower."""
-        call, request, count = asked
+        """Separate from `_scan_range`, where a closure would make every short range slower."""
+        call, request, count = pending
         check = self._access(check_range_access, request)
         self._finish_long(call, count, check, scan, steps, lambda: self._store.scan(self._backend.read(), query))
 
-    # --- transactions that only read ----------------------------------------------------------------------------------
+    # --- read-only transactions ---------------------------------------------------------------------------------------
 
-    def _on_txn_confirmed(self, asked: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
+    def _on_txn_confirmed(self, pending: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
         if error is not None:
-            reject(asked[0], status_of(error))
+            reject(pending[0], status_of(error))
         elif self._auth.enabled:
-            self._context.authorise(asked[0], self._access(check_txn_access, asked[1]), self._scan_txn, asked)
+            self._context.authorise(pending[0], self._access(check_txn_access, pending[1]), self._scan_txn, pending)
         else:
-            self._scan_txn(asked)
+            self._scan_txn(pending)
 
-    def _scan_txn(self, asked: tuple[Call, rpc_pb2.TxnRequest]) -> None:
-        call, request = asked
+    def _scan_txn(self, pending: tuple[Call, rpc_pb2.TxnRequest]) -> None:
+        call, request = pending
 
         def new_scan() -> ReadOnlyTxn:
             return ReadOnlyTxn(
@@ -241,7 +240,7 @@ class KV:
     # --- both ---------------------------------------------------------------------------------------------------------
 
     def _access(self, check: Callable[[Caller, Any], None], request: Any) -> IdentityCheck:
-        """`check`: of `apply.access`."""
+        """`check`: a function from `apply.access`."""
         return lambda identity: check(self._context.caller(identity), request)
 
     def _finish_long(

@@ -1,5 +1,5 @@
-"""etcdserverpb.Lease: grants and revocations go through the log. The leader answers keep-alives and remaining times,
-for only it counts down (L-24)."""
+"""etcdserverpb.Lease: grants and revocations go through Raft. The leader serves keep-alives and TTL queries, because
+only it tracks expiry."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
 
 
-LISTED_LEASES: Final = 2000
-"""Leases that are listed in one step: some milliseconds."""
-MAX_ASKED: Final = 100_000
-"""Keep-alives of one stream that may wait for the leader. After a new connection, etcd's Go client sends those of all
-its leases at once, and every half second again those that are not answered."""
+LEASES_PER_STEP: Final = 2000
+"""Takes a few milliseconds to list."""
+MAX_QUEUED: Final = 100_000
+"""Keep-alives of one stream that may wait for the leader. After reconnecting, etcd's Go client sends one for each of
+its leases in a burst, and resends the outstanding ones every half second."""
 MAX_IN_FLIGHT: Final = 100
-"""Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a majority."""
+"""Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a quorum."""
 
 
 class LeaseService:
@@ -76,7 +76,7 @@ class LeaseService:
         if not self._quota.allows(LEASE_GRANT_COST_BYTES):
             self._context.reject_no_space(call)
             return
-        # The id and the smallest TTL are decided before the log, so that all members apply the same.
+        # The id and the minimum TTL are fixed before proposing, so that all members apply the same values.
         request.TTL = granted_ttl_s(request.TTL, self._min_ttl_s)
         request.ID = request.ID or self._new_id()
         self._context.propose(call, Kind.LEASE_GRANT, request.SerializeToString())
@@ -99,7 +99,7 @@ class LeaseService:
         self._leader_calls.call(peer_pb2.ForwardRequest.TIME_TO_LIVE, message, finish, call)
 
     def _finish_keys(self, call: Call, result: bytes | Exception) -> None:
-        """The caller must be allowed to read every key of the answer, at the time of the answer."""
+        """The caller must be allowed to read every key in the response, as of the time of the response."""
         auth = self._context.auth
         if auth.enabled and not isinstance(result, Exception):
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(result).keys
@@ -125,7 +125,7 @@ class LeaseService:
             call.reply(self._context.header_now() + result)
 
     def on_tick(self, now: float) -> None:
-        """End the streams that want a leader and have had none for too long (G-21)."""
+        """Close the streams that require a leader and have had none for too long."""
         for stream in list(self._streams):
             stream.on_tick(now)
 
@@ -134,17 +134,17 @@ class LeaseService:
 
     def _list_leases(self, call: Call) -> Steps[None]:
         context, remaining = self._context, iter(self._lessor.ids(self._now()))
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         while True:
-            ids = list(islice(remaining, LISTED_LEASES))
+            ids = list(islice(remaining, LEASES_PER_STEP))
             if context.auth.enabled and not context.permits(call, partial(self._check_leases, ids)):
                 return
             leases = [rpc_pb2.LeaseStatus(ID=each) for each in ids]
-            pieces.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
-            if len(ids) < LISTED_LEASES:
+            chunks.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
+            if len(ids) < LEASES_PER_STEP:
                 break
             yield
-        call.reply(context.header_now() + b"".join(pieces))
+        call.reply(context.header_now() + b"".join(chunks))
 
     def _check_leases(self, ids: list[int], identity: Identity) -> None:
         self._context.auth.check_authenticated(identity)
@@ -154,7 +154,7 @@ class LeaseService:
 
 
 class _Renewal:
-    """A request that is under way, perhaps to the leader, and later its answer."""
+    """A keep-alive in flight, and later its result."""
 
     __slots__ = ("header", "message", "result")
 
@@ -166,19 +166,19 @@ class _Renewal:
 
 
 class KeepAliveStream:
-    """One answer for each request, in order."""
+    """One response for each request, in order."""
 
     __slots__ = (
-        "_asked",
         "_busy",
         "_call",
         "_context",
-        "_ended",
-        "_forget",
         "_full",
+        "_half_closed",
         "_in_flight",
         "_leader_calls",
         "_leader_watch",
+        "_queued",
+        "_unregister",
     )
 
     def __init__(
@@ -187,46 +187,46 @@ class KeepAliveStream:
         leader_calls: LeaderCalls,
         call: Call,
         leader_watch: LeaderWatch,
-        forget: Callable[[KeepAliveStream, None], object],
+        unregister: Callable[[KeepAliveStream, None], object],
     ) -> None:
         self._context = context
         self._leader_calls = leader_calls
         self._call = call
-        self._forget = forget
+        self._unregister = unregister
         self._in_flight: deque[_Renewal] = deque()
         """At most MAX_IN_FLIGHT."""
-        self._asked: deque[bytes] = deque()
-        """Requests behind those under way. At most MAX_ASKED: a client that sends more is refused."""
+        self._queued: deque[bytes] = deque()
+        """Requests waiting for those in flight. More than MAX_QUEUED fail the stream."""
         self._busy = False
-        """`_go_on` is running. An answer that comes meanwhile is left to its loop."""
-        self._ended = False
-        """The client sends no more requests."""
+        """`_advance` is running. A result that arrives meanwhile is left to its loop."""
+        self._half_closed = False
+
         self._full = False
-        """The client does not read its answers. The next ones wait until `on_writable`, and so do its requests."""
+        """The client is not reading. Further responses wait until `on_writable`, and so do its requests."""
         self._leader_watch = leader_watch
 
     def on_message(self, message: bytes) -> None:
         if self._context.parse(self._call, rpc_pb2.LeaseKeepAliveRequest.FromString, message) is None:
             return
-        if len(self._asked) >= MAX_ASKED:
+        if len(self._queued) >= MAX_QUEUED:
             self.end(TOO_MANY_REQUESTS)
             return
-        self._asked.append(message)
-        self._go_on()
+        self._queued.append(message)
+        self._advance()
 
-    def _go_on(self) -> None:
-        """Send the answers and the requests whose turn has come. An answer may come at once. Then this loop
-        sends it, and thousands of them do not nest."""
+    def _advance(self) -> None:
+        """Send the responses that are ready and start queued renewals. A result may arrive synchronously; this loop
+        then sends it, so that thousands of them do not recurse."""
         if self._busy:
             return
         self._busy = True
-        while self._answer_first() or self._ask_next():
+        while self._respond_next() or self._renew_next():
             pass
         self._busy = False
-        if self._ended and not self._in_flight:
+        if self._half_closed and not self._in_flight:
             self._call.finish()
 
-    def _answer_first(self) -> bool:
+    def _respond_next(self) -> bool:
         result = self._in_flight[0].result if self._in_flight else None
         if result is None or self._full:
             return False
@@ -237,12 +237,12 @@ class KeepAliveStream:
             self._full = not self._call.send(renewal.header + result)
         return True
 
-    def _ask_next(self) -> bool:
-        if not self._asked or len(self._in_flight) >= MAX_IN_FLIGHT:
+    def _renew_next(self) -> bool:
+        if not self._queued or len(self._in_flight) >= MAX_IN_FLIGHT:
             return False
         if self._in_flight and not self._in_flight[-1].header:
-            return False  # few tokens may wait to be known, so each stream has one place
-        renewal = _Renewal(self._asked.popleft())
+            return False  # the queue for token checks is short, so each stream gets one slot
+        renewal = _Renewal(self._queued.popleft())
         self._in_flight.append(renewal)
         if self._context.auth.enabled:
             self._context.identify(self._call, self._renew_as, renewal)
@@ -251,7 +251,7 @@ class KeepAliveStream:
         return True
 
     def _renew_as(self, renewal: _Renewal, found: Identity | Exception) -> None:
-        """The rights are checked here: the leader does not know the caller."""
+        """Permissions are checked here: the leader does not know the caller."""
         try:
             if isinstance(found, Exception):
                 raise found
@@ -262,20 +262,20 @@ class KeepAliveStream:
             self._on_result(renewal, rejection)
         else:
             self._renew(renewal)
-            self._go_on()
+            self._advance()
 
     def _renew(self, renewal: _Renewal) -> None:
-        # As in etcd, the header is older than the renewal (L-22).
+        # As in etcd, the header is older than the renewal.
         renewal.header = self._context.header_now()
         self._leader_calls.call(peer_pb2.ForwardRequest.KEEP_ALIVE, renewal.message, self._on_result, renewal)
 
     def _on_result(self, renewal: _Renewal, result: bytes | Exception) -> None:
         renewal.result = result
-        self._go_on()
+        self._advance()
 
     def on_half_close(self) -> None:
-        self._ended = True
-        self._go_on()
+        self._half_closed = True
+        self._advance()
 
     def on_tick(self, now: float) -> None:
         if self._leader_watch.is_lost(now):
@@ -287,13 +287,13 @@ class KeepAliveStream:
 
     def on_closed(self) -> None:
         self._drop()
-        self._forget(self, None)
+        self._unregister(self, None)
 
     def _drop(self) -> None:
-        """The stream is over, so these answers are not needed."""
-        self._asked.clear()
+        """The stream is closed, so these responses are not needed."""
+        self._queued.clear()
         self._in_flight.clear()
 
     def on_writable(self) -> None:
         self._full = False
-        self._go_on()
+        self._advance()

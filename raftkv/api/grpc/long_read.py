@@ -1,7 +1,7 @@
 """Reads with a large response: done in steps, within the budget of bytes in flight (docs/reference/limits.md).
 
-Owns what happens to a Range, or to a Txn of ranges, after its first step: the share of the budget, the snapshot, the
-other steps, and the response in pieces. Knows nothing of requests: it is given a function that begins the scan again.
+Continues a Range or read-only Txn after its first step: reserves a share of the budget, pins a snapshot, runs the
+remaining steps, and sends the response in chunks. The caller supplies a function that restarts the scan.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class ReadParts(NamedTuple):
-    """The parts of a member that take part in reading its store."""
+    """The components needed to read the store."""
 
     store: Store
     backend: Backend
@@ -64,14 +64,14 @@ class Scan(Protocol):
 
 
 def first_step(scan: Scan) -> Steps[None]:
-    """Run it, on the backend's shared transaction. Returns the other steps; `scan.is_done` if there are none."""
+    """Run the first step, on the backend's shared transaction. Returns the rest; `scan.is_done` if there are none."""
     steps = scan.steps()
     next(steps, None)
     return steps
 
 
 def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]:
-    """The other steps. Must begin right after the first, so that the snapshot has the state which that has read."""
+    """The remaining steps. Must start right after the first, so that the snapshot has the state that it read."""
     if not scan.is_done:
         with closing(backend.pin()) as pin, closing(steps):
             scan.txn = pin.txn
@@ -97,10 +97,10 @@ class LongRead:
         new_scan: Callable[[], Scan],
         respond: Callable[[list[bytes], Release], None],
     ) -> Job:
-        """Continue `scan` right after its first step. `respond` gets the header and the pieces of the body.
+        """Continue `scan` right after its first step. `respond` gets the header and the chunks of the body.
 
         If the budget is exhausted, what was read so far is dropped, and the read waits without holding memory or a
-        snapshot. Then `new_scan` reads the newest state. A read that is done later than asked for is as linearizable.
+        snapshot. Then `new_scan` reads the newest state. Delaying a read keeps it linearizable.
         """
         context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
@@ -115,13 +115,13 @@ class LongRead:
                 yield from self.authorise_again()
                 scan = new_scan()
                 steps = first_step(scan)
-            pieces, started_s = [context.header_now()], parts.now()
+            chunks, started_s = [context.header_now()], parts.now()
             with closing(on_snapshot(parts.backend, scan, steps)) as reading:
                 for _ in reading:
                     yield None
                     while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):
                         yield from wait_for(share)
-                    if self.call.cancelled:  # the member's own calls, as for a lock, are not closed with their client's
+                    if self.call.cancelled:  # inner calls, as for a lock, are not closed with the outer call
                         return
                     if scan.held_bytes > MAX_REPLY_BYTES:
                         reject(self.call, _too_large(scan.held_bytes))
@@ -129,13 +129,13 @@ class LongRead:
             parts.slow_requests.note("reads", 1, parts.now() - started_s)
             if not self.is_still_permitted():
                 return
-            for piece in scan.chunks():
-                pieces.append(piece)
+            for chunk in scan.chunks():
+                chunks.append(chunk)
                 if not scan.is_joined:
                     yield None
             unless_sent.pop_all()
-        self.note_sent(sum(map(len, pieces)), share)
-        respond(pieces, share.release)
+        self.note_sent(sum(map(len, chunks)), share)
+        respond(chunks, share.release)
 
     def authorise_again(self) -> Job:
         """After a wait, in which permissions may have changed. A rejection ends the call, and with it the job."""
@@ -163,7 +163,7 @@ class LongRead:
 
 
 def wait_for(share: BudgetShare) -> Job:
-    """Until the budget has granted what `share` has asked for."""
+    """Wait until the budget grants what `share` has requested."""
     if not share.granted or share.wanted_bytes:
         granted = Signal()
         share.on_room = granted.notify

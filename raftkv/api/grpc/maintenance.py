@@ -1,4 +1,4 @@
-"""etcdserverpb.Maintenance: alarms, defragmentation, and moving the leadership.
+"""etcdserverpb.Maintenance: alarms, defragmentation, and leadership transfer.
 
 The other methods have modules of their own: `status`, `snapshot`, `hash` and `downgrade`.
 """
@@ -46,11 +46,11 @@ class Maintenance:
         }
 
     def alarm(self, call: Call, _request: rpc_pb2.AlarmRequest, message: bytes) -> None:
-        """To list, raise or clear alarms; all three go through the log."""
+        """List, raise or clear alarms. All three go through Raft."""
         self._context.propose(call, Kind.ALARM, message)
 
     def defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _message: bytes) -> None:
-        """Rewrite this member's store only; the other members are not affected. No header (G-16)."""
+        """Rewrite this member's store only; peers are not affected. The response has no header, as in etcd."""
         self._spawn(self._defragment(call))
 
     async def _defragment(self, call: Call) -> None:
@@ -66,7 +66,7 @@ class Maintenance:
 
 
 def _finish_move(call: Call, error: Exception | None) -> None:
-    """The response has no header, as in etcd (G-16)."""
+    """The response has no header, as in etcd."""
     if error is None:
         call.reply(b"")
     else:

@@ -1,13 +1,13 @@
-"""KV.RangeStream, of etcd 3.7: the answer of a Range, sent in pieces as they are read.
+"""KV.RangeStream (etcd 3.7): a Range response, sent in chunks as they are read.
 
-Every piece carries keys; header, `more` and count come with the last one. A slow client gets the next piece when it has
-taken the one before, as of the same revision. Nothing is kept meanwhile: neither memory nor pages of the store. So the
-revision may be compacted before the end, as with etcd. Each piece of a large answer has its own share of the budget of
-bytes in flight, and waits for it like any other large answer.
+Every chunk carries keys; the header, `more` and the count come with the last one. A slow client gets the next chunk, at
+the same revision, when it has read the previous one. Neither memory nor database pages are held in between, so the
+revision may be compacted before the end, as in etcd. Each chunk of a large response waits for its own share of the
+budget of bytes in flight.
 
-Another order, or a filter, needs the whole answer before the first key can be sent. etcd and raftkv answer
-UNIMPLEMENTED then, and clients use Range. An exception is a sort target without a sort order. etcd sorts each piece on
-its own there, so that keys may come twice or never. raftkv reads it as a Range, and sends that response in pieces.
+Any other sort order, or a filter, needs the whole result before the first key can be sent. etcd and raftkv then return
+UNIMPLEMENTED, and clients fall back to Range. The exception is a sort target without a sort order: etcd sorts each
+chunk separately, so keys may be repeated or skipped. raftkv reads it as a Range, and sends that response in chunks.
 """
 
 from __future__ import annotations
@@ -74,9 +74,9 @@ class RangeStream:
                 read = LongRead(context, self._parts, call, count, check)
                 context.authorise(call, check, partial(self._start, read), request)
 
-        refused = check_range_stream(request)
-        if refused is not None:
-            reject(call, refused)
+        rejection = check_range_stream(request)
+        if rejection is not None:
+            reject(call, rejection)
         elif request.serializable:
             on_confirmed(call, None)
         else:
@@ -111,26 +111,26 @@ class RangeStream:
         del scan  # it is dropped if the read has to wait
         yield from finishing
 
-    def _send_all(self, pieces: list[bytes], release: Release) -> None:
+    def _send_all(self, chunks: list[bytes], release: Release) -> None:
         """The header comes with the last keys, `more` and the count."""
-        header, *body = pieces
-        for piece in filter(None, body[:-2]):
-            self._call.send_counted(range_stream_response(piece), release)
+        header, *body = chunks
+        for chunk in filter(None, body[:-2]):
+            self._call.send_counted(range_stream_response(chunk), release)
         self._call.send_counted(range_stream_response(b"".join([header, *body[-2:]])), release)
         self._call.finish()
 
-    # --- keys in their own order: sent as they are read ---------------------------------------------------------------
+    # --- key order: sent as they are read -----------------------------------------------------------------------------
 
     def _read_pages(self, read: LongRead, query: RangeQuery) -> Job:
         store, backend, budget = self._parts.store, self._parts.backend, self._parts.budget
         header, pages = self._context.header_now(), store.pages(query)
-        share: BudgetShare | None = None  # for the next piece. A small first one needs none
+        share: BudgetShare | None = None  # for the next chunk. A small first one needs none
         try:
             while read.is_still_permitted():
                 kvs = pages.next(backend.read())
                 if share is None and len(kvs) > LARGE_BYTES:
                     share = budget.ask(len(kvs))
-                    if not share.granted:  # nothing is sent yet, so drop these keys and begin again later
+                    if not share.granted:  # nothing is sent yet, so drop these keys and restart later
                         del kvs
                         yield from wait_for(share)
                         yield from read.authorise_again()
@@ -167,17 +167,17 @@ class RangeStream:
         return scan.result().total
 
     def _send(self, read: LongRead, fields: bytes, share: BudgetShare | None) -> bool:
-        """`fields`: of a RangeResponse. False: the client does not keep up."""
-        piece = range_stream_response(fields)
-        read.note_sent(len(piece), share)
-        return self._call.send(piece) if share is None else self._call.send_counted(piece, share.release)
+        """Send encoded RangeResponse fields. Returns False if the client is not keeping up."""
+        chunk = range_stream_response(fields)
+        read.note_sent(len(chunk), share)
+        return self._call.send(chunk) if share is None else self._call.send_counted(chunk, share.release)
 
 
 def check_range_stream(request: rpc_pb2.RangeRequest) -> Status | None:
-    """As for a Range; and the answer must be one that can be sent as it is read."""
-    refused = check_range(request)
-    if refused is not None:
-        return refused
+    """The checks of a Range, and that the result can be sent as it is read."""
+    rejection = check_range(request)
+    if rejection is not None:
+        return rejection
     query = RangeQuery.from_request(request)
     if request.sort_order != rpc_pb2.RangeRequest.NONE and not query.by_key:
         return NO_ORDERS

@@ -1,4 +1,4 @@
-"""grpc.reflection.v1 and v1alpha: tell tools like grpcurl which services there are, and what their messages look like.
+"""grpc.reflection.v1 and v1alpha: describes the services and their messages to tools like grpcurl.
 
 Off by default, because etcd has no reflection; --enable-grpc-reflection turns it on. The two versions differ
 only in their package, so one set of messages serves both.
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _V1: Final = "grpc.reflection.v1"
 _V1ALPHA: Final = "grpc.reflection.v1alpha"
-_NO_QUESTION: Final = Status(Code.INVALID_ARGUMENT, "the reflection request is empty")
+_EMPTY_REQUEST: Final = Status(Code.INVALID_ARGUMENT, "the reflection request is empty")
 
 Request: TypeAlias = reflection_pb2.ServerReflectionRequest
 Response: TypeAlias = reflection_pb2.ServerReflectionResponse
@@ -89,9 +89,9 @@ def _moved(type_name: str) -> str:
 
 
 class ReflectionStream:
-    """One answer for each request, in order."""
+    """One response for each request, in order."""
 
-    __slots__ = ("_call", "_context", "_files", "_forget", "_names", "_sent")
+    __slots__ = ("_call", "_context", "_files", "_names", "_sent", "_unregister")
 
     def __init__(
         self,
@@ -99,15 +99,15 @@ class ReflectionStream:
         call: Call,
         names: list[str],
         files: DescriptorPool,
-        forget: Callable[[ReflectionStream, None], object],
+        unregister: Callable[[ReflectionStream, None], object],
     ) -> None:
         self._context = context
         self._call = call
         self._names = names
         self._files = files
-        self._forget = forget
+        self._unregister = unregister
         self._sent: set[str] = set()
-        """Files that the client has. It does not get one again because another file imports it."""
+        """Files already sent. They are not repeated as imports of other files."""
 
     def end(self, status: Status) -> None:
         reject(self._call, status)
@@ -116,28 +116,28 @@ class ReflectionStream:
         request = self._context.parse(self._call, Request.FromString, message)
         if request is None:
             return
-        asked = request.WhichOneof("message_request")
-        if asked is None:
-            reject(self._call, _NO_QUESTION)
+        kind = request.WhichOneof("message_request")
+        if kind is None:
+            reject(self._call, _EMPTY_REQUEST)
             return
         response = Response(valid_host=request.host, original_request=request)
         try:
-            _ANSWERS[asked](self, request, response)
+            _HANDLERS[kind](self, request, response)
         except KeyError as unknown:
             response.error_response.error_code = Code.NOT_FOUND
             response.error_response.error_message = str(unknown.args[0])
         if not self._call.send(response.SerializeToString()):
-            reject(self._call, TOO_MANY_REQUESTS)  # the client sends requests without reading the answers
+            reject(self._call, TOO_MANY_REQUESTS)  # the client sends requests without reading the responses
 
     def on_half_close(self) -> None:
         self._call.finish()
 
     def on_closed(self) -> None:
-        self._forget(self, None)
+        self._unregister(self, None)
 
     def on_writable(self) -> None: ...
 
-    # --- answers: each fills the response, or raises KeyError ---------------------------------------------------------
+    # --- handlers: each fills the response, or raises KeyError --------------------------------------------------------
 
     def list_services(self, _request: Request, response: Response) -> None:
         for name in self._names:
@@ -172,7 +172,7 @@ class ReflectionStream:
                 self._send_file(imported, response)
 
 
-_ANSWERS: Final[Mapping[str, Callable[[ReflectionStream, Request, Response], None]]] = {
+_HANDLERS: Final[Mapping[str, Callable[[ReflectionStream, Request, Response], None]]] = {
     "list_services": ReflectionStream.list_services,
     "file_by_filename": ReflectionStream.file_by_name,
     "file_containing_symbol": ReflectionStream.file_of_symbol,

@@ -1,9 +1,9 @@
-"""Maintenance.Snapshot: the store at one moment as a stream of bytes, with their SHA-256 at the end.
+"""Maintenance.Snapshot: streams a point-in-time snapshot of the store, followed by its SHA-256.
 
 The stream has etcd's format (etcd_snapshot.py), so that etcd's tools can read it. With the metadata
-`raftkv-snapshot-format: raftkv` it is raftkv's own data file, which takes less time to make and to restore. A thread
-reads one piece of that at a time, no faster than the client takes it. So one piece is in memory, however large the
-store is, and writes go on meanwhile.
+`raftkv-snapshot-format: raftkv` it is raftkv's own data file, which is faster to create and restore. A thread reads it
+one chunk at a time, no faster than the client does. So only one chunk is in memory, however large the store is, and
+writes continue meanwhile.
 """
 
 from __future__ import annotations
@@ -23,14 +23,12 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call, StreamReceiver
     from raftkv.storage.backend import SnapshotReader
 
-PIECE_BYTES: Final = 1 << 20
-"""The thread reads and hashes this much in one go."""
-_FIRST_USER_AGENT: Final = "raftkv-snapshot"
+CHUNK_BYTES: Final = 1 << 20
+"""The thread reads and hashes this much at a time."""
+_LEGACY_USER_AGENT: Final = "raftkv-snapshot"
 
 
 class Snapshots:
-    """The handler of that method."""
-
     def __init__(self, sender: SnapshotSender) -> None:
         self._sender = sender
 
@@ -44,43 +42,43 @@ class Snapshots:
 def _wants_own_format(call: Call) -> bool:
     wanted = call.metadata(FORMAT_KEY)
     if wanted is None:
-        # `raftkv snapshot save` of earlier releases says nothing, and could not restore a file of etcd.
-        return (call.metadata("user-agent") or "").startswith(_FIRST_USER_AGENT)
+        # `raftkv snapshot save` of earlier releases sends no format, and cannot restore etcd's.
+        return (call.metadata("user-agent") or "").startswith(_LEGACY_USER_AGENT)
     return wanted == RAFTKV_FORMAT
 
 
 class SnapshotStream:
     """The receiver of one Snapshot call."""
 
-    __slots__ = ("_began_s", "_call", "_copy", "_hash", "_offset", "_reading", "_sender", "_waits_for_client")
+    __slots__ = ("_call", "_hash", "_offset", "_reading", "_sender", "_snapshot", "_started_s", "_waits_for_client")
 
     def __init__(self, sender: SnapshotSender, call: Call) -> None:
         self._sender = sender
         self._call = call
-        self._copy: SnapshotReader | None = None
+        self._snapshot: SnapshotReader | None = None
         self._offset = 0
         self._hash = hashlib.sha256()
         self._reading: asyncio.Future[bytes] | None = None
         self._waits_for_client = False
-        self._began_s = perf_counter()
+        self._started_s = perf_counter()
 
     def on_message(self, _message: bytes) -> None:
-        self._copy = self._sender.begin_snapshot(self._call)
-        if self._copy is not None:
+        self._snapshot = self._sender.begin_snapshot(self._call)
+        if self._snapshot is not None:
             self._read()
 
     def _read(self) -> None:
-        self._reading = self._sender.loop.run_in_executor(None, self._read_piece)
-        self._reading.add_done_callback(self._on_piece)
+        self._reading = self._sender.loop.run_in_executor(None, self._read_chunk)
+        self._reading.add_done_callback(self._on_chunk)
 
-    def _read_piece(self) -> bytes:
-        """Runs in a thread. The event loop does not touch the copy or the hash until `_on_piece`."""
-        assert self._copy is not None
-        piece = self._copy.read(self._offset, PIECE_BYTES)
-        self._hash.update(piece)
-        return piece
+    def _read_chunk(self) -> bytes:
+        """Runs in a thread. The event loop does not touch the snapshot or the hash until `_on_chunk`."""
+        assert self._snapshot is not None
+        chunk = self._snapshot.read(self._offset, CHUNK_BYTES)
+        self._hash.update(chunk)
+        return chunk
 
-    def _on_piece(self, reading: asyncio.Future[bytes]) -> None:
+    def _on_chunk(self, reading: asyncio.Future[bytes]) -> None:
         self._reading = None
         if self._call.cancelled:
             self._close()
@@ -89,20 +87,20 @@ class SnapshotStream:
         if failure is not None:
             self._call.fail(Code.INTERNAL, f"failed to read snapshot: {failure}")
             return
-        piece = reading.result()
-        if not piece:
+        chunk = reading.result()
+        if not chunk:
             self._sender.send_blob(self._call, self._hash.digest(), 0)
-            self._sender.note_sent(self._began_s, self._offset)
+            self._sender.note_sent(self._started_s, self._offset)
             self._call.finish()
-        elif self._send_piece(piece):
+        elif self._send_chunk(chunk):
             self._read()
         else:
             self._waits_for_client = True
 
-    def _send_piece(self, piece: bytes) -> bool:
-        assert self._copy is not None
-        sent_bytes, self._offset = self._offset, self._offset + len(piece)
-        return self._sender.send(self._call, piece, sent_bytes, self._copy.size_bytes)
+    def _send_chunk(self, chunk: bytes) -> bool:
+        assert self._snapshot is not None
+        sent_bytes, self._offset = self._offset, self._offset + len(chunk)
+        return self._sender.send(self._call, chunk, sent_bytes, self._snapshot.size_bytes)
 
     def on_half_close(self) -> None: ...
 
@@ -113,10 +111,10 @@ class SnapshotStream:
 
     def on_closed(self) -> None:
         self._waits_for_client = False
-        if self._reading is None:  # otherwise the thread still reads, and `_on_piece` closes
+        if self._reading is None:  # otherwise the thread still reads, and `_on_chunk` closes
             self._close()
 
     def _close(self) -> None:
-        if self._copy is not None:
-            self._copy.close()
-            self._copy = None
+        if self._snapshot is not None:
+            self._snapshot.close()
+            self._snapshot = None

@@ -1,4 +1,4 @@
-"""What Maintenance.Snapshot does for both formats: pin the store, send blobs, and count finished snapshots."""
+"""The part of Maintenance.Snapshot that both formats share: pin the store, send blobs, and count finished snapshots."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 BLOB_BYTES: Final = 32 << 10
-"""The most that one message carries, as in etcd."""
+"""Maximum payload per message, as in etcd."""
 SLOW_S: Final = 30.0
-NOT_COPIED: Final = "failed to create snapshot"
+SNAPSHOT_FAILED: Final = "failed to create snapshot"
 
 
 class Counters(Protocol):
     backups: int
-    """Snapshots that clients have received whole."""
+    """Snapshots that clients have received in full."""
 
 
 class SnapshotSender:
-    """One for all Snapshot calls of a member."""
+    """Shared by all Snapshot calls of a member."""
 
     def __init__(
         self,
@@ -50,30 +50,30 @@ class SnapshotSender:
         """Child processes that are writing snapshots."""
 
     def begin_snapshot(self, call: Call) -> SnapshotReader | None:
-        """Fails the call if there can be none."""
+        """Returns None, after failing the call, if the store cannot be pinned."""
         try:
             return self.backend.begin_snapshot()
         except (BackendError, OSError) as failure:
-            call.fail(Code.INTERNAL, f"{NOT_COPIED}: {failure}")
+            call.fail(Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
             return None
 
     def send(self, call: Call, data: bytes, sent_bytes: int, size_bytes: int) -> bool:
-        """The next bytes of a file, behind those that were sent before. Returns whether there is room for more."""
-        room = True
+        """Send the next bytes of the file. Returns whether the stream is still writable."""
+        is_writable = True
         for start in range(0, len(data), BLOB_BYTES):
             blob = data[start : start + BLOB_BYTES]
-            room = self.send_blob(call, blob, size_bytes - sent_bytes - start - len(blob))
-        return room
+            is_writable = self.send_blob(call, blob, size_bytes - sent_bytes - start - len(blob))
+        return is_writable
 
     def send_blob(self, call: Call, blob: bytes, remaining_bytes: int) -> bool:
-        """Whether there is room for more."""
+        """Returns whether the stream is still writable."""
         version = self.applier.cluster_version
         response = rpc_pb2.SnapshotResponse(remaining_bytes=max(remaining_bytes, 0), blob=blob, version=version)
         return call.send(response.SerializeToString())
 
-    def note_sent(self, began_s: float, size_bytes: int) -> None:
-        """A client has a whole snapshot."""
-        took_s = perf_counter() - began_s
+    def note_sent(self, started_s: float, size_bytes: int) -> None:
+        """Record a completed snapshot."""
+        took_s = perf_counter() - started_s
         self.counters.backups += 1
         self.durations.observe(took_s)
         if took_s > SLOW_S:

@@ -1,4 +1,4 @@
-"""Maintenance.Status: what this member knows of itself. Answered without a leader, and by a learner too."""
+"""Maintenance.Status: this member's own state. Served without a leader, and by learners too."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ NO_QUOTA: Final = -1
 
 
 class Status:
-    """The handler of that method."""
-
     def __init__(
         self,
         context: ApiContext,

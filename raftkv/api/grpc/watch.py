@@ -1,7 +1,7 @@
 """etcdserverpb.Watch: one stream carries any number of watchers.
 
-Owns the ids of a stream's watchers, requests and replies, progress notifications, and fragments. The hub (`mvcc.watch`)
-decides which event goes to which watcher, and which watchers have fallen behind; a stream here is its Sink.
+This module handles watch ids, requests and responses, progress notifications, and fragments. The hub (`mvcc.watch`)
+routes events to watchers and tracks the unsynced ones; each stream is a Sink of the hub.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from raftkv.state.auth import Identity
 
 MAX_HELD: Final = 10_000
-"""Requests of one stream that may wait until the caller is identified. A client that sends more is refused."""
+"""Requests of one stream that may wait until the caller is identified. More fail the stream."""
 
 NO_WATCH_ID: Final = -1
-"""The watch id in replies about no single watcher: failed creations, and progress of the whole stream."""
+"""The watch id in responses that concern no single watcher: failed creations, and progress of the whole stream."""
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
@@ -69,7 +69,7 @@ class WatchService:
             stream.end(STOPPED)
 
     def on_tick(self, now: float) -> None:
-        """For progress notifications, and for streams that have lost their leader (G-21)."""
+        """Send progress notifications, and close the streams that have lost their leader."""
         for stream in list(self._streams):
             stream.on_tick(now)
 
@@ -81,7 +81,6 @@ class WatchStream:
         "_call",
         "_closed",
         "_context",
-        "_forget",
         "_fragmented",
         "_full",
         "_held",
@@ -92,6 +91,7 @@ class WatchStream:
         "_next_progress",
         "_progress",
         "_service",
+        "_unregister",
     )
 
     def __init__(
@@ -99,18 +99,18 @@ class WatchStream:
         service: WatchService,
         call: Call,
         leader_watch: LeaderWatch,
-        forget: Callable[[WatchStream, None], object],
+        unregister: Callable[[WatchStream, None], object],
     ) -> None:
         self._service = service
         self._context = service.context
         self._hub = service.hub
         self._call = call
-        self._forget = forget
+        self._unregister = unregister
         self._ids: dict[int, Watcher] = {}
         self._next_id = 0
         self._full = False
-        """The call's queue has passed its high mark, and takes no events until `on_writable`. So it never holds more
-        than that mark and one batch."""
+        """The call's queue has passed its high-water mark, and accepts no events until `on_writable`. So it never holds
+        more than that mark and one batch."""
         self._fragmented: set[int] = set()
         """Watch ids whose large batches are sent in fragments."""
         self._progress: dict[int, bool] = {}
@@ -118,7 +118,7 @@ class WatchStream:
         self._next_progress = 0.0
         self._leader_watch = leader_watch
         self._held: deque[bytes] | None = None
-        """Requests that came while the caller of a creation was being identified. They are answered in order, after it.
+        """Requests that arrived while the caller of a create was being identified. They are handled after it, in order.
         """
         self._closed = False
 
@@ -126,7 +126,7 @@ class WatchStream:
     def call(self) -> Call:
         return self._call
 
-    # --- what the client sends ----------------------------------------------------------------------------------------
+    # --- client requests ----------------------------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:
         if self._held is not None:
@@ -142,7 +142,7 @@ class WatchStream:
             _HANDLERS[kind](self, request)
 
     def _create(self, request: rpc_pb2.WatchRequest) -> None:
-        if request.create_request.start_revision < 0:  # etcd checks this before the caller's rights (W-22)
+        if request.create_request.start_revision < 0:  # etcd checks this before permissions
             self._reject_creation(COMPACTED.text)
         elif self._context.auth.enabled:
             self._held = deque()
@@ -151,21 +151,21 @@ class WatchStream:
             self._watch(request.create_request)
 
     def _create_as(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> None:
-        """The rights are checked here once. The watcher stays when they are revoked later."""
+        """Permissions are checked once, here. The watcher survives if they are revoked later."""
         held, self._held = self._held, None
         if held is None:
-            return  # the stream is over
-        denied = self._why_denied(create, found)
+            return  # the stream is closed
+        denied = self._auth_error(create, found)
         if denied is None:
             self._watch(create)
         else:
             self._reject_creation(f"rpc error: code = {GO_NAMES[denied.code]} desc = {denied.text}")
         for message in held:
-            if self._closed:  # by one of these requests: a watcher made now would never be cancelled
+            if self._closed:  # by one of these requests: a watcher created now would never be cancelled
                 return
             self.on_message(message)
 
-    def _why_denied(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> Status | None:
+    def _auth_error(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> Status | None:
         if isinstance(found, Exception):
             return status_of(found)
         self._call.identity = found  # the audit log and lists of watchers name it
@@ -176,7 +176,7 @@ class WatchStream:
         return None
 
     def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
-        key, watch_id = create.key or b"\x00", create.watch_id  # the smallest key there is, as in etcd (W-03)
+        key, watch_id = create.key or b"\x00", create.watch_id  # the smallest possible key, as in etcd
         if key.startswith(ROOT):
             self._context.registry["Watch"].note(key, create.ByteSize())
         try:
@@ -197,12 +197,12 @@ class WatchStream:
             self._fragmented.add(watch_id)
         if create.progress_notify:
             self._progress[watch_id] = True
-        # This reply comes before the first event, because the hub delivers only when it is woken.
+        # This response comes before the first event, because the hub delivers only when it is woken.
         self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, created=True))
         self._service.wake_hub()
 
     def _pick_id(self) -> int:
-        """A free id. It is used up only when the watcher exists, so a refused creation leaves no gap."""
+        """A free id. It is used up only when the watcher exists, so a rejected create leaves no gap."""
         while self._next_id in self._ids:
             self._next_id += 1
         return self._next_id
@@ -217,7 +217,7 @@ class WatchStream:
         watch_id = request.cancel_request.watch_id
         watcher = self._ids.get(watch_id)
         if watcher is None:
-            return  # etcd does not answer either (W-31)
+            return  # etcd does not respond either
         self._drop(watch_id)
         self._hub.cancel(watcher)
         self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, canceled=True))
@@ -233,12 +233,12 @@ class WatchStream:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
 
     def on_half_close(self) -> None:
-        """A client that sends nothing more still receives events."""
+        """A client that has half-closed still receives events."""
 
     def on_closed(self) -> None:
         self._closed = True
         self._held = None
-        self._forget(self, None)
+        self._unregister(self, None)
         self._ids.clear()
         self._hub.sink_closed(self)
 
@@ -250,7 +250,7 @@ class WatchStream:
     def end(self, status: Status) -> None:
         reject(self._call, status)
 
-    # --- what the hub delivers ----------------------------------------------------------------------------------------
+    # --- events from the hub ------------------------------------------------------------------------------------------
 
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
         if self._full:
@@ -269,23 +269,23 @@ class WatchStream:
         return True
 
     def _fragments(self, head: bytes, batch: EventBatch) -> Iterator[bytes]:
-        """The batch in pieces below the size limit, cut between events. All but the last are marked."""
+        """Split the batch between events into fragments below the size limit. All but the last are marked."""
         limit = self._service.max_response_bytes
         if len(head) + len(batch.body) < limit:
             yield head + batch.body
             return
-        piece: list[bytes] = []
+        events: list[bytes] = []
         size = head_bytes = len(head) + len(FRAGMENT)
         for entry in batch.entries:
-            if piece and size + len(entry) >= limit:
-                yield head + FRAGMENT + b"".join(piece)
-                piece, size = [], head_bytes
-            piece.append(entry)
+            if events and size + len(entry) >= limit:
+                yield head + FRAGMENT + b"".join(events)
+                events, size = [], head_bytes
+            events.append(entry)
             size += len(entry)
-        yield head + b"".join(piece)
+        yield head + b"".join(events)
 
     def cancelled(self, watcher: Watcher, compact_revision: int) -> None:
-        """As in etcd the header has revision 0, and `compact_revision` takes the place of a reason (W-40)."""
+        """As in etcd the header has revision 0, and `compact_revision` takes the place of a reason."""
         if self._ids.get(watcher.watch_id) is watcher:
             self._drop(watcher.watch_id)
         self._send(
@@ -294,7 +294,7 @@ class WatchStream:
         )
 
     def _send(self, header: bytes, response: rpc_pb2.WatchResponse) -> None:
-        """A reply that is no event. Sent even if the queue is full: each answers one request or ends one watcher."""
+        """Send a control response, even if the queue is full: there is at most one per request or cancelled watcher."""
         if not self._call.send(header + response.SerializeToString()):
             self._full = True
 

@@ -1,1 +1,1 @@
-"""The plain HTTP pages: health, version, metrics, and what a member knows of itself. Begins in `pages`."""
+"""The plain HTTP endpoints: health, version, metrics, and member status. Start reading at `router`."""

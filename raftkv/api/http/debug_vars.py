@@ -1,6 +1,6 @@
 """GET /debug/vars: the Raft status, in the form of etcd's page of that name.
 
-What etcd says there about the Go runtime is left out, and so is the command line.
+etcd's Go runtime statistics and the command line are omitted.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _PROGRESS: Final = {
 }
 
 
-def answer(node: Node, request: Request) -> None:
+def serve(node: Node, request: Request) -> None:
     request.respond(200, _JSON, json.dumps(describe(node)).encode() + b"\n")
 
 

@@ -1,4 +1,4 @@
-"""/health, /livez and /readyz: what probes ask, and the checks behind the answers.
+"""/health, /livez and /readyz: the probe endpoints and their checks.
 
 Same checks, texts and status codes as etcd, because tools compare them.
 """
@@ -100,27 +100,27 @@ class HealthPages:
     # --- /health ------------------------------------------------------------------------------------------------------
 
     def _health(self, request: Request) -> None:
-        """As etcd: look for alarms, then for a leader, then try a read."""
+        """As in etcd: check for alarms, then for a leader, then try a read."""
         excluded = set(request.query.get("exclude", ()))
         for _, alarm in self._alarms.active():
             name = rpc_pb2.AlarmType.Name(alarm)  # type: ignore[arg-type]
             if name not in excluded:
-                self._answer_health(request, f"ALARM {name}")
+                self._respond_health(request, f"ALARM {name}")
                 return
-        report = partial(self._answer_read_health, request)
+        report = partial(self._respond_read_health, request)
         if request.query.get("serializable", [""])[0] == "true":
             self._serializable_read(report)
         elif not self._member.leader_id:
-            self._answer_health(request, "RAFT NO LEADER")
+            self._respond_health(request, "RAFT NO LEADER")
         else:
             self._linearizable_read(report)
 
-    def _answer_read_health(self, request: Request, error: str) -> None:
-        self._answer_health(request, f"RANGE ERROR:{error}" if error else "")
+    def _respond_read_health(self, request: Request, error: str) -> None:
+        self._respond_health(request, f"RANGE ERROR:{error}" if error else "")
 
-    def _answer_health(self, request: Request, reason: str) -> None:
+    def _respond_health(self, request: Request, reason: str) -> None:
         self.health_count.count(passed=not reason)
-        # `health` is a string and a failure ends in a newline, as in etcd: probes compare the bytes (H-40).
+        # `health` is a string and a failure ends in a newline, as in etcd: probes compare the bytes.
         body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
         if reason:
             request.respond(503, TEXT, body.encode() + b"\n")
@@ -139,24 +139,24 @@ class HealthPages:
         self._run(path, {name: check for name, check in checks.items() if name not in excluded}, request)
 
     def _run(self, path: str, checks: Mapping[str, Check], request: Request) -> None:
-        """Start all checks, and answer when the last one has reported."""
+        """Start all checks, and respond when the last one has reported."""
         errors: dict[str, str] = {}
 
         def report(name: str, error: str) -> None:
             errors[name] = error
             self.check_counts[path[1:], name].count(passed=not error)
             if len(errors) == len(checks):
-                _answer_probe(request, [(each, errors[each]) for each in checks])
+                _respond_probe(request, [(each, errors[each]) for each in checks])
 
         if not checks:
-            _answer_probe(request, [])
+            _respond_probe(request, [])
         for name, check in checks.items():
             check(partial(report, name))
 
     # --- checks -------------------------------------------------------------------------------------------------------
 
     def _data_corruption(self, report: Report) -> None:
-        """Fails while the alarm CORRUPT is active."""
+        """Fails while the CORRUPT alarm is active."""
         report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else "")
 
     def _serializable_read(self, report: Report) -> None:
@@ -168,21 +168,21 @@ class HealthPages:
             report("")
 
     def _linearizable_read(self, report: Report) -> None:
-        """Fails after the request timeout if there is no majority. The read itself may take twice as long, for it waits
-        for the end of an earlier one."""
+        """Fails after the request timeout if there is no quorum. The read itself may take twice as long, because it
+        waits for the previous round."""
         waiting = _Waiting()
 
         def on_confirmed(_waiting: _Waiting, rejection: Exception | None) -> None:
             if waiting.cancelled:
                 return
             waiting.cancelled = True
-            late.cancel()
+            timer.cancel()
             if rejection is None:
                 self._serializable_read(report)
             else:
                 report(status_of(rejection).text)
 
-        late = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
+        timer = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
         self._linearizable(on_confirmed, waiting)
 
     def _non_learner(self, report: Report) -> None:
@@ -190,12 +190,12 @@ class HealthPages:
 
 
 class _Waiting:
-    """A probe that waits for its read. Once it has an answer, the read counts as abandoned, like that of a client."""
+    """A probe that waits for its read. Once it has responded, the read counts as cancelled, like a client's."""
 
     cancelled = False
 
 
-def _answer_probe(request: Request, results: Sequence[tuple[str, str]]) -> None:
+def _respond_probe(request: Request, results: Sequence[tuple[str, str]]) -> None:
     lines = "".join(f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n" for name, error in results)
     failed = [name for name, error in results if error]
     if failed:

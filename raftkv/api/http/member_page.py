@@ -1,6 +1,6 @@
-"""GET /raftkv/member: this member's view of itself and the others, in JSON. `raftkv cluster status` reads it.
+"""GET /raftkv/member: this member's view of itself and its peers, in JSON. `raftkv cluster status` reads it.
 
-The page shows what this member knows now; it asks no other member. Ids are strings in hex, as etcdctl prints them:
+It shows local state only and contacts no peer. Ids are strings in hex, as etcdctl prints them:
 JavaScript and jq would round such large numbers. It needs no login, so it has no paths and no settings but the quota.
 """
 
@@ -28,12 +28,12 @@ _CGROUPS: Final = Path("/proc/self/cgroup")
 _SYSTEM_UNIT: Final = re.compile(r":/system\.slice/([\w.-]+)\.service$", re.MULTILINE)
 
 
-def answer(node: Node, request: Request) -> None:
+def serve(node: Node, request: Request) -> None:
     request.respond(200, JSON, json.dumps(describe(node), separators=(",", ":")).encode())
 
 
 def describe(node: Node) -> dict[str, Any]:
-    """The page as a dictionary. Sizes in bytes, times in seconds. None, null in JSON: unknown, or there is none."""
+    """The page as a dictionary. Sizes in bytes, times in seconds. None (null in JSON) means unknown or absent."""
     status = node.raft_status()
     return {
         "name": node.config.name,
@@ -75,7 +75,7 @@ def describe(node: Node) -> dict[str, Any]:
 
 @cache
 def supervisor() -> str | None:
-    """What has started this process, as `checkup.commands.Supervisor` reads it."""
+    """The supervisor that started this process, in the form that `observability.health` parses."""
     if named := os.environ.get(SUPERVISOR_VARIABLE):
         return named
     # Every descendant of a service is in its cgroup, but only the main process is what `systemctl start` starts.
@@ -107,7 +107,7 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
 
 
 def _progress(progress: PeerStatus) -> dict[str, Any]:
-    """How far the other member has got. Only a leader knows."""
+    """The peer's replication progress. Only the leader tracks it."""
     return {
         "state": progress.state.value,
         "match_index": progress.match,

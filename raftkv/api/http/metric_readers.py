@@ -1,7 +1,7 @@
 """Where the value of each metric comes from: one reader for each family of `raftkv.observability.metrics`.
 
-The parts of a member count in plain integers and know no metrics. This module knows both; it neither counts nor
-formats. A reader is called once per scrape, on the event loop.
+Components count in plain integers and know nothing of Prometheus. This module maps their counters to metric families. A
+reader is called once per scrape, on the event loop.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def readers(
     descriptors: Descriptors,
     scrapes: Histogram,
 ) -> dict[str, Reader]:
-    """Metric family -> reader, for every family that these settings show."""
+    """Metric family -> reader, for every family that the configuration enables."""
     return {
         **_server(node, health),
         **_disk(node),
@@ -125,7 +125,7 @@ def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
         "etcd_server_health_success": lambda: health.health_count.passes,
         "etcd_server_health_failures": lambda: health.health_count.failed,
         "etcd_server_healthcheck": lambda: (
-            ((name, probe), each.passed) for (probe, name), each in _made(health.check_counts)
+            ((name, probe), each.passed) for (probe, name), each in _checks_run(health.check_counts)
         ),
         "etcd_server_healthchecks_total": lambda: _check_totals(health.check_counts),
         "etcd_cluster_version": lambda: _cluster_version(node.applier.cluster_version),
@@ -139,13 +139,13 @@ def _promotions_failed(failures: Iterable[tuple[Exception, int]]) -> Series:
     return counts.items()
 
 
-def _made(counts: Mapping[tuple[str, str], CheckCount]) -> Iterator[tuple[tuple[str, str], CheckCount]]:
+def _checks_run(counts: Mapping[tuple[str, str], CheckCount]) -> Iterator[tuple[tuple[str, str], CheckCount]]:
     """The checks that a probe has run at least once."""
     return ((key, each) for key, each in counts.items() if each.passes or each.failed)
 
 
 def _check_totals(counts: Mapping[tuple[str, str], CheckCount]) -> Series:
-    for (probe, name), each in _made(counts):
+    for (probe, name), each in _checks_run(counts):
         if each.passes:
             yield (name, "success", probe), each.passes
         if each.failed:
@@ -173,7 +173,7 @@ def _disk(node: Node) -> dict[str, Reader]:
     }
 
 
-# --- other members ----------------------------------------------------------------------------------------------------
+# --- peers ------------------------------------------------------------------------------------------------------------
 
 
 def _network(node: Node) -> dict[str, Reader]:
@@ -181,15 +181,15 @@ def _network(node: Node) -> dict[str, Reader]:
     service = node.peer_service
     own = f"{node.member_id:x}"
 
-    def per_link(figure: Callable[[Link], float]) -> Callable[[], Series]:
-        return lambda: (((own, f"{link.peer_id:x}"), figure(link)) for link in peer_manager.links)
+    def per_link(value: Callable[[Link], float]) -> Callable[[], Series]:
+        return lambda: (((own, f"{link.peer_id:x}"), value(link)) for link in peer_manager.links)
 
-    def to_link(figure: Callable[[Link], float | Histogram]) -> Reader:
-        return lambda: (((f"{link.peer_id:x}",), figure(link)) for link in peer_manager.links)
+    def to_link(value: Callable[[Link], float | Histogram]) -> Reader:
+        return lambda: (((f"{link.peer_id:x}",), value(link)) for link in peer_manager.links)
 
     def transfers(table: Mapping[int, Transfers], attribute: str) -> Reader:
-        figure = attrgetter(attribute)
-        return lambda: (((f"{member_id:x}",), figure(each)) for member_id, each in table.items())
+        value = attrgetter(attribute)
+        return lambda: (((f"{member_id:x}",), value(each)) for member_id, each in table.items())
 
     found: dict[str, Reader] = {
         "etcd_network_active_peers": per_link(lambda link: int(link.up)),
@@ -202,11 +202,11 @@ def _network(node: Node) -> dict[str, Reader]:
         "etcd_network_peer_received_failures_total": lambda: _by_member(service.malformed_from),
     }
     tables = {"send": peer_manager.copies.transfers.members, "receive": node.installer.transfers.members}
-    for way, table in tables.items():
-        found[f"etcd_network_snapshot_{way}_success"] = transfers(table, "succeeded")
-        found[f"etcd_network_snapshot_{way}_failures"] = transfers(table, "failed")
-        found[f"etcd_network_snapshot_{way}_inflights_total"] = transfers(table, "in_flight")
-        found[f"etcd_network_snapshot_{way}_total_duration_seconds"] = transfers(table, "durations")
+    for direction, table in tables.items():
+        found[f"etcd_network_snapshot_{direction}_success"] = transfers(table, "succeeded")
+        found[f"etcd_network_snapshot_{direction}_failures"] = transfers(table, "failed")
+        found[f"etcd_network_snapshot_{direction}_inflights_total"] = transfers(table, "in_flight")
+        found[f"etcd_network_snapshot_{direction}_total_duration_seconds"] = transfers(table, "durations")
     return found
 
 
@@ -257,12 +257,12 @@ def _store(node: Node) -> dict[str, Reader]:
 
 
 class _Alarms:
-    """An alarm that has ended is still shown, as 0. Without that, a graph would have a gap and not an end."""
+    """A cleared alarm is still exported, as 0. Otherwise a graph would show a gap instead of a drop."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._seen: dict[Labels, None] = {}
-        """At most one for each member there ever was and each kind of alarm."""
+        """At most one per alarm type and member, past or present."""
 
     def read(self) -> Series:
         active = {
@@ -285,10 +285,10 @@ def _calls(stats: Stats, rows: Mapping[str, MethodRow], *, timed: bool) -> dict[
         "grpc_server_msg_sent_total": attrgetter("sent"),
     }
 
-    def total(figure: Callable[[MethodStats], int]) -> Callable[[], Series]:
-        return lambda: ((each.labels, sum(map(figure, each.stats()))) for each in methods)
+    def total(value: Callable[[MethodStats], int]) -> Callable[[], Series]:
+        return lambda: ((each.labels, sum(map(value, each.stats()))) for each in methods)
 
-    found: dict[str, Reader] = {name: total(figure) for name, figure in totals.items()}
+    found: dict[str, Reader] = {name: total(value) for name, value in totals.items()}
     found["grpc_server_handled_total"] = lambda: (series for each in methods for series in each.handled())
     found["etcd_server_client_requests_total"] = lambda: _client_requests(methods)
     if timed:
@@ -346,8 +346,8 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
     checkpoints, budget = node.checkpoints, node.list_budget
     ports = {"client": server.stats, "peer": server.peer_stats}
 
-    def per_port(figure: Callable[[Stats], int]) -> Callable[[], Series]:
-        return lambda: [((port,), figure(stats)) for port, stats in ports.items()]
+    def per_port(value: Callable[[Stats], int]) -> Callable[[], Series]:
+        return lambda: [((port,), value(stats)) for port, stats in ports.items()]
 
     found: dict[str, Reader] = {
         "etcd_network_client_grpc_sent_bytes_total": lambda: server.stats.bytes_sent,
@@ -394,9 +394,9 @@ def _expiries(server: Serving, field: str) -> Series:
 
 def _registry(counts: RegistryCounts) -> dict[str, Reader]:
     def per_prefix(attribute: str, methods: Iterable[str] = METHODS) -> Callable[[], Series]:
-        figure = attrgetter(attribute)
+        value = attrgetter(attribute)
         return lambda: [
-            ((method, prefix.decode()), figure(count))
+            ((method, prefix.decode()), value(count))
             for method in methods
             for prefix, count in counts[method].by_prefix.items()
         ]

@@ -1,6 +1,6 @@
 """GET /metrics, for Prometheus.
 
-The page is written in slices between other work, so that requests do not wait for it, however long it is.
+The page is rendered in steps, so that requests do not wait for it, however long it is.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 STEP_S: Final = 0.001
-"""Most time spent in one turn of the event loop. One metric family may exceed it."""
+"""Time limit per loop iteration. One metric family may exceed it."""
 MAX_SCRAPES: Final = 16
-"""Scrapes at the same time. More are refused: Prometheus does not ask that fast."""
+"""Concurrent scrapes. More are rejected: Prometheus never needs that many."""
 
 
 class MetricsPage:
@@ -59,14 +59,14 @@ class MetricsPage:
         families = [
             family for family in ALL_FAMILIES if family.name not in EXTENSIVE or node.config.metrics == "extensive"
         ]
-        figures = readers(node, server, health, registry, recorder, descriptors, self._durations)
-        self._exposition = Exposition(families, figures)
+        metric_readers = readers(node, server, health, registry, recorder, descriptors, self._durations)
+        self._exposition = Exposition(families, metric_readers)
 
     def excerpt(self, names: Iterable[str]) -> str:
-        """Only these families, at once."""
+        """Render only these families, synchronously."""
         return self._exposition.excerpt(frozenset(names))
 
-    def answer(self, request: Request) -> None:
+    def serve(self, request: Request) -> None:
         if self._in_flight >= MAX_SCRAPES:
             request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many concurrent scrapes\n")
             return
@@ -75,9 +75,9 @@ class MetricsPage:
         reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
 
     def _on_process_read(self, request: Request, reading: asyncio.Future[str]) -> None:
-        self._node.scheduler.add(_scrape(request, self._pieces(reading), self._end))
+        self._node.scheduler.add(_scrape(request, self._chunks(reading), self._end))
 
-    def _pieces(self, reading: asyncio.Future[str]) -> Iterator[str]:
+    def _chunks(self, reading: asyncio.Future[str]) -> Iterator[str]:
         yield from self._exposition.chunks()
         yield reading.result()
 
@@ -86,21 +86,21 @@ class MetricsPage:
         self._durations.observe(took_s)
 
 
-def _scrape(request: Request, pieces: Iterator[str], end: Callable[[float], None]) -> Steps[None]:
+def _scrape(request: Request, chunks: Iterator[str], end: Callable[[float], None]) -> Steps[None]:
     """`end` gets the time that the steps took."""
     parts: list[str] = []
-    took_s, began_s = 0.0, perf_counter()
+    took_s, started_s = 0.0, perf_counter()
     try:
-        for piece in pieces:
-            parts.append(piece)
-            if (step_s := perf_counter() - began_s) >= STEP_S:
+        for chunk in chunks:
+            parts.append(chunk)
+            if (step_s := perf_counter() - started_s) >= STEP_S:
                 took_s += step_s
                 yield
-                began_s = perf_counter()
-    except Exception:  # a bug here must not stop the member, as a job that raises does
+                started_s = perf_counter()
+    except Exception:  # a bug here must not stop the member, as an exception in a job would
         _log.exception("failed to collect metrics")
         body = b"failed to collect metrics; see the member's logs\n"
         request.respond(500, [("content-type", "text/plain; charset=utf-8")], body)
     else:
         request.respond(200, [("content-type", CONTENT_TYPE)], "".join(parts).encode())
-    end(took_s + perf_counter() - began_s)
+    end(took_s + perf_counter() - started_s)

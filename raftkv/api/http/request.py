@@ -21,7 +21,7 @@ class Request:
     __slots__ = ("_common_headers", "_exchange", "path", "query")
 
     def __init__(self, exchange: HttpExchange, common_headers: Headers) -> None:
-        """`common_headers`: added to every answer."""
+        """`common_headers`: added to every response."""
         self._exchange = exchange
         self._common_headers = common_headers
         self.path = exchange.path

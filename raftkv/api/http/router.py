@@ -1,6 +1,6 @@
-"""The plain HTTP pages: which path is served where, and which browsers may ask.
+"""Routes plain HTTP requests, and enforces the host whitelist and CORS.
 
-/version and /members are made here, the others in modules of their own. Paths of the JSON gateway are handed on to it;
+/version and /members are served here, the others by their own modules. Paths of the JSON gateway are passed to it;
 every other path is 404.
 """
 
@@ -35,12 +35,12 @@ _MISDIRECTED: Final = (
     b"Use a name that --host-whitelist allows, or add this one to it.\n"
 )
 
-_FOREIGN: Final = b"Web pages of this origin may not open a WebSocket here. Add the origin to --cors.\n"
+_FORBIDDEN_ORIGIN: Final = b"Web pages of this origin may not open a WebSocket here. Add the origin to --cors.\n"
 
 
 class Guard:
-    """Checks the headers of browsers: which hosts a request may name, against DNS rebinding, and which origins
-    may read the answer."""
+    """Checks browser requests: which hosts a request may name, against DNS rebinding, and which origins
+    may read the response."""
 
     def __init__(self, hosts: Iterable[str], origins: Iterable[str]) -> None:
         self._hosts = frozenset(host.lower() for host in hosts)
@@ -51,14 +51,14 @@ class Guard:
         return exchange.is_tls or "*" in self._hosts or _host_name(exchange.header("host") or "") in self._hosts
 
     def admits_socket(self, exchange: HttpExchange) -> bool:
-        """Browsers let every page open a WebSocket and read what comes, so the server must look at the origin."""
+        """Browsers let every page open a WebSocket and read from it, so the server must check the origin."""
         origin = exchange.header("origin")
         if origin is None or "*" in self._origins or origin in self._origins:
             return True
         return origin.partition("://")[2] == exchange.header("host")
 
     def cors(self, exchange: HttpExchange) -> Headers:
-        """The CORS headers for any answer to this request."""
+        """The CORS headers for any response to this request."""
         origin = "*" if "*" in self._origins else exchange.header("origin")
         if origin is None or origin not in self._origins:
             return ()
@@ -79,17 +79,17 @@ def health_pages(node: Node) -> HealthPages:
 
 class Pages:
     """`handle` serves all pages to clients. `handle_probe` serves those for probes and Prometheus on the metrics URLs,
-    and `handle_peer` those for other members."""
+    and `handle_peer` those for peers."""
 
     def __init__(self, node: Node, guard: Guard, probes: Mapping[str, Page]) -> None:
         """`probes`: by path, the pages that are served on the metrics URLs, too."""
         self._node = node
         self._guard = guard
-        self._probes: dict[str, Page] = {**probes, member_page.PATH: partial(member_page.answer, node)}
+        self._probes: dict[str, Page] = {**probes, member_page.PATH: partial(member_page.serve, node)}
         self._pages: dict[str, Page] = {
             **self._probes,
             "/version": self._version,
-            debug_vars.PATH: partial(debug_vars.answer, node),
+            debug_vars.PATH: partial(debug_vars.serve, node),
         }
         if node.config.console != "off":
             # Imported here, because it reads the files of the console.
@@ -106,7 +106,7 @@ class Pages:
             exchange.respond(421, TEXT, _MISDIRECTED)
             return
         if exchange.wants_socket and not self._guard.admits_socket(exchange):
-            exchange.respond(403, TEXT, _FOREIGN)
+            exchange.respond(403, TEXT, _FORBIDDEN_ORIGIN)
             return
         cors = self._guard.cors(exchange)
         if exchange.method == "OPTIONS":
@@ -140,7 +140,7 @@ class Pages:
         request.respond(200, [*JSON, cluster], json.dumps(members).encode())
 
     def _version(self, request: Request) -> None:
-        """The versions of etcd that this member and its cluster stand for."""
+        """The etcd versions that this member and its cluster advertise."""
         agreed = self._node.applier.cluster_version
         versions = {
             "etcdserver": ETCD_VERSION,

@@ -1,1 +1,1 @@
-"""raftkvpb.Inspect: what operators ask, from the command line and in the console. Begins in `service`."""
+"""raftkvpb.Inspect: diagnostics for the CLI and the console. Start reading at `service`."""

@@ -1,6 +1,6 @@
 """Inspect.Authors: which clients have changed a key, according to the audit logs.
 
-A member logs only its own clients. So the asked member asks all others too.
+A member logs only its own clients. So the member that receives the call also queries its peers.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 AUTHORS: Final = "Authors"
 TIMEOUT_S: Final = 20.0
-"""Logs of some 100 MB take seconds."""
+"""Searching a few hundred MB takes seconds."""
 MAX_REVISIONS: Final = 1000
 MAX_SEARCHES: Final = 2
-"""At the same time, each in a process of its own."""
+"""Concurrent searches, each in its own process."""
 _TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"at most {MAX_REVISIONS} revisions are allowed per request")
 _BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many audit log searches in progress: retry later")
 
@@ -44,13 +44,13 @@ class Authors:
         self._own_id = own_id
         self._members = members
         self._relay = relay
-        self._ask_member = relay.relayed(AUTHORS, self.own_authors, TIMEOUT_S)
+        self._query_member = relay.relayed(AUTHORS, self.own_authors, TIMEOUT_S)
         self._file = config.file if config is not None and config.file != STDOUT else None
         self._spawn = spawn
         self._searches = 0
 
     def own_authors(self, call: Call, request: inspect_pb2.AuthorsRequest, _message: bytes) -> None:
-        """From the log of this member."""
+        """Search this member's audit log only."""
         if len(request.revisions) > MAX_REVISIONS:
             reject(call, _TOO_MANY_REVISIONS)
         elif self._file is None:
@@ -62,7 +62,7 @@ class Authors:
             self._spawn(self._search(call, request, self._file))
 
     async def _search(self, call: Call, request: inspect_pb2.AuthorsRequest, file: str) -> None:
-        # Imported here, because few members need it.
+        # Imported lazily, because few members need it.
         from raftkv.api.audit.search import search_log
 
         deletions = set(request.deletions)
@@ -80,7 +80,7 @@ class Authors:
 
     def authors(self, call: Call, request: inspect_pb2.AuthorsRequest, message: bytes) -> None:
         if request.member_id:
-            self._ask_member(call, request, message)
+            self._query_member(call, request, message)
             return
         members = [(each.id, each.name) for each in self._members]
         merged = inspect_pb2.AuthorsResponse()
@@ -113,7 +113,7 @@ class Authors:
             merged.errors.append(f"{name or f'{member_id:x}'}: {text}")
         if not missing:
             merged.ClearField("header")
-            # The first call with a revision made it (audit/search.py). Clients keep the last one of this list.
+            # The earliest call with a revision created it (audit/search.py). Clients keep the last one of this list.
             merged.authors.sort(key=lambda each: each.time, reverse=True)
             self._reply(call, merged)
 
@@ -122,7 +122,7 @@ class Authors:
 
 
 class _Merged:
-    """The call for this member's own part of the answer."""
+    """The call for this member's own part of the response."""
 
     def __init__(self, call: Call, on_response: Any) -> None:
         self.cancelled = call.cancelled

@@ -1,4 +1,4 @@
-"""What the console shows of keys: Inspect.Children, Changes and Value. Callers need the right to read them."""
+"""Key browsing for the console: Inspect.Children, Changes and Value. Callers need read permission on the keys."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ CHANGES: Final = 100
 MAX_CHANGES: Final = 1000
 CHANGES_PER_STEP: Final = 20
 BYTES_PER_STEP: Final = 64 << 10
-"""Of values. One step looks at so many changes, or so many bytes; but at least at one change."""
+"""Value bytes. A step stops at either limit, but reads at least one change."""
 MAX_DECODED_BYTES: Final = 1 << 20
-"""A longer value is not taken for an object. Its beginning is shown."""
+"""A longer value is not decoded as an object, and is truncated."""
 _SALT: Final = token_bytes(16)
-"""The console compares hidden values of two answers."""
+"""Fixed per process, so that the console can compare masked values across responses."""
 _FROM_THE_FIRST: Final = b"\0"
 _TO_THE_END: Final = b"\0"
 
@@ -97,16 +97,16 @@ class Keys:
         revisions = revisions_of(self._backend.read(), self._backend.tables, key, compacted)
         wanted = [revision for revision, _ in zip(revisions, range(limit + 1), strict=False)]
         found.more = len(wanted) > limit
-        looked_at_bytes = 0
+        read_bytes = 0
         for revision in wanted[:limit]:
-            if looked_at_bytes >= BYTES_PER_STEP:
-                looked_at_bytes = 0
+            if read_bytes >= BYTES_PER_STEP:
+                read_bytes = 0
                 yield
             txn, tables = self._backend.read(), self._backend.tables  # the store may have been reopened
             if txn.get(revision, None, tables.events) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
-            looked_at_bytes += max(len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)
+            read_bytes += max(len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)
             main, _ = unpack_revision(revision)
             if not state.version and main <= compacted:
                 break  # a deletion that compaction has made unreadable
@@ -135,8 +135,8 @@ class Keys:
         # A compaction keeps the newest change before it, and `changes` shows that. It is read as of the compaction.
         as_of = max(revision, store.compacted_revision)
         store.check_readable(as_of)
-        frame = store.encoded_kv_at(self._backend.read(), request.key, as_of)
-        kv = None if frame is None else kv_pb2.Event.FromString(frame).kv
+        encoded_kv = store.encoded_kv_at(self._backend.read(), request.key, as_of)
+        kv = None if encoded_kv is None else kv_pb2.Event.FromString(encoded_kv).kv
         if kv is None or kv.mod_revision > revision:
             store.check_readable(revision)
         if kv is None:

@@ -1,4 +1,4 @@
-"""Asks other members what an operator wants to know of them.
+"""Relays Inspect calls to peers.
 
 A member knows only its own clients, disk and audit log. An operator, or a browser, may reach only one member.
 """
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.server.transport import Links
 
 TIMEOUT_S: Final = 3.0
-"""For answers that need no time. A member that is down should not hold up the others."""
+"""For calls that respond immediately. A member that is down should not hold up the others."""
 _UNKNOWN: Final = "this member runs an older raftkv that does not support {}"
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
@@ -36,11 +36,11 @@ class Relay:
         self._handlers: Mapping[str, tuple[Callable[[bytes], Any], Handler]] = {}
 
     def serve(self, handlers: Mapping[str, tuple[Callable[[bytes], Any], Handler]]) -> None:
-        """What other members may ask of this one: method -> (how to read its request, handler)."""
+        """Register the methods that peers may call: method -> (request parser, handler)."""
         self._handlers = handlers
 
     def on_asked(self, call: Call, request: peer_pb2.InspectRequest) -> None:
-        """By another member, which has checked the rights of its client."""
+        """Handle a call relayed by a peer, which has already checked its client's permissions."""
         found = self._handlers.get(request.method)
         if found is None:
             call.fail(Code.UNIMPLEMENTED, _UNKNOWN.format(request.method))
@@ -48,8 +48,8 @@ class Relay:
         parse, handler = found
         try:
             parsed = parse(request.body)
-        except Exception as damage:
-            call.fail(Code.INVALID_ARGUMENT, f"malformed {request.method} request: {damage}")
+        except Exception as error:
+            call.fail(Code.INVALID_ARGUMENT, f"malformed {request.method} request: {error}")
             return
         handler(call, parsed, request.body)
 
@@ -62,20 +62,20 @@ class Relay:
         context: Any,
         timeout_s: float = TIMEOUT_S,
     ) -> None:
-        """`on_response` is called once, perhaps at once."""
+        """`on_response` is called once, possibly synchronously."""
         link = self._links.get(member_id)
         if link is None or not link.up:
             on_response(context, Code.UNAVAILABLE, "not connected to that member", b"")
             return
 
-        def answered(_: None, code: Code, text: str, response: bytes) -> None:
+        def on_result(_: None, code: Code, text: str, response: bytes) -> None:
             on_response(context, code, EARLIER if code is Code.UNIMPLEMENTED else text, response)
 
         request = peer_pb2.InspectRequest(method=method, body=body)
-        link.call(INSPECT, request.SerializeToString(), answered, None, timeout_s)
+        link.call(INSPECT, request.SerializeToString(), on_result, None, timeout_s)
 
     def relayed(self, method: str, handler: Handler, timeout_s: float = TIMEOUT_S) -> Handler:
-        """The same for clients: it asks the member that the request names."""
+        """Wrap `handler` so that a client's call goes to the member named in the request."""
 
         def handle(call: Call, request: _Request, message: bytes) -> None:
             member_id = request.member_id
@@ -85,13 +85,13 @@ class Relay:
                 reject(call, MEMBER_NOT_FOUND)
             else:
                 seconds = getattr(request, "seconds", 0.0)
-                wait_s = timeout_s + (seconds if isfinite(seconds) else 0.0)  # the asked member refuses other times
-                self.ask(member_id, method, message, _pass_on, call, wait_s)
+                wait_s = timeout_s + (seconds if isfinite(seconds) else 0.0)  # the peer rejects invalid durations
+                self.ask(member_id, method, message, _forward_response, call, wait_s)
 
         return handle
 
 
-def _pass_on(call: Call, code: Code, text: str, response: bytes) -> None:
+def _forward_response(call: Call, code: Code, text: str, response: bytes) -> None:
     if code is Code.OK:
         call.reply(response)
     else:

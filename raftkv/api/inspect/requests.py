@@ -1,4 +1,4 @@
-"""Inspect.Requests: counts requests for some seconds, and reports the busiest prefixes and clients."""
+"""Inspect.Requests: counts requests for a few seconds, and reports the busiest prefixes and clients."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 MAX_TALLIES: Final = 16
 MAX_SHOWN: Final = 1000
-LONGEST_S: Final = 60.0
-SHORTEST_S: Final = 0.1
-_BAD_TIME: Final = Status(
-    Code.INVALID_ARGUMENT, f"the duration must be between {SHORTEST_S:g} and {LONGEST_S:g} seconds"
+MAX_DURATION_S: Final = 60.0
+MIN_DURATION_S: Final = 0.1
+_BAD_DURATION: Final = Status(
+    Code.INVALID_ARGUMENT, f"the duration must be between {MIN_DURATION_S:g} and {MAX_DURATION_S:g} seconds"
 )
 _TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MAX_TALLIES} clients are already sampling this member")
 
@@ -39,8 +39,8 @@ class Requests:
 
     def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
         seconds, depth = request.seconds or 1.0, request.depth or 2
-        if not SHORTEST_S <= seconds <= LONGEST_S:
-            reject(call, _BAD_TIME)
+        if not MIN_DURATION_S <= seconds <= MAX_DURATION_S:
+            reject(call, _BAD_DURATION)
         elif depth < 1:
             reject(call, NO_DEPTH)
         elif len(self._tallies) >= MAX_TALLIES:
@@ -48,15 +48,15 @@ class Requests:
         else:
             tally = Tally(depth)
             self._tallies.append(tally)
-            answering = self._loop.call_later(seconds, self._answer, call, tally, self._loop.time())
+            timer = self._loop.call_later(seconds, self._respond, call, tally, self._loop.time())
 
-            def give_up() -> None:
-                answering.cancel()
+            def cancel() -> None:
+                timer.cancel()
                 self._tallies.remove(tally)
 
-            call.when_closed(give_up)
+            call.when_closed(cancel)
 
-    def _answer(self, call: Call, tally: Tally, since_s: float) -> None:
+    def _respond(self, call: Call, tally: Tally, since_s: float) -> None:
         self._tallies.remove(tally)
         response = inspect_pb2.RequestsResponse(
             seconds=self._loop.time() - since_s,

@@ -1,4 +1,4 @@
-"""The methods of raftkvpb.Inspect, and which of them other members may ask for."""
+"""The methods of raftkvpb.Inspect, and which of them peers may call."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ class Settings:
         return self._response(redacted(self._shared))
 
     def _is_root(self, call: Call) -> bool:
-        """Without authentication nobody has logged in, so nobody learns paths."""
+        """Without authentication no caller is root, so paths are never revealed."""
         auth = self._context.auth
         if not auth.enabled:
             return False

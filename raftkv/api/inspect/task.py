@@ -1,4 +1,4 @@
-"""Runs the long work of an Inspect call. A bug in it fails the call, where other jobs would stop the member."""
+"""Runs the long work of an Inspect call. A bug in it fails the call, whereas in other jobs it would stop the member."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def start_inspection(scheduler: Scheduler, call: Call, job: Job) -> None:
 
 
 def _guarded(call: Call, job: Job) -> Job:
-    yield None  # even the first step queues, because many such calls may arrive at once
+    yield None  # even the first step queues, because many such calls may arrive together
     try:
         yield from rejecting(call, job)
     except Exception as failure:

@@ -1,4 +1,4 @@
-"""Inspect.Usage: what fills the store. It goes through all of it, in slices between other work."""
+"""Inspect.Usage: storage use by key prefix. Scans the whole store, in steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Inspect.Watchers: who watches at this member. It goes through all of them, in slices between other work."""
+"""Inspect.Watchers: lists this member's watchers, in steps."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Watchers:
         call.reply(self._context.header_now() + response.SerializeToString())
 
     def _all(self) -> Iterator[tuple[Call, Watcher]]:
-        """Of clients. Locks and elections that wait have watchers too, which are the member's own."""
+        """Clients' watchers only. Waiting Lock and Election calls have internal ones."""
         for stream in self._hub.streams():
             if isinstance(stream.sink, WatchStream):
                 for watcher in list(stream.watchers):

@@ -13,8 +13,8 @@ def ends() -> tuple[Link, Link, list[list[Message]], list[str]]:
     received: list[list[Message]] = []
     lost: list[str] = []
     ours, theirs = socket.socketpair()
-    left = Link(loop, ours, lambda _batch: None, lambda: lost.append("left"), may_wait=False)
-    right = Link(loop, theirs, received.append, lambda: lost.append("right"), may_wait=False)
+    left = Link(loop, ours, lambda _batch: None, lambda: lost.append("left"), may_block=False)
+    right = Link(loop, theirs, received.append, lambda: lost.append("right"), may_block=False)
     return left, right, received, lost
 
 
@@ -43,7 +43,7 @@ def test_a_batch_may_be_larger_than_the_buffers() -> None:
         assert [[(kind, number, len(content)) for kind, number, content in batch] for batch in received] == [
             [(0, size, size)] for size in sizes
         ]
-        assert left.is_clear
+        assert left.is_drained
         left.close()
         right.close()
 

@@ -15,7 +15,7 @@ from raftkv.api.admission import RejectedStream
 from raftkv.api.audit import recorder
 from raftkv.api.audit.calls import AuditedCall, Subject, audited
 from raftkv.api.audit.recorder import AuditRecorder
-from raftkv.api.audit.requests import asked, written
+from raftkv.api.audit.requests import attempted, written
 from raftkv.api.audit.writer import LOST, RECORDS, Lines, Writer
 from raftkv.api.methods import method_rows
 from raftkv.config.model import AuditConfig, LogRotation
@@ -43,7 +43,7 @@ def record(**changes: Any) -> Any:
 
 
 def test_a_line_has_all_that_is_known() -> None:
-    line = Lines().line(record(certificate='api"1', user="änn", about={"keys": [b'"', (b"a", b"b")]}))
+    line = Lines().line(record(certificate='api"1', user="änn", details={"keys": [b'"', (b"a", b"b")]}))
     assert json.loads(line) == {
         "time": "2025-12-21T16:00:00.250Z",
         "method": "etcdserverpb.KV/Put",
@@ -96,9 +96,9 @@ def test_every_request_can_be_a_line(name: str) -> None:
     """The member that answers it makes the record. An error there would stop it."""
     kind = method_rows(128)[name].request
     message = with_odd_fields(kind()).SerializeToString()
-    for about in (asked(kind, message), written(kind, message, ANSWER)):
-        if about is not None:
-            json.loads(Lines().line(record(method=name, about=about)), parse_constant=pytest.fail)
+    for details in (attempted(kind, message), written(kind, message, ANSWER)):
+        if details is not None:
+            json.loads(Lines().line(record(method=name, details=details)), parse_constant=pytest.fail)
 
 
 PUT = rpc_pb2.PutRequest(key=b"a", value=b"v").SerializeToString()
@@ -171,16 +171,16 @@ LEADER = election_pb2.LeaderKey(name=b"n", key=b"n/5", lease=5)
 )
 def test_the_key_of_a_lock_is_known(request_: Message, answer: Message) -> None:
     """So `raftkv history` can say who made or deleted it."""
-    about = written(type(request_), request_.SerializeToString(), answer.SerializeToString())
-    assert about is not None
-    assert about["keys"] == [b"n/5"]
-    assert about["request"]
+    details = written(type(request_), request_.SerializeToString(), answer.SerializeToString())
+    assert details is not None
+    assert details["keys"] == [b"n/5"]
+    assert details["request"]
 
 
 def test_no_value_is_in_the_log() -> None:
     """Not that of a leader either, which is stored like the value of a put."""
     request = election_pb2.CampaignRequest(name=b"n", value=b"secret")
-    assert asked(election_pb2.CampaignRequest, request.SerializeToString()) == {"request": {"name": b"n"}}
+    assert attempted(election_pb2.CampaignRequest, request.SerializeToString()) == {"request": {"name": b"n"}}
 
 
 class FullDisk:

@@ -17,7 +17,7 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
 from tests.unit.api.support import FakeCall, FakeNode, raw
 
-REFUSED = (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
+REJECTED = (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 NO_LEADER = (Code.UNAVAILABLE, "etcdserver: no leader")
 BAD_VERSION = (Code.INVALID_ARGUMENT, "etcdserver: invalid client api version")
 RANGE, PUT, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.KV/Put", b"/etcdserverpb.Watch/Watch"
@@ -135,7 +135,7 @@ def test_a_learner_serves_what_asks_nobody_else(learner: Scene) -> None:
 def test_everything_else_is_rejected_before_it_is_looked_at(learner: Scene, path: bytes, message: bytes) -> None:
     """G-30, G-32: also before a missing leader is."""
     learner.node.leader_id = 0
-    assert learner.call(path, message, hasleader="true").failure == REFUSED
+    assert learner.call(path, message, hasleader="true").failure == REJECTED
     assert learner.reached == []
 
 
@@ -148,7 +148,7 @@ def test_a_range_that_is_none_is_rejected_for_what_it_is(learner: Scene) -> None
 def test_streams_are_rejected(learner: Scene) -> None:
     """G-31: and what comes on them all the same is dropped."""
     call, receiver = learner.open(WATCH)
-    assert call.failure == REFUSED
+    assert call.failure == REJECTED
     assert not isinstance(receiver, Stream)
     receiver.on_message(b"more")
     receiver.on_half_close()

@@ -245,7 +245,7 @@ def test_a_snapshot_with_a_part_of_a_large_change_is_rejected(fake_node: FakeNod
 @pytest.mark.usefixtures("child")
 def test_more_snapshots_than_processes_are_rejected(fake_node: FakeNode) -> None:
     async def story(service: Snapshots) -> None:
-        calls = [Caller(service) for _ in range(etcd_snapshot.MAX_AT_ONCE + 1)]
+        calls = [Caller(service) for _ in range(etcd_snapshot.MAX_CONCURRENT + 1)]
         assert calls[-1].failure is not None
         assert calls[-1].failure[0] is Code.RESOURCE_EXHAUSTED
         for call in calls[:-1]:

@@ -105,17 +105,17 @@ def test_lower_camel_case_is_read(message: Message) -> None:
 @given(messages(RESPONSES), st.sampled_from([0, 10, 1 << 20]))
 def test_pieces_are_the_whole(message: Message, piece_bytes: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(gateway_json, "PIECE_BYTES", piece_bytes)
-        assert "".join(BASE64.pieces(message)) == BASE64.to_json(message)
+        patch.setattr(gateway_json, "CHUNK_BYTES", piece_bytes)
+        assert "".join(BASE64.chunks(message)) == BASE64.to_json(message)
 
 
 def test_a_long_list_comes_in_many_pieces() -> None:
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(100)) for number in range(1000)]
     response = rpc_pb2.RangeResponse(kvs=kvs, count=1000)
-    pieces = list(BASE64.pieces(response))
-    assert len(pieces) > 1000
-    assert max(map(len, pieces)) < 1000
-    assert json.loads("".join(pieces))["count"] == "1000"
+    chunks = list(BASE64.chunks(response))
+    assert len(chunks) > 1000
+    assert max(map(len, chunks)) < 1000
+    assert json.loads("".join(chunks))["count"] == "1000"
 
 
 # --- single values ------------------------------------------------------------------------------------------------

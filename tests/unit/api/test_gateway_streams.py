@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.gateway.gateway import MAX_WAITING_TEXTS, MESSAGES_PER_TURN
+from raftkv.api.gateway.gateway import MAX_WAITING_TEXTS, MESSAGES_PER_ITERATION
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from tests.unit.api.gateway_support import FOO, Asked, Bench, reply, watched
@@ -95,32 +95,32 @@ def test_a_client_of_a_stream_that_goes(bench: Bench) -> None:
 
 def test_a_client_that_does_not_read(bench: Bench) -> None:
     """`send` says so, the receiver hears when there is room, and no more of the body is handed on meanwhile."""
-    asked, stream = bench.watch("{}" * MESSAGES_PER_TURN + "{}")
-    assert stream.happened == [b""] * MESSAGES_PER_TURN
+    asked, stream = bench.watch("{}" * MESSAGES_PER_ITERATION + "{}")
+    assert stream.happened == [b""] * MESSAGES_PER_ITERATION
     asked.outlet.room = False
     assert not stream.call.send(watched(1))
     bench.loop.turn()
-    assert len(stream.happened) == MESSAGES_PER_TURN
+    assert len(stream.happened) == MESSAGES_PER_ITERATION
     asked.outlet.room = True
     asked.exchange.on_writable()
-    assert stream.happened[MESSAGES_PER_TURN:] == ["writable", b"", "half closed"]
+    assert stream.happened[MESSAGES_PER_ITERATION:] == ["writable", b"", "half closed"]
     assert stream.call.send(watched(2))
 
 
 def test_a_long_body_is_handed_on_in_turns(bench: Bench) -> None:
-    _, stream = bench.watch("{}" * (3 * MESSAGES_PER_TURN))
+    _, stream = bench.watch("{}" * (3 * MESSAGES_PER_ITERATION))
     for turns in (1, 2, 3):
-        assert stream.happened.count(b"") == turns * MESSAGES_PER_TURN
+        assert stream.happened.count(b"") == turns * MESSAGES_PER_ITERATION
         bench.loop.turn()
     assert stream.happened[-1] == "half closed"
     assert bench.loop.soon == []
 
 
 def test_a_stream_that_ends_while_its_body_is_handed_on(bench: Bench) -> None:
-    _, stream = bench.watch("{}" * (3 * MESSAGES_PER_TURN))
+    _, stream = bench.watch("{}" * (3 * MESSAGES_PER_ITERATION))
     stream.call.fail(Code.UNAVAILABLE, "")
     bench.loop.turn()
-    assert stream.happened == [b""] * MESSAGES_PER_TURN + ["closed"]
+    assert stream.happened == [b""] * MESSAGES_PER_ITERATION + ["closed"]
     assert bench.loop.soon == []
 
 

@@ -179,7 +179,7 @@ def test_a_half_closed_stream_ends_once_though_its_last_answers_come_at_once(sce
 
 def test_so_many_keep_alives_of_a_stream_may_wait(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """Beyond the bound its client is refused, which then begins anew; one that is under way does not count."""
-    monkeypatch.setattr(module, "MAX_ASKED", 2)
+    monkeypatch.setattr(module, "MAX_QUEUED", 2)
     scene.ask(1, 2, 3)
     before = scene.call.failure
     scene.ask(4)
@@ -286,7 +286,7 @@ def test_the_remaining_time_is_the_leaders_answer(scene: Scene) -> None:
 @pytest.mark.parametrize("count", [0, 3, 4, 5])
 def test_many_leases_are_listed_in_slices(scene: Scene, monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     """L-34: a list of a hundred thousand must not stop the member."""
-    monkeypatch.setattr(module, "LISTED_LEASES", 2)
+    monkeypatch.setattr(module, "LEASES_PER_STEP", 2)
     node, call = scene.node, FakeCall()
     for lease_id in range(1, count + 1):
         node.apply((Kind.LEASE_GRANT, raw(rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))))

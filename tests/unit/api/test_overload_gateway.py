@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.gateway import call as gateway_call
-from raftkv.api.gateway.call import GatewayCall, WholeAnswer
+from raftkv.api.gateway.call import GatewayCall, UnaryResponder
 from raftkv.api.gateway.forms import BASE64
 from raftkv.api.gateway.paths import BINDINGS, Binding, in_text
 from raftkv.pb import rpc_pb2
@@ -54,14 +54,14 @@ class Outlet:
 
 class Scene:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, binding: Binding = BINDINGS["/v3/kv/range"]) -> None:
-        monkeypatch.setattr(gateway_call, "_PIECES_PER_LOOK", 4)
+        monkeypatch.setattr(gateway_call, "_CHUNKS_PER_CLOCK_CHECK", 4)
         ticks = iter(range(1 << 30))  # so that every slice is one look
         monkeypatch.setattr(gateway_call, "monotonic", lambda: next(ticks) * gateway_call.STEP_S * 0.6)
         self.outlet: Any = Outlet()
         self.scheduler = ManualScheduler()
         self.exchange = HttpExchange("POST", "/v3/kv/range", [], b"", "peer", None, self.respond, self.outlet)
         method: Any = SimpleNamespace(path="/etcdserverpb.KV/Range")
-        response = WholeAnswer(self.exchange, [])
+        response = UnaryResponder(self.exchange, [])
         stats = Stats().of_method(b"/etcdserverpb.KV/Range", None)
         self.call = GatewayCall(self.exchange, method, {}, binding, response, stats, self.scheduler)
         self.responded: list[int] = []

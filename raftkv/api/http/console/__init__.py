@@ -1,1 +1,1 @@
-"""The console: a page for browsers. It uses the JSON gateway, so users, roles and TLS hold as for other clients."""
+"""The console: a web UI. It uses the JSON gateway, so users, roles and TLS apply as for any other client."""

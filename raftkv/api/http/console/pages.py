@@ -18,12 +18,12 @@ _TYPES: Final = {
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
-# Nothing from elsewhere, no script in the page itself, and no way to make markup of a text.
+# No external resources, no inline scripts, and no way to turn a string into markup.
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
-_SAFE: Final = [
+_SECURITY_HEADERS: Final = [
     ("content-security-policy", _POLICY),
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
@@ -32,7 +32,7 @@ _SAFE: Final = [
 
 
 def console_pages(*, may_write: bool, has_gateway: bool) -> dict[str, Page]:
-    """By path. `has_gateway`: without the JSON gateway the page only says so."""
+    """The pages by path. Without the JSON gateway, the console shows only a notice."""
     settings = json.dumps({"may_write": may_write, "has_gateway": has_gateway}).encode()
     pages: dict[str, Page] = {f"{PATH}/settings.json": _page("application/json", settings)}
     for file in (Path(__file__).parent / "static").iterdir():
@@ -46,10 +46,10 @@ def console_pages(*, may_write: bool, has_gateway: bool) -> dict[str, Page]:
 
 def _page(kind: str, body: bytes) -> Page:
     tag = f'"{sha256(body).hexdigest()[:16]}"'
-    return partial(_answer, tag, [("content-type", kind), ("etag", tag), *_SAFE], body)
+    return partial(_serve, tag, [("content-type", kind), ("etag", tag), *_SECURITY_HEADERS], body)
 
 
-def _answer(tag: str, headers: Headers, body: bytes, request: Request) -> None:
+def _serve(tag: str, headers: Headers, body: bytes, request: Request) -> None:
     if request.header("if-none-match") == tag:
         request.respond(304, headers, b"")
     else:

@@ -3,12 +3,12 @@
 const STORED = "raftkv-token";
 let token = sessionStorage.getItem(STORED) ?? "";
 
-export class Refused extends Error {
+export class ApiError extends Error {
   constructor(code, message) {
     super(message);
     this.code = code;
   }
-  // The member wants to know who asks.
+  // The member requires authentication.
   get needsLogin() {
     return this.code === 16 || /user name is empty|invalid auth token/.test(this.message);
   }
@@ -25,17 +25,17 @@ export async function call(path, body, signal) {
     response = await fetch(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(body ?? {}), signal });
   } catch (failure) {
     if (failure.name === "AbortError") throw failure;
-    throw new Refused(14, "This member does not answer. If it is down, open the console of another one.");
+    throw new ApiError(14, "This member is not responding. If it is down, open another member's console.");
   }
   const text = await response.text();
-  let answer;
+  let result;
   try {
-    answer = JSON.parse(text);
+    result = JSON.parse(text);
   } catch {
-    throw new Refused(2, text.trim() || `The member answered with status ${response.status}.`);
+    throw new ApiError(2, text.trim() || `The member responded with status ${response.status}.`);
   }
-  if (!response.ok) throw new Refused(answer.code ?? 2, answer.message ?? answer.error ?? text);
-  return answer;
+  if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);
+  return result;
 }
 
 export async function login(name, password) {
@@ -52,6 +52,6 @@ export function logout() {
 export const isLoggedIn = () => token !== "";
 export const settings = async () => (await fetch("console/settings.json")).json();
 
-// Bytes, in JSON.
+// The gateway encodes bytes as base64.
 export const encode = (bytes) => btoa(bytes);
 export const decode = (base64) => atob(base64 ?? "");

@@ -1,11 +1,11 @@
-// A small line chart of the last minutes.
+// A small line chart of the last few minutes.
 
 import { h, svg } from "./dom.js";
 
 const WIDTH = 300;
 const HEIGHT = 72;
 
-// lines: [{name, values}], where a value may be null. `shown`: how a value is written.
+// lines: [{name, values}], where a value may be null. `shown` formats a value.
 export function chart(title, explanation, lines, shown) {
   const highest = Math.max(...lines.flatMap((line) => line.values.filter((value) => value !== null)), 0);
   const top = highest * 1.1 || 1;
@@ -18,7 +18,7 @@ export function chart(title, explanation, lines, shown) {
     h("h3", null, title, lines.length === 1 && h("b", { class: "now" }, shown(now[0]))),
     svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": label }, drawn),
     legend,
-    h("p", { class: "quiet" }, explanation, highest > 0 && ` Top of the chart: ${shown(top)}.`));
+    h("p", { class: "quiet" }, explanation, highest > 0 && ` Scale: 0 to ${shown(top)}.`));
 }
 
 function path(values, top) {

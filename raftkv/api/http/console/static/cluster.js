@@ -1,17 +1,17 @@
-// Asks how the cluster is, again and again, and remembers the last minutes for the charts.
+// Polls the cluster's health, and keeps the last few minutes for the charts.
 
 import { call } from "./api.js";
 
-const EVERY_MS = 2000;
-const REMEMBERED = 150;
-const PATIENCE_MS = 10_000; // a member that hangs keeps its connections
+const INTERVAL_MS = 2000;
+const MAX_SAMPLES = 150;
+const TIMEOUT_MS = 10_000; // a hung member keeps its connections open
 
-export const state = { answer: null, error: null, members: new Map() };
+export const state = { response: null, error: null, members: new Map() };
 const listeners = new Set();
 let timer = 0;
-let asked = 0;
+let latestRequest = 0;
 
-export const figure = (member, name) => member.figures?.find((each) => each.name === name)?.value ?? 0;
+export const metric = (member, name) => member.figures?.find((each) => each.name === name)?.value ?? 0;
 
 class History {
   constructor() {
@@ -22,10 +22,10 @@ class History {
   add(member) {
     const now = {
       at: performance.now() / 1000,
-      writes: figure(member, "etcd_mvcc_put_total") + figure(member, "etcd_mvcc_delete_total"),
-      reads: figure(member, "etcd_mvcc_range_total"),
-      syncs: figure(member, "etcd_disk_wal_fsync_duration_seconds_count"),
-      syncSeconds: figure(member, "etcd_disk_wal_fsync_duration_seconds_sum"),
+      writes: metric(member, "etcd_mvcc_put_total") + metric(member, "etcd_mvcc_delete_total"),
+      reads: metric(member, "etcd_mvcc_range_total"),
+      syncs: metric(member, "etcd_disk_wal_fsync_duration_seconds_count"),
+      syncSeconds: metric(member, "etcd_disk_wal_fsync_duration_seconds_sum"),
     };
     const last = this.last;
     // A member that has restarted counts from 0 again.
@@ -42,40 +42,40 @@ class History {
   push(name, value) {
     const row = this.rows[name];
     row.push(value);
-    if (row.length > REMEMBERED) row.shift();
+    if (row.length > MAX_SAMPLES) row.shift();
   }
 }
 
-async function ask() {
-  const number = ++asked;
+async function poll() {
+  const number = ++latestRequest;
   if (!document.hidden) {
     try {
-      const answer = await call("inspect/cluster", {}, AbortSignal.timeout(PATIENCE_MS));
-      if (number !== asked) return; // refresh() has asked again meanwhile
-      state.answer = answer;
+      const response = await call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS));
+      if (number !== latestRequest) return; // refresh() has sent a newer request
+      state.response = response;
       state.error = null;
-      for (const member of state.answer.members ?? []) {
+      for (const member of state.response.members ?? []) {
         if (!state.members.has(member.ID)) state.members.set(member.ID, new History());
         state.members.get(member.ID).add(member);
       }
     } catch (failure) {
-      if (number !== asked) return;
+      if (number !== latestRequest) return;
       state.error = failure;
     }
     for (const listener of listeners) listener();
   }
-  timer = setTimeout(ask, EVERY_MS);
+  timer = setTimeout(poll, INTERVAL_MS);
 }
 
 export function refresh() {
   clearTimeout(timer);
-  ask();
+  poll();
 }
 
-// Returns the function that ends it.
+// Returns a function that unsubscribes.
 export function follow(listener) {
   listeners.add(listener);
   return () => listeners.delete(listener);
 }
 
-export const total = (name) => Math.max(0, ...(state.answer?.members ?? []).map((member) => figure(member, name)));
+export const total = (name) => Math.max(0, ...(state.response?.members ?? []).map((member) => metric(member, name)));

@@ -1,6 +1,6 @@
-// What has changed between two texts, line by line.
+// A line-by-line diff of two texts.
 
-const MOST_CELLS = 4_000_000;
+const MAX_CELLS = 4_000_000;
 
 // [[" " | "+" | "-", line]], with three lines around each change. A gap is ["…", ""].
 export function diff(before, after) {
@@ -15,9 +15,9 @@ export function diff(before, after) {
   return near([...same(old.slice(0, begin)), ...changed, ...same(old.slice(old.length - end))]);
 }
 
-// The longest common subsequence. For very long texts, everything is taken for changed.
+// The longest common subsequence. Very long texts are treated as entirely changed.
 function middle(old, fresh) {
-  if (old.length * fresh.length > MOST_CELLS) {
+  if (old.length * fresh.length > MAX_CELLS) {
     return [...old.map((line) => ["-", line]), ...fresh.map((line) => ["+", line])];
   }
   const width = fresh.length + 1;

@@ -1,4 +1,4 @@
-// Builds elements. Text is always text: nothing here, or anywhere else, makes markup of a string.
+// Builds elements. Strings always become text nodes: the console never parses one as markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -8,14 +8,14 @@ function fill(element, attributes, children) {
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else element.setAttribute(name, value === true ? "" : value);
   }
-  // One by one, because a call takes only some 100,000 arguments.
+  // One by one, because a function call is limited to about 100,000 arguments.
   for (const child of children.flat(Infinity)) {
     if (child !== null && child !== undefined && child !== false) element.append(child);
   }
   return element;
 }
 
-// Shows these in the place of what was there. A link that has the focus keeps it: some views are drawn every two seconds.
+// Replaces the element's children. A focused link keeps the focus, because some views are redrawn every two seconds.
 export function show(element, ...children) {
   const link = element.contains(document.activeElement) && document.activeElement.getAttribute("href");
   element.replaceChildren();
@@ -26,7 +26,7 @@ export function show(element, ...children) {
 export const h = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
 export const svg = (tag, attributes, ...children) => fill(document.createElementNS(SVG, tag), attributes, children);
 
-// A part of the whole, as a bar behind a number. `share`: 0 to 1.
+// A proportion, drawn as a bar behind a number. `share`: 0 to 1.
 export function bar(share, label, kind = "") {
   const inner = h("span", { class: "bar-part" });
   inner.style.width = `${Math.max(0, Math.min(1, share || 0)) * 100}%`;

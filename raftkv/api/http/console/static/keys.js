@@ -3,17 +3,17 @@
 import { call, decode, encode } from "./api.js";
 import { total } from "./cluster.js";
 import { bar, h, show, table } from "./dom.js";
-import { size, visible, whole } from "./text.js";
+import { size, visible, integer } from "./text.js";
 
 const PAGE = 500;
-const QUICK = 200_000;
-// To measure sizes, the member reads its whole store. Up to so many keys that is done without asking.
+// Measuring sizes scans the whole store. Up to this many keys it starts automatically.
+const MAX_AUTO_MEASURE_KEYS = 200_000;
 
 export const prefixLink = (bytes) => `#/keys/${encodeURIComponent(encode(bytes))}`;
 export const keyLink = (bytes) => `#/key/${encodeURIComponent(encode(bytes))}`;
 
-// Each part of a path as a link.
-export function trail(bytes) {
+// Breadcrumbs: a link for each path segment.
+export function breadcrumbs(bytes) {
   const parts = [h("a", { href: prefixLink("") }, "All keys")];
   let begin = 0;
   for (let at = bytes.indexOf("/", 1); at >= 0; at = bytes.indexOf("/", at + 1)) {
@@ -21,16 +21,16 @@ export function trail(bytes) {
     begin = at + 1;
   }
   if (begin < bytes.length) parts.push(" › ", visible(bytes.slice(begin)));
-  return h("nav", { class: "trail", "aria-label": "Where this is" }, parts);
+  return h("nav", { class: "trail", "aria-label": "Breadcrumb" }, parts);
 }
 
 export function keys(root, fail, prefix, settings) {
-  let isOver = false;
+  let isClosed = false;
   let sizes = null;
   const found = [];
   const list = h("div");
   const more = h("button", { type: "button", hidden: true }, "Show more");
-  const measure = h("button", { type: "button", title: "The member reads its whole store for that" }, "Measure sizes");
+  const measure = h("button", { type: "button", title: "Scans the member's whole store" }, "Measure sizes");
   const order = h("button", { type: "button", hidden: true }, "Largest first");
   let next = "";
   let byWeight = false;
@@ -41,7 +41,7 @@ export function keys(root, fail, prefix, settings) {
     const largest = Math.max(1, ...found.filter((child) => child.is_prefix).map(weight));
     show(list, found.length === 0
       ? h("p", { class: "quiet" }, "There are no keys here.")
-      : table(next ? `The first ${whole(found.length)}` : found.length === 1 ? "1 entry" : `${whole(found.length)} entries`, [{ title: "Name" }, { title: "Keys", number: true }, { title: "Size", number: true }],
+      : table(next ? `The first ${integer(found.length)}` : found.length === 1 ? "1 entry" : `${integer(found.length)} entries`, [{ title: "Name" }, { title: "Keys", number: true }, { title: "Size", number: true }],
         sorted.map((child) => row(prefix, child, sizes, largest))));
     more.hidden = !next;
     order.hidden = found.length < 2;
@@ -49,13 +49,13 @@ export function keys(root, fail, prefix, settings) {
   const load = async () => {
     more.disabled = true;
     try {
-      const answer = await call("inspect/children", { prefix: encode(prefix), start: encode(next), limit: PAGE });
-      if (isOver) return;
-      found.push(...(answer.children ?? []));
-      next = decode(answer.next);
+      const response = await call("inspect/children", { prefix: encode(prefix), start: encode(next), limit: PAGE });
+      if (isClosed) return;
+      found.push(...(response.children ?? []));
+      next = decode(response.next);
       draw();
     } catch (failure) {
-      if (!isOver) fail(failure);
+      if (!isClosed) fail(failure);
     }
     more.disabled = false;
   };
@@ -63,10 +63,10 @@ export function keys(root, fail, prefix, settings) {
     measure.disabled = true;
     measure.textContent = "Measuring …";
     try {
-      const answer = await call("inspect/usage", { prefix: encode(prefix), depth: 1 });
-      sizes = new Map((answer.prefixes ?? []).map((each) => [decode(each.prefix), Number(each.bytes ?? 0)]));
+      const response = await call("inspect/usage", { prefix: encode(prefix), depth: 1 });
+      sizes = new Map((response.prefixes ?? []).map((each) => [decode(each.prefix), Number(each.bytes ?? 0)]));
       measure.hidden = true;
-      if (!isOver) draw();
+      if (!isClosed) draw();
     } catch (failure) {
       measure.textContent = failure.message;
     }
@@ -79,13 +79,13 @@ export function keys(root, fail, prefix, settings) {
   });
   measure.addEventListener("click", weigh);
   show(root,
-    trail(prefix),
+    breadcrumbs(prefix),
     h("h1", null, prefix ? visible(prefix) : "Keys"),
-    h("p", { class: "quiet" }, "A slash divides keys, as folders. The size of a folder has all its revisions that are not compacted."),
+    h("p", { class: "quiet" }, "Keys are grouped into folders at each slash. A folder's size includes all revisions that are not yet compacted."),
     h("p", { class: "tools" }, order, measure, settings.may_write && h("a", { class: "button", href: keyLink(`${prefix}new`) }, "New key")),
     list, more);
-  load().then(() => !isOver && total("etcd_debugging_mvcc_keys_total") <= QUICK && weigh());
-  return () => { isOver = true; };
+  load().then(() => !isClosed && total("etcd_debugging_mvcc_keys_total") <= MAX_AUTO_MEASURE_KEYS && weigh());
+  return () => { isClosed = true; };
 }
 
 function row(prefix, child, sizes, largest) {
@@ -95,7 +95,7 @@ function row(prefix, child, sizes, largest) {
   const bytes = sizes?.get(name);
   return [
     h("a", { href: prefixLink(name), class: "folder" }, below),
-    sizes ? whole(child.keys) : bar(Number(child.keys) / largest, whole(child.keys)),
+    sizes ? integer(child.keys) : bar(Number(child.keys) / largest, integer(child.keys)),
     sizes ? bar((bytes ?? 0) / largest, size(bytes)) : "",
   ];
 }

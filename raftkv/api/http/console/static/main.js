@@ -1,6 +1,6 @@
-// Chooses the view that the address names, and asks for a login where one is needed.
+// Routes the URL to a view, and prompts for a login when one is needed.
 
-import { decode, isLoggedIn, login, logout, Refused, settings as readSettings } from "./api.js";
+import { decode, isLoggedIn, login, logout, ApiError, settings as readSettings } from "./api.js";
 import { follow, refresh, state } from "./cluster.js";
 import { h, show } from "./dom.js";
 import { keyLink, keys, prefixLink } from "./keys.js";
@@ -18,7 +18,7 @@ const VIEWS = [
   ["Watchers", "#/watchers", /^#\/watchers$/, watchers],
   ["Leases", "#/leases", /^#\/leases$/, leases],
 ];
-const VERDICTS = { healthy: "healthy", attention: "needs attention", down: "takes no writes" };
+const VERDICTS = { healthy: "healthy", attention: "needs attention", down: "not accepting writes" };
 
 const main = document.getElementById("main");
 const nav = document.getElementById("nav");
@@ -44,21 +44,21 @@ function route() {
   try {
     name = decode(decodeURIComponent(pattern.exec(hash)[1]));
   } catch {
-    fail(new Refused(3, "This address names no key."));
+    fail(new ApiError(3, "This URL does not name a valid key."));
     return;
   }
   leave = (hash.startsWith("#/key/") ? value : keys)(main, fail, name, settings);
 }
 
-// What a view shows when the member refuses.
+// Replaces the view when a call fails.
 function fail(failure) {
   leave();
   leave = () => {};
   if (failure.needsLogin) {
-    show(main, loginForm(isLoggedIn() ? "Your login has ended." : "This cluster wants to know who you are."));
+    show(main, loginForm(isLoggedIn() ? "Your session has expired." : "This cluster requires you to log in."));
     main.querySelector("input").focus();
   } else {
-    const text = failure.isDenied ? "You may not see this. Log in as root, or look only at keys that you may read." : failure.message;
+    const text = failure.isDenied ? "Permission denied. Log in as root, or open a prefix that you can read." : failure.message;
     show(main, h("section", { class: "verdict attention", role: "alert" }, h("h1", null, text),
       h("p", { class: "tools" },
         h("button", { type: "button", onclick: () => { refresh(); route(); } }, "Try again"),
@@ -71,7 +71,7 @@ function loginForm(why) {
     h("input", { autocomplete: "username", required: true, autocapitalize: "off" }),
     h("input", { type: "password", autocomplete: "current-password", required: true }),
   ];
-  const said = h("p", { role: "alert" });
+  const message = h("p", { role: "alert" });
   const submit = async (event) => {
     event.preventDefault();
     try {
@@ -80,22 +80,22 @@ function loginForm(why) {
       route();
       drawFooter();
     } catch (failure) {
-      said.textContent = failure.message;
+      message.textContent = failure.message;
     }
   };
   return h("form", { class: "card login", onsubmit: submit },
-    h("h1", null, why), h("label", null, "User", name), h("label", null, "Password", password), h("button", null, "Log in"), said);
+    h("h1", null, why), h("label", null, "User", name), h("label", null, "Password", password), h("button", null, "Log in"), message);
 }
 
 function drawFooter() {
   show(footer,
-    "Keys: 1 to 5 choose a view, / goes to the search. ",
-    settings.may_write ? "Changes are allowed here. " : "Nothing can be changed here. ",
+    "Shortcuts: 1 to 5 switch views, / focuses the search. ",
+    settings.may_write ? "Editing is enabled. " : "This console is read-only. ",
     isLoggedIn() ? h("button", { type: "button", class: "link", onclick: () => { logout(); location.reload(); } }, "Log out") : "");
 }
 
 function drawHealth() {
-  const verdict = state.error ? null : state.answer?.verdict;
+  const verdict = state.error ? null : state.response?.verdict;
   health.hidden = !verdict;
   health.className = verdict ?? "";
   health.textContent = VERDICTS[verdict] ?? "";
@@ -115,7 +115,7 @@ document.addEventListener("keydown", (event) => {
     document.getElementById("find-text").focus();
   }
 });
-// Its address is none of a view.
+// The skip link's fragment is not a view, so it must not reach the router.
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
 window.addEventListener("hashchange", () => { route(); main.focus(); });
 

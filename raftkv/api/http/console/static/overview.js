@@ -1,21 +1,21 @@
-// How the cluster is, what to do about it, and its members.
+// Cluster health, suggested actions, and the members.
 
 import { chart } from "./chart.js";
-import { figure, follow, state, total } from "./cluster.js";
+import { metric, follow, state, total } from "./cluster.js";
 import { bar, h, show } from "./dom.js";
-import { counted, duration, hex, milliseconds, rate, size, whole } from "./text.js";
+import { counted, duration, hex, milliseconds, rate, size, integer } from "./text.js";
 
 const STATES = {
-  leader: "Leader: puts all writes in order",
-  follower: "Follower: has all data, and votes",
-  learner: "Learner: gets all data, but does not vote yet",
-  "no leader": "Cut off from the leader",
+  leader: "Leader: orders all writes",
+  follower: "Follower: replicates the data and votes",
+  learner: "Learner: replicates the data, but does not vote yet",
+  "no leader": "Cannot reach a leader",
   down: "Down",
-  unreachable: "Runs, but cannot be asked from here",
-  "not started": "Was added, but has never started",
+  unreachable: "Running, but unreachable from this member",
+  "not started": "Added, but never started",
 };
 
-// Only another login helps. Every other error may pass.
+// Only logging in again helps. Any other error may be transient.
 const wantsUser = (failure) => failure?.needsLogin || failure?.isDenied;
 
 export function overview(root, fail) {
@@ -25,42 +25,42 @@ export function overview(root, fail) {
     h("div", { class: "grid" }),
     h("div", { class: "grid" }),
   ];
-  let said = "";
+  let message = "";
   const draw = () => {
     if (wantsUser(state.error)) return fail(state.error);
     if (state.error) {
-      // This view stays, for the member may answer again. Its old figures go.
-      if (said !== state.error.message) {
-        said = state.error.message;
+      // Keep the view, because the member may recover, but clear the stale metrics.
+      if (message !== state.error.message) {
+        message = state.error.message;
         verdict.className = "verdict attention";
-        show(verdict, h("h1", null, said));
+        show(verdict, h("h1", null, message));
       }
       for (const each of [figures, members, drawn]) show(each);
       return;
     }
-    const answer = state.answer;
-    if (!answer) return;
-    // Only if it is new: a person may be about to copy a command, and a screen reader would read it again.
-    const text = JSON.stringify([answer.text, answer.findings]);
-    if (text !== said) {
-      said = text;
-      verdict.className = `verdict ${answer.verdict}`;
-      show(verdict, h("h1", null, answer.text), findings(answer.findings ?? []));
+    const response = state.response;
+    if (!response) return;
+    // Redraw only on a change: the user may be about to copy a command, and a screen reader would read it again.
+    const text = JSON.stringify([response.text, response.findings]);
+    if (text !== message) {
+      message = text;
+      verdict.className = `verdict ${response.verdict}`;
+      show(verdict, h("h1", null, response.text), findings(response.findings ?? []));
     }
-    show(figures, facts(answer.members ?? []));
-    show(members, (answer.members ?? []).map(memberCard));
-    show(drawn, charts(answer.members ?? []));
+    show(figures, facts(response.members ?? []));
+    show(members, (response.members ?? []).map(memberCard));
+    show(drawn, charts(response.members ?? []));
   };
   show(root, verdict, figures, h("h2", null, "Members"), members, h("h2", null, "The last five minutes"), drawn,
     h("details", null, h("summary", null, "What am I looking at?"),
-      h("p", null, "raftkv keeps keys with their values. Every member has all of them. The leader puts writes in order, and a write counts as soon as most members have it on disk. So the cluster works while most members are up, and nothing that it has confirmed is lost.")));
-  // A refusal may be from before the login. The next answer decides.
+      h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up, and no acknowledged write is lost.")));
+  // The error may predate the login, so wait for the next response.
   if (!wantsUser(state.error)) draw();
   return follow(draw);
 }
 
 function facts(members) {
-  const sum = members.reduce((total, each) => total + figure(each, "etcd_debugging_mvcc_watcher_total"), 0);
+  const sum = members.reduce((total, each) => total + metric(each, "etcd_debugging_mvcc_watcher_total"), 0);
   return [
     fact(total("etcd_debugging_mvcc_keys_total"), "key", "#/keys/"),
     fact(Math.max(0, ...members.map((each) => Number(each.revision ?? 0))), "revision", null),
@@ -69,15 +69,15 @@ function facts(members) {
 }
 
 function fact(number, name, link) {
-  const [figure, ...rest] = counted(number, name).split(" ");
-  return h(link ? "a" : "div", { class: "fact", href: link }, h("b", null, figure), ` ${rest.join(" ")}`);
+  const [metric, ...rest] = counted(number, name).split(" ");
+  return h(link ? "a" : "div", { class: "fact", href: link }, h("b", null, metric), ` ${rest.join(" ")}`);
 }
 
 function findings(found) {
   return found.length > 0 && h("ul", { class: "findings" }, found.map((each) =>
     h("li", { class: each.level }, h("strong", null, each.text), " ", each.remedy,
       each.command && h("div", { class: "command" },
-        each.is_there ? `On the machine of ${each.member}: ` : "Type: ", h("code", null, each.command), copyButton(each.command)))));
+        each.is_there ? `Run on the host of ${each.member}: ` : "Run: ", h("code", null, each.command), copyButton(each.command)))));
 }
 
 const copyButton = (text) => navigator.clipboard && h("button", {
@@ -99,18 +99,18 @@ function memberCard(member) {
       ? h("p", { class: "quiet" }, member.error)
       : h("dl", null,
         row("Store", quota ? bar(store / quota, `${size(store)} of ${size(quota)}`, store / quota > 0.8 ? "full" : "") : size(store),
-          "When the quota is full, the cluster takes no more puts"),
-        row("Behind", Number(member.entries_behind ?? 0) ? `${whole(member.entries_behind)} entries` : "up to date",
-          "Confirmed writes that this member has still to do"),
-        row("Disk", milliseconds(member.sync_p99_s), "99 of 100 syncs are faster. Every write waits for one"),
-        row("Round trip", milliseconds(member.round_trip_s), "To the farthest other member and back"),
-        Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", ends(member.certificate_end_s), "Replace it in time"),
+          "At the quota, the cluster rejects puts"),
+        row("Apply lag", Number(member.entries_behind ?? 0) ? `${integer(member.entries_behind)} entries` : "up to date",
+          "Committed entries that this member has not applied yet"),
+        row("WAL fsync", milliseconds(member.sync_p99_s), "99th percentile. Every write waits for an fsync"),
+        row("Round trip", milliseconds(member.round_trip_s), "To the farthest peer"),
+        Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", expiry(member.certificate_end_s), "Renew it before it expires"),
         row("Version", member.version.split("+")[0], member.version)));
 }
 
-const ends = (seconds) => {
+const expiry = (seconds) => {
   const left = Number(seconds) - Date.now() / 1000;
-  return left > 0 ? `ends in ${duration(left)}` : "has ended";
+  return left > 0 ? `expires in ${duration(left)}` : "expired";
 };
 
 function charts(members) {
@@ -121,9 +121,9 @@ function charts(members) {
   const leader = members.find((member) => member.state === "leader") ?? members[0];
   const writes = lines("writes").filter((_, at) => members[at] === leader);
   return [
-    chart("Writes a second", "Keys that clients changed.", writes.map((line) => ({ ...line, name: "writes" })), rate),
-    chart("Reads a second", "By the member that answered.", lines("reads"), rate),
-    chart("Disk", "How long a sync takes. Below 10 ms is good.", lines("sync"), milliseconds),
-    chart("Round trip", "From each member to the farthest one.", lines("trip"), milliseconds),
+    chart("Writes per second", "Keys that clients changed.", writes.map((line) => ({ ...line, name: "writes" })), rate),
+    chart("Reads per second", "By the member that served them.", lines("reads"), rate),
+    chart("WAL fsync", "Mean latency. Below 10 ms is good.", lines("sync"), milliseconds),
+    chart("Round trip", "From each member to its farthest peer.", lines("trip"), milliseconds),
   ];
 }

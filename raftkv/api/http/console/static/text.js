@@ -1,4 +1,4 @@
-// Keys are strings here in which each character is one byte. These functions turn them, and numbers, into text for people.
+// Keys are binary strings here: one character per byte. These functions format them, and numbers, for display.
 
 const CONTROLS = /[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
 const escaped = (character) => {
@@ -6,7 +6,7 @@ const escaped = (character) => {
   return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
 };
 
-// One by one, because a call takes only some 100,000 arguments.
+// One by one, because a function call is limited to about 100,000 arguments.
 export const bytesOf = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 
 export function textOf(bytes) {
@@ -17,10 +17,10 @@ export function textOf(bytes) {
   }
 }
 
-// What a person can read. Bytes that are no text, and characters that would reorder it, are escaped.
+// Printable text. Invalid UTF-8, control characters and bidirectional overrides are escaped.
 export const visible = (bytes) => (textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(CONTROLS, escaped);
 
-export const whole = (number) => Math.round(Number(number ?? 0)).toLocaleString("en");
+export const integer = (number) => Math.round(Number(number ?? 0)).toLocaleString("en");
 
 export function size(bytes) {
   let value = Number(bytes ?? 0);
@@ -30,12 +30,12 @@ export function size(bytes) {
   }
 }
 
-export const counted = (number, name) => `${whole(number)} ${name}${Number(number) === 1 ? "" : "s"}`;
-export const rate = (value) => (value === null || value === undefined ? "–" : value >= 10 || value === 0 ? whole(value) : value.toFixed(1));
+export const counted = (number, name) => `${integer(number)} ${name}${Number(number) === 1 ? "" : "s"}`;
+export const rate = (value) => (value === null || value === undefined ? "–" : value >= 10 || value === 0 ? integer(value) : value.toFixed(1));
 export const milliseconds = (seconds) => (seconds ? `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms` : "–");
 export const hex = (id) => BigInt(id ?? 0).toString(16);
 
-export function moment(seconds) {
+export function timestamp(seconds) {
   if (!Number(seconds)) return "–";
   return new Date(Number(seconds) * 1000).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 }
@@ -48,7 +48,7 @@ export function duration(seconds) {
   return `${Math.round(value / 86400)} days`;
 }
 
-// The first key after all that begin with `prefix`. "\0" means: no end.
+// The first key after all that start with `prefix`. "\0" means: no end.
 export function afterPrefix(prefix) {
   const rest = prefix.replace(/\xff+$/, "");
   return rest ? rest.slice(0, -1) + String.fromCharCode(rest.charCodeAt(rest.length - 1) + 1) : "\0";

@@ -1,4 +1,4 @@
-// Who asks most, and for what: counted by the members while this is open.
+// The busiest clients and prefixes, counted by the members while this view is open.
 
 import { call, decode } from "./api.js";
 import { state } from "./cluster.js";
@@ -15,9 +15,9 @@ const names = (client) => {
   return name ? `${name} (${address})` : address;
 };
 
-function summed(answers, list, nameOf) {
+function summed(responses, list, nameOf) {
   const sums = new Map();
-  for (const each of answers.flatMap((answer) => answer[list] ?? [])) {
+  for (const each of responses.flatMap((response) => response[list] ?? [])) {
     const name = nameOf(each);
     const sum = sums.get(name) ?? { name, writes: 0, reads: 0, written_bytes: 0, read_bytes: 0, others: 0 };
     for (const field of ["writes", "reads", "written_bytes", "read_bytes", "others"]) sum[field] += Number(each[field] ?? 0);
@@ -27,42 +27,42 @@ function summed(answers, list, nameOf) {
 }
 
 export function traffic(root, fail) {
-  const ending = new AbortController();
+  const controller = new AbortController();
   let depth = 2;
   const result = h("div", null, h("p", { class: "quiet" }, "Counting …"));
   const choice = h("select", { onchange: (event) => { depth = Number(event.target.value); } },
     [1, 2, 3, 4, 5].map((each) => h("option", { value: each, selected: each === depth }, each)));
   show(root,
     h("h1", null, "Traffic"),
-    h("p", { class: "quiet" }, "What clients ask now, of all members. It is only counted while this page is open."),
-    h("p", { class: "tools" }, h("label", null, "Parts of a key that make a prefix: ", choice)),
+    h("p", { class: "quiet" }, "Current client requests on all members. They are counted only while this page is open."),
+    h("p", { class: "tools" }, h("label", null, "Prefix depth: ", choice)),
     result);
 
-  const ask = async () => {
-    while (!ending.signal.aborted) {
-      const ids = (state.answer?.members ?? [{ ID: "0" }]).filter((member) => !member.error).map((member) => member.ID);
+  const poll = async () => {
+    while (!controller.signal.aborted) {
+      const ids = (state.response?.members ?? [{ ID: "0" }]).filter((member) => !member.error).map((member) => member.ID);
       try {
-        const answers = await Promise.allSettled(
-          ids.map((id) => call("inspect/requests", { seconds: SECONDS, depth, member_id: id }, ending.signal)));
-        if (ending.signal.aborted) return;
-        const found = answers.filter((each) => each.status === "fulfilled").map((each) => each.value);
-        if (!found.length) return fail(answers[0].reason);
+        const responses = await Promise.allSettled(
+          ids.map((id) => call("inspect/requests", { seconds: SECONDS, depth, member_id: id }, controller.signal)));
+        if (controller.signal.aborted) return;
+        const found = responses.filter((each) => each.status === "fulfilled").map((each) => each.value);
+        if (!found.length) return fail(responses[0].reason);
         show(result,
           rows("Prefixes", "Prefix", summed(found, "prefixes", (each) => decode(each.prefix)), (name) =>
             (name ? h("a", { href: prefixLink(name) }, visible(name)) : "(keys without a slash)")),
           rows("Clients", "Client", summed(found, "clients", names), (name) => name));
       } catch (failure) {
-        if (!ending.signal.aborted) fail(failure);
+        if (!controller.signal.aborted) fail(failure);
         return;
       }
     }
   };
-  ask();
-  return () => ending.abort();
+  poll();
+  return () => controller.abort();
 }
 
 function rows(caption, title, sums, shown) {
-  if (!sums.length) return h("p", { class: "quiet" }, `${caption}: no client asks for anything.`);
+  if (!sums.length) return h("p", { class: "quiet" }, `${caption}: no requests.`);
   const most = Math.max(1, ...sums.map((each) => each.writes));
   return table(caption, [
     { title }, { title: "Writes/s", number: true }, { title: "Reads/s", number: true }, { title: "In/s", number: true }, { title: "Out/s", number: true },

@@ -1,16 +1,16 @@
-// One key: its value, its history, and what each change has changed.
+// One key: its value, its history, and the diff of each revision.
 
 import { call, decode, encode } from "./api.js";
 import { diff } from "./diff.js";
 import { h, show, table } from "./dom.js";
-import { trail } from "./keys.js";
-import { bytesOf, hex, moment, size, textOf, visible, whole } from "./text.js";
+import { breadcrumbs } from "./keys.js";
+import { bytesOf, hex, timestamp, size, textOf, visible, integer } from "./text.js";
 
 export function value(root, fail, key, settings) {
-  let isOver = false;
+  let isClosed = false;
   let showsSecrets = false;
   let revision = 0;
-  let asked = 0;
+  let latestRequest = 0;
   let changes = [];
   let authors = new Map();
   const [shown, history, edit] = [h("div"), h("div"), h("div")];
@@ -18,25 +18,25 @@ export function value(root, fail, key, settings) {
   const read = (at) => call("inspect/value", { key: encode(key), revision: String(at), show_secrets: showsSecrets });
 
   const showValue = async () => {
-    const number = ++asked;
+    const number = ++latestRequest;
     try {
       const at = changes.findIndex((change) => Number(change.revision) === revision);
       const previous = at >= 0 && changes[at + 1];
       const [now, before] = await Promise.all([read(revision), previous && revision ? read(previous.revision) : null]);
-      if (isOver || number !== asked) return; // another revision was chosen meanwhile
+      if (isClosed || number !== latestRequest) return; // another revision was chosen meanwhile
       const isDeleted = !now.kv;
       show(shown,
-        h("h2", null, revision ? `Revision ${whole(revision)}` : "Value"),
-        isDeleted ? h("p", null, revision ? "The key was deleted here." : "There is no such key now.") : facts(now),
+        h("h2", null, revision ? `Revision ${integer(revision)}` : "Value"),
+        isDeleted ? h("p", null, revision ? "The key was deleted here." : "This key does not exist.") : facts(now),
         before && revision ? difference(before.text ?? "", now.text ?? "") : !isDeleted && h("pre", { class: "value", tabindex: "0" }, now.text ?? ""),
-        now.is_cut && h("p", { class: "quiet" }, "Only the beginning is shown."),
+        now.is_cut && h("p", { class: "quiet" }, "The value is truncated."),
         key.includes("/secrets/") && h("label", null, h("input", {
           type: "checkbox",
           checked: showsSecrets,
           onchange: (event) => { showsSecrets = event.target.checked; showValue(); },
         }), " Show the values of Secrets"));
     } catch (failure) {
-      if (!isOver && number === asked) fail(failure);
+      if (!isClosed && number === latestRequest) fail(failure);
     }
   };
 
@@ -44,75 +44,75 @@ export function value(root, fail, key, settings) {
   const drawHistory = (hasMore) => show(history,
     h("h2", null, "History"),
     changes.length === 0
-      ? h("p", { class: "quiet" }, "No revision of this key is left.")
-      : table(`The newest change is first. Choose one to see what it changed.${changes.some(who) ? "" : " Members that write an audit log also know who did it."}`,
+      ? h("p", { class: "quiet" }, "No revisions of this key are stored.")
+      : table(`Newest first. Select a revision to see its diff.${changes.some(who) ? "" : " Enable the audit log to see who made each change."}`,
         [{ title: "Revision", number: true }, { title: "When" }, { title: "What" }, { title: "Size", number: true }, { title: "Who" }],
         changes.map((change) => [
-          h("button", { type: "button", class: "link", onclick: () => { revision = Number(change.revision); showValue(); } }, whole(change.revision)),
-          moment(change.time),
+          h("button", { type: "button", class: "link", onclick: () => { revision = Number(change.revision); showValue(); } }, integer(change.revision)),
+          timestamp(change.time),
           change.is_delete ? "deleted" : Number(change.version) === 1 ? "created" : "changed",
           change.is_delete ? "" : size(change.value_bytes),
           who(change),
         ])),
-    hasMore && h("p", { class: "quiet" }, "There are older changes: raftkv history shows all."));
+    hasMore && h("p", { class: "quiet" }, "There are older changes: raftkv history shows them all."));
 
   const load = async () => {
     try {
-      const answer = await call("inspect/changes", { key: encode(key) });
-      if (isOver) return;
-      changes = answer.changes ?? [];
-      drawHistory(answer.more);
+      const response = await call("inspect/changes", { key: encode(key) });
+      if (isClosed) return;
+      changes = response.changes ?? [];
+      drawHistory(response.more);
       await showValue();
-      if (changes.length) findAuthors(answer.more);
+      if (changes.length) findAuthors(response.more);
     } catch (failure) {
-      if (!isOver) fail(failure);
+      if (!isClosed) fail(failure);
     }
   };
 
-  // Only root may ask, and only members with an audit log know. The history is complete without it.
+  // Requires root and an audit log. The history is complete without the authors, so errors are ignored.
   const findAuthors = async (hasMore) => {
     try {
-      const answer = await call("inspect/authors", {
+      const response = await call("inspect/authors", {
         key: encode(key),
         revisions: changes.map((change) => change.revision),
         deletions: changes.filter((change) => change.is_delete).map((change) => change.revision),
       });
-      authors = new Map((answer.authors ?? []).map((each) => {
+      authors = new Map((response.authors ?? []).map((each) => {
         const name = each.user || each.certificate;
         return [each.revision, `${name ? `${name} at ` : ""}${each.address} (${each.method})`];
       }));
-      if (!isOver && authors.size) drawHistory(hasMore);
+      if (!isClosed && authors.size) drawHistory(hasMore);
     } catch { /* see above */ }
   };
 
   if (settings.may_write) show(edit, editor(key, load));
-  show(root, trail(key), h("h1", { class: "key" }, visible(key)), shown, edit, history);
+  show(root, breadcrumbs(key), h("h1", { class: "key" }, visible(key)), shown, edit, history);
   load();
-  return () => { isOver = true; };
+  return () => { isClosed = true; };
 }
 
-function facts(answer) {
-  const { kv } = answer;
+function facts(response) {
+  const { kv } = response;
   return h("p", { class: "quiet" },
-    `${size(answer.value_bytes)}, version ${whole(kv.version)}, changed at revision ${whole(kv.mod_revision)}, created at ${whole(kv.create_revision)}`,
-    Number(kv.lease ?? 0) !== 0 && `, ends with lease ${hex(kv.lease)}`);
+    `${size(response.value_bytes)}, version ${integer(kv.version)}, changed at revision ${integer(kv.mod_revision)}, created at ${integer(kv.create_revision)}`,
+    Number(kv.lease ?? 0) !== 0 && `, attached to lease ${hex(kv.lease)}`);
 }
 
 function difference(before, after) {
   const lines = diff(before, after);
-  if (lines.every(([kind]) => kind === " " || kind === "…")) return h("p", null, "Nothing that can be shown here has changed.");
+  if (lines.every(([kind]) => kind === " " || kind === "…")) return h("p", null, "No visible changes.");
   const names = { "+": "added", "-": "removed", "…": "gap" };
-  return h("pre", { class: "value diff", tabindex: "0", "aria-label": "Lines with + are new, and those with - are gone" },
+  return h("pre", { class: "value diff", tabindex: "0", "aria-label": "Lines marked + were added, and lines marked - were removed" },
     lines.map(([kind, line]) => h("span", { class: names[kind] }, `${kind} ${line}`)));
 }
 
 // Only where the operator allows it: --console=read-write.
 function editor(key, changed) {
-  // Disabled until the old value is there, which would replace what was typed before.
+  // Disabled until the current value has loaded, because it would overwrite any input.
   const text = h("textarea", { rows: 8, spellcheck: "false", "aria-label": "New value", disabled: true });
   const name = h("input", { "aria-label": "Key", value: textOf(key) ?? "", size: 40 });
-  const oldName = name.value; // without line ends, which this field cannot hold
-  const said = h("p", { role: "status" });
+  const oldName = name.value; // without line breaks, which this field cannot hold
+  const message = h("p", { role: "status" });
   let known = null;
   let lineEnd = "\n";
 
@@ -122,23 +122,23 @@ function editor(key, changed) {
     known = found ?? null;
     lineEnd = old?.includes("\r\n") ? "\r\n" : "\n";
     text.value = old ?? "";
-    // The field makes "\n" of every line end.
+    // A textarea normalises every line break to "\n".
     const isKept = old !== null && text.value.replaceAll("\n", lineEnd) === old;
     text.disabled = save.disabled = !isKept;
-    said.textContent = isKept ? "" : "This value is no plain text, so it cannot be changed here.";
+    message.textContent = isKept ? "" : "This value is not plain text, so it cannot be edited here.";
   };
-  // Refused if somebody else has changed the key meanwhile.
+  // Fails if another client has modified the key since it was loaded.
   const change = async (target, revision, request) => {
     try {
-      const answer = await call("kv/txn", {
+      const response = await call("kv/txn", {
         compare: [{ key: encode(target), target: "MOD", result: "EQUAL", mod_revision: revision }],
         success: [request],
       });
-      said.textContent = answer.succeeded ? "Done." : "Not done: the key has changed meanwhile. Open it again.";
-      if (answer.succeeded && target !== key) location.hash = `#/key/${encodeURIComponent(encode(target))}`;
-      else if (answer.succeeded) { await open(); changed(); }
+      message.textContent = response.succeeded ? "Done." : "Not saved: the key was modified by another client. Reload it.";
+      if (response.succeeded && target !== key) location.hash = `#/key/${encodeURIComponent(encode(target))}`;
+      else if (response.succeeded) { await open(); changed(); }
     } catch (failure) {
-      said.textContent = failure.message;
+      message.textContent = failure.message;
     }
   };
   const knownRevision = () => known?.mod_revision ?? "0";
@@ -152,10 +152,10 @@ function editor(key, changed) {
     if (confirm(`Delete ${visible(key)}?`)) change(key, knownRevision(), { request_delete_range: { key: encode(key) } });
   };
   const save = h("button", { type: "button", onclick: put, disabled: true }, "Save");
-  const begin = () => open().catch((failure) => { said.textContent = failure.message; });
+  const begin = () => open().catch((failure) => { message.textContent = failure.message; });
   return h("details", { class: "card", ontoggle: (event) => event.target.open && begin() },
-    h("summary", null, "Change it"),
+    h("summary", null, "Edit"),
     name, text,
     h("p", { class: "tools" }, save, h("button", { type: "button", class: "danger", onclick: remove }, "Delete")),
-    said);
+    message);
 }
