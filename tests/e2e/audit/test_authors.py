@@ -1,4 +1,4 @@
-"""One member names the clients that changed a key, also those that other members served."""
+"""One member names the clients that changed a key, including those that its peers served."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.slow
-def test_all_members_are_asked(cluster: Cluster) -> None:
+def test_history_shows_authors_from_all_members(cluster: Cluster) -> None:
     first, second, third = cluster.members
     with Client(second.endpoint) as client:
         client.put("k", "1")

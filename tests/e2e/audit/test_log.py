@@ -1,4 +1,4 @@
-"""The audit log (--audit-log): which calls of clients are in it, and what it does when it cannot be written."""
+"""The audit log (--audit-log): which calls it records, and what happens when it cannot be written."""
 
 import json
 import os
@@ -21,14 +21,14 @@ def lines_of(path: Path) -> list[dict[str, Any]]:
 
 
 class Member:
-    """One with an audit log."""
+    """A member with an audit log."""
 
     def __init__(self, directory: Path, *flags: str) -> None:
         self.log = directory / "audit.log"
         self.server = Server(RAFTKV, directory, (f"--audit-log={self.log}", "--bcrypt-cost=4", *flags))
 
     def new_lines(self, count: int) -> list[dict[str, Any]]:
-        """The next ones, without what differs in each run. Waits until they are there."""
+        """Wait for the next lines, and return them without time and address."""
         wait_until("the calls are in the audit log", lambda: len(lines_of(self.log)) >= self._read + count)
         found = lines_of(self.log)[self._read :]
         self._read += len(found)
@@ -41,7 +41,7 @@ class Member:
 
 
 def watch_rejected(client: Client, key: bytes) -> None:
-    """`client.watch` would ask for the newest revision first, and that is refused already."""
+    """`client.watch` would read the current revision first, and that call would be denied."""
     stream = client._calls.open_stream(WATCH, client._calls.cluster.member)
     create = rpc_pb2.WatchCreateRequest(key=key)
     stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
@@ -65,7 +65,7 @@ def client(member: Member) -> Iterator[Client]:
         yield client
 
 
-def test_writes_are_there_with_their_keys_and_revisions(member: Member, client: Client) -> None:
+def test_writes_are_recorded_with_keys_and_revisions(member: Member, client: Client) -> None:
     first = client.put("a", "secret value").revision
     client.get("a")
     client.put(b"\xff", "1")
@@ -93,7 +93,7 @@ def test_writes_are_there_with_their_keys_and_revisions(member: Member, client: 
     assert "secret value" not in member.log.read_text()
 
 
-def test_rejected_calls_are_there_with_their_user_but_no_password(member: Member, client: Client) -> None:
+def test_rejected_calls_are_recorded_with_user_but_without_password(member: Member, client: Client) -> None:
     auth = client.auth
     auth.add_user("root", "root's password")
     auth.grant_role("root", "root")
@@ -121,10 +121,10 @@ def test_rejected_calls_are_there_with_their_user_but_no_password(member: Member
         wrong.get("x/1")
     with Client(endpoint, user="root", password="root's password", timeout=60) as root:
         root.auth.disable()
-    refused = member.new_lines(6)
+    denials = member.new_lines(6)
     denied = {"user": "ann", "result": "PERMISSION_DENIED", "error": "etcdserver: permission denied"}
-    watches = [refused.pop(2), refused.pop(2)]
-    assert refused[:2] == [
+    watches = [denials.pop(2), denials.pop(2)]
+    assert denials[:2] == [
         {"method": "etcdserverpb.KV/Put", "keys": ["x/1"], **denied},
         {"method": "etcdserverpb.KV/Range", "keys": [{"start": "y/", "end": "y0"}], **denied},
     ]
@@ -132,27 +132,27 @@ def test_rejected_calls_are_there_with_their_user_but_no_password(member: Member
         ("etcdserverpb.Watch/Watch", ["y/1"], "ann", "PERMISSION_DENIED"),
         ("etcdserverpb.Watch/Watch", ["y/1"], None, "INVALID_ARGUMENT"),
     ]
-    assert [(line["method"], line["result"]) for line in refused[2:]] == [
+    assert [(line["method"], line["result"]) for line in denials[2:]] == [
         ("etcdserverpb.Auth/Authenticate", "INVALID_ARGUMENT"),
         ("etcdserverpb.Auth/AuthDisable", "OK"),
     ]
     assert "password" not in member.log.read_text().replace("invalid user ID or password", "")
 
 
-def test_a_backup_is_there_when_it_begins(member: Member, client: Client) -> None:
-    """It hands out all data, and never ends by itself."""
-    pieces = client.maintenance.log()
-    next(pieces)
+def test_backup_stream_is_recorded_when_it_starts(member: Member, client: Client) -> None:
+    """It exposes all data, and the stream is unbounded."""
+    chunks = client.maintenance.log()
+    next(chunks)
     assert member.new_lines(1) == [{"method": "raftkvpb.Backup/Entries", "result": "OK"}]
     revision = client.put("k", "v").revision
-    next(pieces)
-    pieces.close()
+    next(chunks)
+    chunks.close()
     assert member.new_lines(1) == [
         {"method": "etcdserverpb.KV/Put", "keys": ["k"], "revision": revision, "result": "OK"}
     ]
 
 
-def test_a_member_that_stops_writes_what_it_has_first(tmp_path: Path) -> None:
+def test_pending_records_are_written_on_shutdown(tmp_path: Path) -> None:
     member = Member(tmp_path, '--audit-log-rotation-config-json={"maxsize": 1}')
     member.server.start()
     try:
@@ -164,7 +164,7 @@ def test_a_member_that_stops_writes_what_it_has_first(tmp_path: Path) -> None:
         member.server.stop()
 
 
-def test_the_audit_log_goes_on_in_a_new_process_when_its_writer_was_killed(member: Member, client: Client) -> None:
+def test_killed_writer_is_restarted(member: Member, client: Client) -> None:
     children = Path(f"/proc/{member.server.pid}/task/{member.server.pid}/children")
     [writer] = [pid for pid in children.read_text().split() if b"audit" in Path(f"/proc/{pid}/cmdline").read_bytes()]
     os.kill(int(writer), signal.SIGKILL)
@@ -173,7 +173,7 @@ def test_the_audit_log_goes_on_in_a_new_process_when_its_writer_was_killed(membe
     member.new_lines(1)
 
 
-def test_a_log_that_can_never_be_written_is_an_error_of_the_start(tmp_path: Path) -> None:
+def test_unwritable_audit_log_fails_startup(tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path, (f"--audit-log={tmp_path}/none/audit.log",))
     server.spawn()
     try:

@@ -1,4 +1,4 @@
-"""A browser without a window, for the tests of the console and for the pictures in the docs."""
+"""A headless browser, for the console's tests and for the screenshots in the docs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NEEDED: Final = "it needs Chromium with its driver (Debian's chromium-driver) an
 
 
 class Browser:
-    """Finds what a person sees. Fails if the page has reported an error."""
+    """Finds elements by their visible text."""
 
     def __init__(self, width: int = 1280, height: int = 900) -> None:
         from selenium import webdriver
@@ -28,19 +28,19 @@ class Browser:
         self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
         self._url = ""
 
-    def open(self, endpoint: str, place: str = "#/") -> None:
+    def open(self, endpoint: str, fragment: str = "#/") -> None:
         self._url = f"http://{endpoint}/console"
-        self.driver.get(f"{self._url}{place}")
+        self.driver.get(f"{self._url}{fragment}")
 
-    def go(self, place: str) -> None:
-        self.driver.execute_script("location.hash = arguments[0]", place)
+    def go(self, fragment: str) -> None:
+        self.driver.execute_script("location.hash = arguments[0]", fragment)
 
     @property
     def text(self) -> str:
         return str(self.driver.execute_script("return document.body.innerText"))
 
     def wait_for(self, text: str) -> str:
-        """Until the page shows it; the whole page."""
+        """Wait until the page shows `text`. Returns the text of the whole page."""
         from selenium.common.exceptions import TimeoutException
         from selenium.webdriver.support.ui import WebDriverWait
 
@@ -74,7 +74,7 @@ class Browser:
         return field
 
     def errors(self) -> list[str]:
-        """What the page has written to the console of the browser."""
+        """The messages in the browser's JavaScript console."""
         return [each["message"] for each in self.driver.get_log("browser") if "favicon" not in each["message"]]
 
     def close(self) -> None:
@@ -82,14 +82,14 @@ class Browser:
 
 
 def open_browser(**size: int) -> Browser:
-    """Skips the test where there is none."""
+    """Skips the test if no browser is installed."""
     pytest.importorskip("selenium", reason=NEEDED)
     if shutil.which("chromedriver") is None:
         pytest.skip(NEEDED)
     return Browser(**size)
 
 
-def place_of(key: str) -> str:
-    """The address of a key, or of a prefix that ends with a slash."""
+def url_of(key: str) -> str:
+    """The URL fragment of a key, or of a prefix that ends with a slash."""
     kind = "keys" if key.endswith("/") or not key else "key"
     return f"#/{kind}/{urllib.parse.quote(base64.b64encode(key.encode()).decode(), safe='')}"

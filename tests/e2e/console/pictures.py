@@ -1,4 +1,4 @@
-"""Takes the pictures of the docs: python tests/e2e/console/pictures.py docs/images"""
+"""Takes the screenshots for the docs: python -m tests.e2e.console.pictures docs/images"""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftkv.client import Client
 from raftkv.display.kube.schema import message_type
 from raftkv.pb import kubernetes_pb2
 from raftkv.testing import Cluster
-from tests.e2e.console.browser_support import Browser, place_of
+from tests.e2e.console.browser_support import Browser, url_of
 
 DEPLOYMENT = "/registry/deployments/shop/web"
 WARM_UP_S = 40
@@ -69,16 +69,16 @@ def main(directory: Path) -> None:
             browser.open(endpoint)
             time.sleep(WARM_UP_S)
 
-            def take(name: str, place: str, text: str) -> None:
-                browser.go(place)
+            def take(name: str, fragment: str, text: str) -> None:
+                browser.go(fragment)
                 browser.wait_for(text)
                 time.sleep(1)
                 browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
 
             take("overview", "#/", "Members")
-            take("keys", place_of("/registry/"), "Size")
+            take("keys", url_of("/registry/"), "Size")
             take("traffic", "#/traffic", "Writes/s")
-            browser.go(place_of(DEPLOYMENT))
+            browser.go(url_of(DEPLOYMENT))
             revision = client.get(DEPLOYMENT).mod_revision  # type: ignore[union-attr]  # it was just written
             browser.click(f"{revision:,}")
             browser.wait_for("replicas: 5")

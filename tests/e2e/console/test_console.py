@@ -1,4 +1,4 @@
-"""The console as people see it, in a real browser, against real members."""
+"""The console in a real browser, against real members."""
 
 from __future__ import annotations
 
@@ -10,20 +10,21 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.testing import Cluster
-from tests.e2e.console.browser_support import Browser, place_of
+from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
 HOSTILE = "<img src=x onerror=\"document.title='stolen'\">"
 VIEWS = ("#/", "#/keys/", "#/traffic", "#/watchers", "#/leases")
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
-def test_the_loss_of_a_member(browser: Browser) -> None:
+
+def test_overview_follows_member_failures(browser: Browser) -> None:
     with Cluster(3) as cluster:
         browser.open(cluster.members[0].endpoint)
         seen = browser.wait_for("The cluster is healthy. 3 of 3 members are up.")
-        assert seen.count("Follower: has all data, and votes") == 2
+        assert seen.count("Follower: replicates the data and votes") == 2
         cluster.members[2].kill()
         seen = browser.wait_for("The cluster works, but needs attention.")
         assert "m3 is down" in seen
@@ -34,49 +35,45 @@ def test_the_loss_of_a_member(browser: Browser) -> None:
         cluster.members[1].kill()
         cluster.members[2].kill()
         browser.wait_for("The cluster takes no writes.")
-    browser.wait_for("This member does not answer.")
+    browser.wait_for("This member is not responding.")
 
 
-@pytest.mark.slow
 def test_a_member_that_hangs_is_noticed(browser: Browser) -> None:
     """Its connections stay open."""
     with Cluster(1) as cluster:
         browser.open(cluster.members[0].endpoint)
-        browser.wait_for("Leader: puts all writes in order")
+        browser.wait_for("Leader: orders all writes")
         cluster.members[0].pause()
-        browser.wait_for("This member does not answer.")
+        browser.wait_for("This member is not responding.")
 
 
-@pytest.mark.slow
-def test_the_overview_goes_on_when_its_member_is_back(browser: Browser) -> None:
+def test_overview_recovers_when_its_member_restarts(browser: Browser) -> None:
     with Cluster(1) as cluster:
         browser.open(cluster.members[0].endpoint)
-        browser.wait_for("Leader: puts all writes in order")
+        browser.wait_for("Leader: orders all writes")
         cluster.members[0].kill()
-        assert "Leader: puts all writes in order" not in browser.wait_for("This member does not answer.")
+        assert "Leader: orders all writes" not in browser.wait_for("This member is not responding.")
         cluster.members[0].start()
-        browser.wait_for("Leader: puts all writes in order")
+        browser.wait_for("Leader: orders all writes")
 
 
-@pytest.mark.slow
 def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:
     with Cluster(1, auth=True) as cluster:
         browser.open(cluster.members[0].endpoint)
-        browser.wait_for("This cluster wants to know who you are.")
+        browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", cluster.client_options["user"])
         browser.fill("Password", f"{cluster.client_options['password']}\n")
-        browser.wait_for("Leader: puts all writes in order")
+        browser.wait_for("Leader: orders all writes")
 
 
-@pytest.mark.slow
-def test_text_of_users_stays_text(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_keys_and_values_are_never_parsed_as_markup(browser: Browser, cluster: Cluster, client: Client) -> None:
     key = f"evil/{HOSTILE}"
     client.put(key, f"{HOSTILE}<script>document.title='stolen'</script>")
     client.put("evil/\x1b\u202e\x00", b"\xff\x00")
-    browser.open(cluster.members[0].endpoint, place_of("evil/"))
+    browser.open(cluster.members[0].endpoint, url_of("evil/"))
     seen = browser.wait_for(HOSTILE)
     assert r"\x1b\u202e\x00" in seen
-    browser.go(place_of(key))
+    browser.go(url_of(key))
     browser.wait_for("<script>document.title='stolen'</script>")
     with client.watch(key):
         browser.go("#/watchers")
@@ -86,14 +83,13 @@ def test_text_of_users_stays_text(browser: Browser, cluster: Cluster, client: Cl
     assert browser.errors() == []
 
 
-@pytest.mark.slow
 def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client) -> None:
     first = client.put("config/colour", "size: 3\ncolour: red").revision
     second = client.put("config/colour", "size: 3\ncolour: blue").revision
     client.delete("config/colour")
     browser.open(cluster.members[1].endpoint)
     browser.fill("Go to a key or prefix", "config/colour\n")
-    seen = browser.wait_for("There is no such key now.")
+    seen = browser.wait_for("This key does not exist.")
     assert all(word in seen for word in ("created", "changed", "deleted"))
     browser.click(f"{second:,}")
     browser.wait_for("- colour: red\n+ colour: blue")
@@ -103,18 +99,17 @@ def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client)
     browser.wait_for("There are no keys here.")
 
 
-@pytest.mark.slow
-def test_a_late_answer_does_not_replace_the_chosen_revision(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_late_response_does_not_replace_selected_revision(browser: Browser, cluster: Cluster, client: Client) -> None:
     first, second, _ = [client.put("late", text).revision for text in ("one", "two", "three")]
-    browser.open(cluster.members[0].endpoint, place_of("late"))
+    browser.open(cluster.members[0].endpoint, url_of("late"))
     browser.wait_for("version 3")
     browser.driver.execute_script(
-        "const [late, ask] = [arguments[0], window.fetch];"
+        "const [late, realFetch] = [arguments[0], window.fetch];"
         "const held = new Promise((done) => { window.letGo = done; });"
         "window.fetch = async (url, options) => {"
-        "  const answer = await ask(url, options);"
+        "  const response = await realFetch(url, options);"
         "  if (url.endsWith('inspect/value') && JSON.parse(options.body).revision === late) await held;"
-        "  return answer;"
+        "  return response;"
         "};",
         str(second),
     )
@@ -125,33 +120,30 @@ def test_a_late_answer_does_not_replace_the_chosen_revision(browser: Browser, cl
     assert "version 1" in browser.text
 
 
-@pytest.mark.slow
-def test_a_change_of_very_many_lines(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_diff_of_very_many_lines(browser: Browser, cluster: Cluster, client: Client) -> None:
     client.put("lines", "a\n" * 80_000)
     revision = client.put("lines", "b\n" * 80_000).revision
-    browser.open(cluster.members[0].endpoint, place_of("lines"))
+    browser.open(cluster.members[0].endpoint, url_of("lines"))
     browser.wait_for("version 2")
     browser.click(f"{revision:,}")
     browser.wait_for("+ b")
 
 
-@pytest.mark.slow
-def test_what_cannot_be_read_is_not_said_to_be_unchanged(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_encrypted_value_is_not_reported_as_unchanged(browser: Browser, cluster: Cluster, client: Client) -> None:
     """Kubernetes has encrypted it."""
     client.put("encrypted", "k8s:enc:aescbc:v1:key1:one")
     revision = client.put("encrypted", "k8s:enc:aescbc:v1:key1:two").revision
-    browser.open(cluster.members[0].endpoint, place_of("encrypted"))
+    browser.open(cluster.members[0].endpoint, url_of("encrypted"))
     browser.wait_for("version 2")
     browser.click(f"{revision:,}")
-    browser.wait_for("Nothing that can be shown here has changed.")
+    browser.wait_for("No visible changes.")
 
 
-@pytest.mark.slow
-def test_who_writes_most(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_traffic_view_shows_busiest_prefix_and_client(browser: Browser, cluster: Cluster, client: Client) -> None:
     done = threading.Event()
 
     def write() -> None:
-        with Client(cluster.members[2].endpoint) as other:  # not the member that is asked
+        with Client(cluster.members[2].endpoint) as other:  # not the member that serves the console
             while not done.is_set():
                 other.put("busy/1", "x")
 
@@ -165,27 +157,25 @@ def test_who_writes_most(browser: Browser, cluster: Cluster, client: Client) -> 
         thread.join()
 
 
-@pytest.mark.slow
-def test_on_a_phone_and_with_a_keyboard(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_narrow_screen_and_keyboard_shortcuts(browser: Browser, cluster: Cluster, client: Client) -> None:
     client.put("a/" + "long" * 50, "word " * 100)
     browser.driver.set_window_size(500, 900)  # Chromium has no narrower windows
     browser.open(cluster.members[0].endpoint)
     browser.wait_for("The cluster is healthy.")
     body = browser.driver.find_element("css selector", "body")
-    for number, place in enumerate((*VIEWS, place_of("a/" + "long" * 50)), 1):
+    for number, fragment in enumerate((*VIEWS, url_of("a/" + "long" * 50)), 1):
         if number <= len(VIEWS):
             body.send_keys(str(number))
-            wait_until("the view is there", lambda place=place: browser.driver.current_url.endswith(place))
+            wait_until("the view is there", lambda fragment=fragment: browser.driver.current_url.endswith(fragment))
         else:
-            browser.go(place)
+            browser.go(fragment)
             browser.wait_for("word word")
         width = browser.driver.execute_script("return document.documentElement.scrollWidth - innerWidth")
-        assert width <= 0, f"{place} is {width} pixels too wide"
+        assert width <= 0, f"{fragment} is {width} pixels too wide"
     body.send_keys("/")
     assert browser.driver.switch_to.active_element.get_attribute("id") == "find-text"
 
 
-@pytest.mark.slow
 def test_the_skip_link_stays_in_the_view(browser: Browser, cluster: Cluster) -> None:
     browser.open(cluster.members[0].endpoint, "#/leases")
     browser.click("Skip to the content")
@@ -194,17 +184,15 @@ def test_the_skip_link_stays_in_the_view(browser: Browser, cluster: Cluster) -> 
     assert browser.driver.switch_to.active_element.get_attribute("id") == "main"
 
 
-@pytest.mark.slow
 def test_a_link_keeps_the_focus_when_it_is_drawn_again(browser: Browser, cluster: Cluster) -> None:
     browser.open(cluster.members[0].endpoint)
-    browser.wait_for("Leader: puts all writes in order")
+    browser.wait_for("Leader: orders all writes")
     browser.driver.execute_script("window.link = document.querySelector('a.fact'); link.focus()")
     wait_until("it is drawn again", lambda: browser.driver.execute_script("return !link.isConnected"))
     assert browser.driver.switch_to.active_element.get_attribute("class") == "fact"
 
 
-@pytest.mark.slow
-def test_users_and_roles_hold(browser: Browser, tmp_path: Path) -> None:
+def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path, (f"--audit-log={tmp_path / 'audit.log'}", "--console=read-write"))
     server.start()
     try:
@@ -220,24 +208,24 @@ def test_users_and_roles_hold(browser: Browser, tmp_path: Path) -> None:
             client.auth.grant_role("ann", "reader")
             client.auth.enable()
         browser.open(server.endpoint)
-        browser.wait_for("This cluster wants to know who you are.")
+        browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", "ann")
         browser.fill("Password", "wrong\n")
         browser.wait_for("authentication failed")
         browser.fill("Password", "secret\n")
-        browser.wait_for("You may not see this.")
-        browser.go(place_of("open/"))
+        browser.wait_for("Permission denied.")
+        browser.go(url_of("open/"))
         browser.wait_for("1 entry")
-        browser.go(place_of("closed/b"))
-        browser.wait_for("You may not see this.")
+        browser.go(url_of("closed/b"))
+        browser.wait_for("Permission denied.")
         browser.click("Log in")
         browser.fill("User", "root")
         browser.fill("Password", "secret\n")
         browser.wait_for("version 1")
 
-        browser.click("Change it")
+        browser.click("Edit")
         wait_until(
-            "the old value is there", lambda: browser.driver.find_element("css selector", "textarea").is_enabled()
+            "the current value has loaded", lambda: browser.driver.find_element("css selector", "textarea").is_enabled()
         )
         browser.fill("New value", "grün")
         browser.click("Save")
@@ -250,25 +238,18 @@ def test_users_and_roles_hold(browser: Browser, tmp_path: Path) -> None:
         server.stop()
 
 
-@pytest.mark.slow
-def test_a_large_value_can_be_saved(browser: Browser, tmp_path: Path) -> None:
-    server = Server(RAFTKV, tmp_path, ("--console=read-write",))
-    server.start()
-    try:
-        with Client(server.endpoint) as client:
-            client.put("large", "ü" * 300_000)
-            browser.open(server.endpoint, place_of("large"))
-            browser.click("Change it")
-            field = browser.driver.find_element("css selector", "textarea")
-            wait_until("the old value is there", field.is_enabled)
-            browser.driver.execute_script("arguments[0].value += ' and more'", field)
-            browser.click("Save")
-            browser.wait_for("version 2")
-            kv = client.get("large")
-            assert kv is not None
-            assert kv.text == "ü" * 300_000 + " and more"
-    finally:
-        server.stop()
+def test_a_large_value_can_be_saved(browser: Browser, writable: Server) -> None:
+    with Client(writable.endpoint) as client:
+        client.put("large", "ü" * 300_000)
+        open_editor(browser, writable, "large")
+        field = browser.driver.find_element("css selector", "textarea")
+        wait_until("the current value has loaded", field.is_enabled)
+        browser.driver.execute_script("arguments[0].value += ' and more'", field)
+        browser.click("Save")
+        browser.wait_for("version 2")
+        kv = client.get("large")
+        assert kv is not None
+        assert kv.text == "ü" * 300_000 + " and more"
 
 
 @pytest.fixture(scope="module")
@@ -281,29 +262,28 @@ def writable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 def open_editor(browser: Browser, server: Server, key: str) -> None:
-    browser.open(server.endpoint, place_of(key))
-    browser.click("Change it")
+    browser.open(server.endpoint, url_of(key))
+    browser.click("Edit")
     browser.driver.execute_script("window.confirm = () => true")
 
 
-@pytest.mark.slow
-def test_a_value_that_no_field_can_hold_is_kept(browser: Browser, writable: Server) -> None:
+def test_binary_value_cannot_be_edited(browser: Browser, writable: Server) -> None:
     with Client(writable.endpoint) as client:
         for key, value in (("binary", b"\xff\x00"), ("mixed", b"1\r\n2\n3")):
             client.put(key, value)
             open_editor(browser, writable, key)
-            browser.wait_for("it cannot be changed here")
+            browser.wait_for("it cannot be edited here")
             assert not browser.driver.find_element("xpath", "//button[text()='Save']").is_enabled()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "value"), [("dos", "1\r\n2"), ("two\nlines", "1")])
-def test_line_ends_stay_as_they_are(browser: Browser, writable: Server, key: str, value: str) -> None:
+def test_editor_preserves_line_breaks(browser: Browser, writable: Server, key: str, value: str) -> None:
     with Client(writable.endpoint) as client:
         client.put(key, value)
         open_editor(browser, writable, key)
         field = browser.driver.find_element("css selector", "textarea")
-        wait_until("the old value is there", field.is_enabled)
+        wait_until("the current value has loaded", field.is_enabled)
         browser.driver.execute_script("arguments[0].value += '3'", field)
         browser.click("Save")
         browser.wait_for("version 2")
@@ -312,21 +292,19 @@ def test_line_ends_stay_as_they_are(browser: Browser, writable: Server, key: str
         assert kv.text == value + "3"
 
 
-@pytest.mark.slow
-def test_the_key_that_is_shown_is_deleted(browser: Browser, writable: Server) -> None:
-    """Also if somebody has begun to write another name, to make a copy."""
+def test_delete_removes_the_displayed_key(browser: Browser, writable: Server) -> None:
+    """Even if the user has typed another name, to make a copy."""
     with Client(writable.endpoint) as client:
         client.put("old", "1")
         open_editor(browser, writable, "old")
         browser.fill("Key", "new")
         browser.click("Delete")
-        browser.wait_for("There is no such key now.")
+        browser.wait_for("This key does not exist.")
         assert client.get("old") is None
 
 
-@pytest.mark.slow
-def test_nothing_can_be_changed_by_default(browser: Browser, cluster: Cluster, client: Client) -> None:
+def test_console_is_read_only_by_default(browser: Browser, cluster: Cluster, client: Client) -> None:
     client.put("k", "v")
-    browser.open(cluster.members[0].endpoint, place_of("k"))
-    assert "Nothing can be changed here." in browser.wait_for("version 1")
-    assert "Change it" not in browser.text
+    browser.open(cluster.members[0].endpoint, url_of("k"))
+    assert "This console is read-only." in browser.wait_for("version 1")
+    assert "Edit" not in browser.text

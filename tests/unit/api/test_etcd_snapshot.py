@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import os
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -74,17 +74,14 @@ class Child:
 made: list[Child] = []
 
 
-def run(node: FakeNode, story: Callable[[Snapshots], Awaitable[None]]) -> None:
-    """Checks at the end that nothing is left behind."""
-
-    async def whole() -> None:
-        loop = asyncio.get_running_loop()
-        sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
-        await story(Snapshots(sender))
-        await until(lambda: sender.processes == 0)
-        assert node.backend.pin_count == 0
-
-    asyncio.run(whole())
+@pytest.fixture
+async def service(fake_node: FakeNode) -> AsyncIterator[Snapshots]:
+    """Checks afterwards that no process and no pinned transaction is left."""
+    node, loop = fake_node, asyncio.get_running_loop()
+    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
+    yield Snapshots(sender)
+    await until(lambda: sender.processes == 0)
+    assert node.backend.pin_count == 0
 
 
 @pytest.fixture
@@ -93,23 +90,20 @@ def child(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd_snapshot, "SnapshotProcess", Child)
 
 
-def test_the_client_gets_the_file_and_its_hash(fake_node: FakeNode) -> None:
+async def test_the_client_gets_the_file_and_its_hash(service: Snapshots, fake_node: FakeNode) -> None:
     """MT-10, MT-11, with the real process."""
 
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
-        await until(lambda: call.finished or call.failure)
-        assert call.failure is None
-        file, digest = call.data[:-32], call.data[-32:]
-        assert file.startswith(file_start())
-        assert hashlib.sha256(file).digest() == digest
-        left = len(file)
-        for response in call.answers[:-1]:
-            left -= len(response.blob)
-            assert response.remaining_bytes == left
-        assert fake_node.counters.backups == 1
-
-    run(fake_node, story)
+    call = Caller(service)
+    await until(lambda: call.finished or call.failure)
+    assert call.failure is None
+    file, digest = call.data[:-32], call.data[-32:]
+    assert file.startswith(file_start())
+    assert hashlib.sha256(file).digest() == digest
+    left = len(file)
+    for response in call.answers[:-1]:
+        left -= len(response.blob)
+        assert response.remaining_bytes == left
+    assert fake_node.counters.backups == 1
 
 
 @pytest.mark.parametrize(
@@ -122,80 +116,71 @@ def test_the_client_gets_the_file_and_its_hash(fake_node: FakeNode) -> None:
         ({"user-agent": "raftkv-snapshot", "raftkv-snapshot-format": "etcd"}, True),
     ],
 )
-def test_the_client_chooses_the_format(metadata: dict[str, str], is_of_etcd: bool, fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        call = Caller(service, **metadata)
-        await until(lambda: call.finished or call.failure)
-        assert call.data.startswith(file_start()) == is_of_etcd
-
-    run(fake_node, story)
+async def test_the_client_chooses_the_format(
+    service: Snapshots, metadata: dict[str, str], is_of_etcd: bool, fake_node: FakeNode
+) -> None:
+    call = Caller(service, **metadata)
+    await until(lambda: call.finished or call.failure)
+    assert call.data.startswith(file_start()) == is_of_etcd
 
 
 @pytest.mark.usefixtures("child")
-def test_the_first_bytes_leave_while_the_size_is_unknown(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(etcd_snapshot, "WAIT_TIMEOUT_S", 0.01)
+async def test_the_first_bytes_leave_while_the_size_is_unknown(
+    service: Snapshots, fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(etcd_snapshot, "FIRST_BYTES_DELAY_S", 0.01)
     monkeypatch.setattr(etcd_snapshot, "LARGE_BYTES", 1)
 
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
-        await until(lambda: made)
-        made[0].say(5)
-        await until(lambda: call.sent)
-        assert call.data == file_start()
-        made[0].say(len(FILE), FILE[:7])
-        made[0].say(FILE[7:40])
-        await until(lambda: len(call.sent) > 1)
-        assert call.answers[1].remaining_bytes == len(FILE) - 40
-        made[0].say(FILE[40:60_000])
-        await until(lambda: len(call.data) == 60_000)
-        made[0].say(FILE[60_000:], DIGEST)
-        made[0].end()
-        await until(lambda: call.finished)
-        assert call.data == FILE + DIGEST
-
-    run(fake_node, story)
+    call = Caller(service)
+    await until(lambda: made)
+    made[0].say(5)
+    await until(lambda: call.sent)
+    assert call.data == file_start()
+    made[0].say(len(FILE), FILE[:7])
+    made[0].say(FILE[7:40])
+    await until(lambda: len(call.sent) > 1)
+    assert call.answers[1].remaining_bytes == len(FILE) - 40
+    made[0].say(FILE[40:60_000])
+    await until(lambda: len(call.data) == 60_000)
+    made[0].say(FILE[60_000:], DIGEST)
+    made[0].end()
+    await until(lambda: call.finished)
+    assert call.data == FILE + DIGEST
 
 
 @pytest.mark.usefixtures("child")
-def test_the_pipe_waits_for_a_slow_client(fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        call = Caller(service, room=1)
-        await until(lambda: made)
-        made[0].say(5, len(FILE), FILE[:10])
-        await until(lambda: call.sent)
-        made[0].say(FILE[10:50_000])
-        await asyncio.sleep(0.05)
-        assert call.data == FILE[:10]
-        call.room = None
-        call.stream.on_writable()
-        await until(lambda: call.data == FILE[:50_000])
-        call.cancel()
-
-    run(fake_node, story)
+async def test_the_pipe_waits_for_a_slow_client(service: Snapshots, fake_node: FakeNode) -> None:
+    call = Caller(service, room=1)
+    await until(lambda: made)
+    made[0].say(5, len(FILE), FILE[:10])
+    await until(lambda: call.sent)
+    made[0].say(FILE[10:50_000])
+    await asyncio.sleep(0.05)
+    assert call.data == FILE[:10]
+    call.room = None
+    call.stream.on_writable()
+    await until(lambda: call.data == FILE[:50_000])
+    call.cancel()
 
 
 @pytest.mark.usefixtures("child")
 @pytest.mark.parametrize("said", [(), (5,), (5, len(FILE), FILE[:50_000])])
-def test_the_process_is_killed_when_the_client_goes(said: tuple[bytes | int, ...], fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
-        if said:
-            await until(lambda: made)
-            made[0].say(*said)
-            await asyncio.sleep(0.02)
-        call.cancel()
-        await until(lambda: made and made[0].killed)
-
-    run(fake_node, story)
-
-
-def test_a_real_process_ends_when_the_client_goes(fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
+async def test_the_process_is_killed_when_the_client_goes(
+    service: Snapshots, said: tuple[bytes | int, ...], fake_node: FakeNode
+) -> None:
+    call = Caller(service)
+    if said:
+        await until(lambda: made)
+        made[0].say(*said)
         await asyncio.sleep(0.02)
-        call.cancel()
+    call.cancel()
+    await until(lambda: made and made[0].killed)
 
-    run(fake_node, story)
+
+async def test_a_real_process_ends_when_the_client_goes(service: Snapshots, fake_node: FakeNode) -> None:
+    call = Caller(service)
+    await asyncio.sleep(0.02)
+    call.cancel()
 
 
 @pytest.mark.usefixtures("child")
@@ -206,50 +191,43 @@ def test_a_real_process_ends_when_the_client_goes(fake_node: FakeNode) -> None:
         (None, "failed to create snapshot: the snapshot ended after 50 of 100,032 bytes"),
     ],
 )
-def test_a_process_that_fails_fails_the_call(failure: Exception | None, text: str, fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
-        await until(lambda: made)
-        made[0].say(5, len(FILE), FILE[:50])
-        made[0].failure = failure
-        made[0].end()
-        await until(lambda: call.failure)
-        assert call.failure == (Code.INTERNAL, text)
-        assert fake_node.counters.backups == 0
-
-    run(fake_node, story)
+async def test_a_process_that_fails_fails_the_call(
+    service: Snapshots, failure: Exception | None, text: str, fake_node: FakeNode
+) -> None:
+    call = Caller(service)
+    await until(lambda: made)
+    made[0].say(5, len(FILE), FILE[:50])
+    made[0].failure = failure
+    made[0].end()
+    await until(lambda: call.failure)
+    assert call.failure == (Code.INTERNAL, text)
+    assert fake_node.counters.backups == 0
 
 
 @pytest.mark.usefixtures("child")
-def test_a_snapshot_with_a_part_of_a_large_change_is_rejected(fake_node: FakeNode) -> None:
+async def test_a_snapshot_with_a_part_of_a_large_change_is_rejected(service: Snapshots, fake_node: FakeNode) -> None:
     """The change began after the call, before the process opened the store."""
 
-    async def story(service: Snapshots) -> None:
-        call = Caller(service)
-        await until(lambda: made)
-        backend = fake_node.backend
-        backend.begin_write().put(b"first part", b"", db=backend.tables.current)
-        backend.hold(partially_applied=True)
-        with backend._env.begin() as seen:
-            torn = seen.id()
-        backend.release()
-        backend.commit()
-        made[0].say(torn)
-        await until(lambda: call.failure)
-        assert call.failure is not None
-        assert "a large change is being written" in call.failure[1]
-
-    run(fake_node, story)
+    call = Caller(service)
+    await until(lambda: made)
+    backend = fake_node.backend
+    backend.begin_write().put(b"first part", b"", db=backend.tables.current)
+    backend.hold(partially_applied=True)
+    with backend._env.begin() as seen:
+        torn = seen.id()
+    backend.release()
+    backend.commit()
+    made[0].say(torn)
+    await until(lambda: call.failure)
+    assert call.failure is not None
+    assert "a large write is being applied" in call.failure[1]
 
 
 @pytest.mark.usefixtures("child")
-def test_more_snapshots_than_processes_are_rejected(fake_node: FakeNode) -> None:
-    async def story(service: Snapshots) -> None:
-        calls = [Caller(service) for _ in range(etcd_snapshot.MAX_CONCURRENT + 1)]
-        assert calls[-1].failure is not None
-        assert calls[-1].failure[0] is Code.RESOURCE_EXHAUSTED
-        for call in calls[:-1]:
-            assert call.failure is None
-            call.cancel()
-
-    run(fake_node, story)
+async def test_more_snapshots_than_processes_are_rejected(service: Snapshots, fake_node: FakeNode) -> None:
+    calls = [Caller(service) for _ in range(etcd_snapshot.MAX_CONCURRENT + 1)]
+    assert calls[-1].failure is not None
+    assert calls[-1].failure[0] is Code.RESOURCE_EXHAUSTED
+    for call in calls[:-1]:
+        assert call.failure is None
+        call.cancel()

@@ -1,4 +1,4 @@
-"""Lines of the audit log, and the limits of what waits for them. Without a member."""
+"""Formatting of audit records, and the bound on queued ones."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ from raftkv.rpc.service import Method, MethodKind
 from tests.support.async_waiting import until
 
 HEADER = rpc_pb2.ResponseHeader(cluster_id=(1 << 64) - 1, member_id=5, revision=1 << 40, raft_term=3)
-ANSWER = rpc_pb2.PutResponse(header=HEADER).SerializeToString()
+RESPONSE = rpc_pb2.PutResponse(header=HEADER).SerializeToString()
 
 
 def record(**changes: Any) -> Any:
@@ -36,13 +36,13 @@ def record(**changes: Any) -> Any:
         "user": "",
         "code": 0,
         "error": "",
-        "answer": ANSWER,
-        "about": b"a",
+        "response": RESPONSE,
+        "details": b"a",
     }
     return tuple({**fields, **changes}.values())
 
 
-def test_a_line_has_all_that_is_known() -> None:
+def test_line_has_every_field() -> None:
     line = Lines().line(record(certificate='api"1', user="änn", details={"keys": [b'"', (b"a", b"b")]}))
     assert json.loads(line) == {
         "time": "2025-12-21T16:00:00.250Z",
@@ -58,12 +58,12 @@ def test_a_line_has_all_that_is_known() -> None:
 
 @pytest.mark.parametrize("revision", [0, 1, 127, 128, (1 << 63) - 1])
 @pytest.mark.parametrize("member_id", [1, 0x18, (1 << 64) - 1])
-def test_the_revision_is_that_of_the_answer(revision: int, member_id: int) -> None:
+def test_revision_comes_from_response_header(revision: int, member_id: int) -> None:
     lines = Lines()
     for cluster_id in (1, 0x18):
         header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, revision=revision, raft_term=2)
-        answer = rpc_pb2.PutResponse(header=header).SerializeToString()
-        assert json.loads(lines.line(record(answer=answer))).get("revision", 0) == revision
+        response = rpc_pb2.PutResponse(header=header).SerializeToString()
+        assert json.loads(lines.line(record(response=response))).get("revision", 0) == revision
 
 
 ODD: dict[int, Any] = {
@@ -72,7 +72,7 @@ ODD: dict[int, Any] = {
     FieldDescriptor.TYPE_DOUBLE: nan,
     FieldDescriptor.TYPE_BOOL: True,
 }
-"""By the type of a field. All others are numbers or choices."""
+"""By the type of a field. All others are numbers or enums."""
 
 
 def with_odd_fields(message: Message, depth: int = 0) -> Message:
@@ -92,11 +92,11 @@ def with_odd_fields(message: Message, depth: int = 0) -> Message:
 
 
 @pytest.mark.parametrize("name", method_rows(128))
-def test_every_request_can_be_a_line(name: str) -> None:
-    """The member that answers it makes the record. An error there would stop it."""
+def test_every_request_type_can_be_logged(name: str) -> None:
+    """The member builds the record, so an error there would stop it."""
     kind = method_rows(128)[name].request
     message = with_odd_fields(kind()).SerializeToString()
-    for details in (attempted(kind, message), written(kind, message, ANSWER)):
+    for details in (attempted(kind, message), written(kind, message, RESPONSE)):
         if details is not None:
             json.loads(Lines().line(record(method=name, details=details)), parse_constant=pytest.fail)
 
@@ -113,35 +113,35 @@ PUT = rpc_pb2.PutRequest(key=b"a", value=b"v").SerializeToString()
         (PUT + rpc_pb2.PutRequest(key=b"b").SerializeToString(), b"b"),
         (rpc_pb2.PutRequest(key=b"a").SerializeToString() + rpc_pb2.PutRequest(key=b"b").SerializeToString(), b"b"),
     ],
-    ids=["plain", "without a value", "long", "another key behind", "two keys"],
+    ids=["plain", "without a value", "long", "followed by another key", "two keys"],
 )
 def test_the_key_of_a_put_is_the_one_that_is_written(message: bytes, key: bytes) -> None:
-    """To protobuf a field may come twice, and the last one counts."""
+    """In protobuf a field may be repeated, and the last one wins."""
     records: list[Any] = []
-    kept: Any = SimpleNamespace(add=records.append)
+    sink: Any = SimpleNamespace(add=records.append)
     call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply=lambda _: None)
-    AuditedCall(Subject("etcdserverpb.KV/Put", rpc_pb2.PutRequest, kept), call, message).reply(ANSWER)
+    AuditedCall(Subject("etcdserverpb.KV/Put", rpc_pb2.PutRequest, sink), call, message).reply(RESPONSE)
     assert [record[-1] for record in records] == [key]
 
 
 @pytest.mark.parametrize(("succeeded", "keys"), [(True, [b"a"]), (False, [b"b"])])
-def test_a_large_answer_tells_what_a_transaction_has_written(succeeded: bool, keys: list[bytes]) -> None:
+def test_large_txn_response_records_the_branch_that_ran(succeeded: bool, keys: list[bytes]) -> None:
     """It comes in parts, of which the first is only the header."""
     records: list[Any] = []
-    kept: Any = SimpleNamespace(add=records.append)
+    sink: Any = SimpleNamespace(add=records.append)
     call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply_in_parts=lambda *_: None)
     first, second = (rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"a", b"b"))
     request = rpc_pb2.TxnRequest(success=[first], failure=[second]).SerializeToString()
     rest = rpc_pb2.TxnResponse(succeeded=succeeded, responses=[rpc_pb2.ResponseOp()] * 100).SerializeToString()
-    subject = Subject("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest, kept)
-    AuditedCall(subject, call, request).reply_in_parts([ANSWER, rest], lambda _: None)
+    subject = Subject("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest, sink)
+    AuditedCall(subject, call, request).reply_in_parts([RESPONSE, rest], lambda _: None)
     assert [record[-1] for record in records] == [{"keys": keys}]
 
 
-def test_a_snapshot_is_there_although_its_client_left_before_the_end() -> None:
-    """It has most of the data then."""
+def test_snapshot_is_recorded_even_if_client_disconnects_early() -> None:
+    """The client may have most of the data by then."""
     records: list[Any] = []
-    kept: Any = SimpleNamespace(add=records.append)
+    sink: Any = SimpleNamespace(add=records.append)
 
     def send_some(call: Any) -> RejectedStream:
         for _ in range(3):
@@ -149,9 +149,9 @@ def test_a_snapshot_is_there_although_its_client_left_before_the_end() -> None:
         return RejectedStream()
 
     method = Method("/etcdserverpb.Maintenance/Snapshot", MethodKind.SERVER_STREAM, send_some)
-    [made] = audited({b"": method}, method_rows(128), kept).values()
+    [wrapped] = audited({b"": method}, method_rows(128), sink).values()
     call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, send=lambda _: True)
-    made.handler(call)  # type: ignore[call-arg]  # of a stream
+    wrapped.handler(call)  # type: ignore[call-arg]  # of a stream
     assert [record[1] for record in records] == ["etcdserverpb.Maintenance/Snapshot"]
 
 
@@ -159,7 +159,7 @@ LEADER = election_pb2.LeaderKey(name=b"n", key=b"n/5", lease=5)
 
 
 @pytest.mark.parametrize(
-    ("request_", "answer"),
+    ("request_", "response"),
     [
         (lock_pb2.LockRequest(name=b"n", lease=5), lock_pb2.LockResponse(header=HEADER, key=b"n/5")),
         (lock_pb2.UnlockRequest(key=b"n/5"), lock_pb2.UnlockResponse(header=HEADER)),
@@ -169,16 +169,16 @@ LEADER = election_pb2.LeaderKey(name=b"n", key=b"n/5", lease=5)
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_the_key_of_a_lock_is_known(request_: Message, answer: Message) -> None:
-    """So `raftkv history` can say who made or deleted it."""
-    details = written(type(request_), request_.SerializeToString(), answer.SerializeToString())
+def test_lock_and_election_calls_record_their_key(request_: Message, response: Message) -> None:
+    """So that `raftkv history` can show who created or deleted it."""
+    details = written(type(request_), request_.SerializeToString(), response.SerializeToString())
     assert details is not None
     assert details["keys"] == [b"n/5"]
     assert details["request"]
 
 
-def test_no_value_is_in_the_log() -> None:
-    """Not that of a leader either, which is stored like the value of a put."""
+def test_values_are_never_logged() -> None:
+    """Not even a candidate's, which is stored like the value of a put."""
     request = election_pb2.CampaignRequest(name=b"n", value=b"secret")
     assert attempted(election_pb2.CampaignRequest, request.SerializeToString()) == {"request": {"name": b"n"}}
 
@@ -198,61 +198,56 @@ class FullDisk:
     def abandon(self) -> None: ...
 
 
-def test_lines_that_a_full_disk_did_not_take_are_counted() -> None:
+def test_lines_lost_to_a_full_disk_are_counted() -> None:
     disk = FullDisk()
-    told: list[int] = []
-    log = Writer(disk, told.append)
+    reported: list[int] = []
+    log = Writer(disk, reported.append)
     log.write([(RECORDS, 0, [record(), record()]), (RECORDS, 0, [record()])])
     disk.is_full = False
     log.write([(RECORDS, 0, [record()]), (LOST, 7, None)])
-    assert told == [3]
+    assert reported == [3]
     assert [json.loads(line).get("lost") for line in disk.text.splitlines()] == [3, None, 7]
 
 
 ROTATION = LogRotation(1 << 20, 0, 0, local_time=False, compress=False)
 
 
-def test_the_log_goes_on_although_its_process_could_not_start(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(recorder, "RESTART_S", 0.01)
-    start, refused = recorder.subprocess.Popen, []
+    start, failed = recorder.subprocess.Popen, []
 
-    def reject_once(*arguments: Any, **options: Any) -> Any:
-        if not refused:
-            refused.append(arguments)
+    def fail_once(*arguments: Any, **options: Any) -> Any:
+        if not failed:
+            failed.append(arguments)
             raise OSError(11, "Resource temporarily unavailable")
         return start(*arguments, **options)
 
-    async def use() -> None:
-        audit = AuditRecorder(asyncio.get_running_loop(), AuditConfig(str(tmp_path / "log"), ROTATION))
-        monkeypatch.setattr(recorder.subprocess, "Popen", reject_once)
-        assert audit._process is not None
-        audit._process.kill()
-        await until(lambda: bool(refused))
-        audit.add(record())
-        await until(lambda: audit._link)
-        await audit.close()
+    audit = AuditRecorder(asyncio.get_running_loop(), AuditConfig(str(tmp_path / "log"), ROTATION))
+    monkeypatch.setattr(recorder.subprocess, "Popen", fail_once)
+    assert audit._process is not None
+    audit._process.kill()
+    await until(lambda: bool(failed))
+    audit.add(record())
+    await until(lambda: audit._link)
+    await audit.close()
 
-    asyncio.run(use())
     assert len((tmp_path / "log").read_text().splitlines()) == 1
 
 
-def test_records_that_find_no_room_are_dropped_and_counted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_records_beyond_queue_limit_are_dropped_and_counted(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """While the writer is down or hung."""
     monkeypatch.setattr(recorder, "MAX_WAITING", 1000)
-
-    async def use() -> tuple[int, int]:
-        """While there is no process that writes, or it hangs."""
-        config = AuditConfig(str(tmp_path / "log"), ROTATION)
-        audit = AuditRecorder(asyncio.get_running_loop(), config)
-        link, audit._link = audit._link, None
-        for _ in range(50):
-            for _ in range(100):
-                audit.add(record())
+    config = AuditConfig(str(tmp_path / "log"), ROTATION)
+    audit = AuditRecorder(asyncio.get_running_loop(), config)
+    link, audit._link = audit._link, None
+    for _ in range(5000):
+        audit.add(record())
+        if len(audit._new) == 100:
             await asyncio.sleep(0)
-        counts = audit.records, audit.lost
-        audit._link = link
-        await audit.close()
-        return counts
-
-    assert asyncio.run(use()) == (5000, 4000)
+    assert (audit.records, audit.lost) == (5000, 4000)
+    audit._link = link
+    await audit.close()
     lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
     assert (len(lines), lines[-1]["lost"]) == (1001, 4000)
