@@ -37,7 +37,7 @@ def test_a_revision_is_found_by_its_time_and_a_time_by_its_revision(client: Clie
     assert client.revision_at(first_at) == first
     assert client.revision_at(second_at - timedelta(seconds=1)) == first
     assert client.revision_at(second_at) == client.revision_at(second_at + timedelta(hours=1)) == second
-    with pytest.raises(Refused, match="does not know"):
+    with pytest.raises(Refused, match="no revision is recorded"):
         client.revision_at(first_at - timedelta(seconds=1))
     with pytest.raises(ValueError, match="no time zone"):
         client.revision_at(datetime.fromisoformat("2026-01-01"))
