@@ -1,6 +1,6 @@
 """Runs one member, from `raftkv serve` to its exit.
 
-Owns the order in which data directory, node, services and sockets are opened and closed, and the signals.
+Owns the order in which the data directory, node, services and sockets are opened and closed, and handles signals.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.errors import StartError
-from raftkv.server import Founding, Node, boot, find_founding
+from raftkv.server import InitialCluster, Node, boot, find_initial_cluster
 from raftkv.server.bootstrap.etcd_data import is_conversion_committed
-from raftkv.server.bootstrap.force_new_cluster import is_due
-from raftkv.server.bootstrap.peer_check import reject_unless_alone
+from raftkv.server.bootstrap.force_new_cluster import should_force
+from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.bootstrap.readiness import Readiness
-from raftkv.server.errors import MemberEnded, Removed
+from raftkv.server.errors import Removed, StopReason
 from raftkv.server.security.tls import load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.system.systemd import STOPPING, notify
@@ -50,12 +50,12 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 Result = TypeVar("Result")
 
 GC_THRESHOLD: Final = 50_000
-"""The garbage collector runs when so many more objects were made than freed. Requests make no reference cycles, so it
-need not run as often as by default (700)."""
+"""The garbage collector runs when allocations exceed deallocations by this many objects. Requests create no reference
+cycles, so it can run less often than by default (700)."""
 
 
 def run(config: Config) -> int:
-    """Serve until SIGINT, SIGTERM or a failure; the exit code. Raises StartError."""
+    """Serve until SIGINT, SIGTERM or a failure, and return the exit code. Raises StartError."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(GC_THRESHOLD)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -64,26 +64,26 @@ def run(config: Config) -> int:
 
 async def _run(config: Config) -> int:
     loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
+    stopping = asyncio.Event()
     for each in _STOP_SIGNALS:
-        loop.add_signal_handler(each, ended.set)
+        loop.add_signal_handler(each, stopping.set)
     signed_tokens = _load_signed_tokens(config)
     tls = load_tls(config)
     recorder = _open_audit_log(loop, config)
     bound_urls = listeners.bind(config)
-    founding = None
+    initial = None
     try:
-        # After everything that rejects wrong settings, because etcd cannot start on a converted directory.
+        # After all validation of the settings, because etcd cannot start on a converted directory.
         if not _convert_etcd_data(config):
             return 0
-        founding = await _unless_ended(ended, _find_founding(config, tls.to_peers))
-        if founding is None:
+        initial = await _unless_stopping(stopping, _find_initial_cluster(config, tls.to_peers))
+        if initial is None:
             return 0
-        node = Node(loop, config, boot(config, founding.result()), errors.status_of, signed_tokens, tls.to_peers)
+        node = Node(loop, config, boot(config, initial.result()), errors.status_of, signed_tokens, tls.to_peers)
     finally:
-        if sys.exc_info()[0] is not None or founding is None:
+        if sys.exc_info()[0] is not None or initial is None:
             listeners.close(bound_urls)
-    node.stopped.add_done_callback(lambda _: ended.set())
+    node.stopped.add_done_callback(lambda _: stopping.set())
     server = listeners.Serving(loop, config, bound_urls, tls, node.scheduler)
     if recorder is not None:
         node.on_tick(recorder.on_tick)
@@ -96,7 +96,7 @@ async def _run(config: Config) -> int:
         await server.open_peers(services.peer_service, pages.handle_peer)
         readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
         node.on_tick(readiness.on_tick)
-        if await _unless_ended(ended, node.start()) is None:
+        if await _unless_stopping(stopping, node.start()) is None:
             return await _stop(node, server, recorder)
         routes = services.routes()
         gateway = None
@@ -117,16 +117,16 @@ async def _run(config: Config) -> int:
             return code
         if isinstance(failure, StartError):
             raise
-        raise StartError(f"this member cannot start: {failure}") from failure
-    # Objects from the start stay until the end, so the garbage collector can skip them.
+        raise StartError(f"failed to start member: {failure}") from failure
+    # Objects created during startup live until exit, so the garbage collector can skip them.
     gc.collect()
     gc.freeze()
     readiness.serves_clients()
-    await ended.wait()
+    await stopping.wait()
     notify(STOPPING)
     _log.info("stopping", extra={"kv": {"failed": node.stopped.done()}})
-    await node.hand_over()
-    # Directly before the connections are closed. On an open one, clients would begin their streams here again.
+    await node.transfer_leadership()
+    # Do this right before closing the connections: on an open one, clients would reopen their streams here.
     services.end_streams()
     return await _stop(node, server, recorder)
 
@@ -152,9 +152,9 @@ def _load_signed_tokens(config: Config) -> SignedTokens | None:
 
 
 def _convert_etcd_data(config: Config) -> bool:
-    """Converts if that is due. False if this process was told to stop meanwhile. Raises StartError."""
-    is_asked = config.convert_etcd_data and is_etcd_directory(config.data_dir)
-    if not is_asked and not is_conversion_committed(config.data_dir):
+    """Convert etcd's data directory if needed. Returns False if a signal interrupted that. Raises StartError."""
+    is_requested = config.convert_etcd_data and is_etcd_directory(config.data_dir)
+    if not is_requested and not is_conversion_committed(config.data_dir):
         return True
     # Imported here, because a member needs it once at most.
     from raftkv.tools.snapshot.in_place import convert_in_place
@@ -165,8 +165,8 @@ def _convert_etcd_data(config: Config) -> bool:
         convert_in_place(config)
     except KeyboardInterrupt:
         _log.warning(
-            "stopped while converting etcd's data directory; the next start tries again. If a probe has stopped this "
-            "member, allow it more time: raise failureThreshold of the startup probe"
+            "interrupted while converting etcd's data directory, the next start will retry. If a probe killed this "
+            "member, raise failureThreshold of the startup probe",
         )
         return False
     finally:
@@ -175,18 +175,19 @@ def _convert_etcd_data(config: Config) -> bool:
     return True
 
 
-async def _find_founding(config: Config, tls: Tls | None) -> Founding | None:
-    """How a new member begins. None for one that has data: the flags about it no longer count then.
+async def _find_initial_cluster(config: Config, tls: Tls | None) -> InitialCluster | None:
+    """The cluster that a new member starts in. None for a member with data, which ignores the --initial-* flags.
 
-    Raises StartError also if --force-new-cluster must not be used."""
-    if is_due(config):
-        await reject_unless_alone(config, tls)
-    return None if config.has_data() else await find_founding(config, tls)
+    Also raises StartError if --force-new-cluster is not safe to use.
+    """
+    if should_force(config):
+        await reject_if_peers_running(config, tls)
+    return None if config.has_data() else await find_initial_cluster(config, tls)
 
 
-async def _unless_ended(ended: asyncio.Event, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result] | None:
-    """The finished `work`; None if this process was told to stop before. Raises what `work` raises."""
-    task, stop = asyncio.ensure_future(work), asyncio.ensure_future(ended.wait())
+async def _unless_stopping(stopping: asyncio.Event, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result] | None:
+    """Return the finished task, or None if a stop signal came first. Propagates exceptions from `work`."""
+    task, stop = asyncio.ensure_future(work), asyncio.ensure_future(stopping.wait())
     await asyncio.wait((task, stop), return_when=asyncio.FIRST_COMPLETED)
     stop.cancel()
     if task.done():
@@ -198,13 +199,14 @@ async def _unless_ended(ended: asyncio.Event, work: Coroutine[Any, Any, Result])
 
 
 async def _stop(node: Node, server: listeners.Serving, recorder: AuditRecorder | None) -> int:
-    """The exit code. 0 also for a member that was removed, so that a supervisor does not start it again (CL-34)."""
+    """Shut down and return the exit code. It is 0 for a removed member too, so that a supervisor does not restart
+    it."""
     await server.drain()
     await node.stop()
     if recorder is not None:
         await recorder.close()
-    reason = node.stopped.result()  # the last flush may have failed only now
-    if isinstance(reason, MemberEnded):
+    reason = node.stopped.result()  # the final fsync may have failed just now
+    if isinstance(reason, StopReason):
         _log.warning(str(reason))
     _log.info("stopped")
     return 0 if reason is None or isinstance(reason, Removed) else 1

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from raftkv.server.callbacks import Finish, Linearizable, Propose
     from raftkv.server.maintenance.list_budget import ListBudget
     from raftkv.server.maintenance.space_watch import SpaceWatch
+    from raftkv.server.maintenance.store_space import StoreSpace
     from raftkv.state.apply import Applier
     from raftkv.state.auth import AuthStore
     from raftkv.state.lease import Lessor
@@ -63,6 +64,7 @@ class ApiContext:
         "_propose",
         "_space",
         "_store",
+        "_store_space",
         "auth",
         "identify",
         "registry",
@@ -81,6 +83,7 @@ class ApiContext:
         propose: Propose,
         linearizable: Linearizable,
         space: SpaceWatch,
+        store_space: StoreSpace,
         budget: ListBudget,
         registry: RegistryCounts,
         max_request_bytes: int,
@@ -97,6 +100,7 @@ class ApiContext:
         self._propose = propose
         self._linearizable = linearizable
         self._space = space
+        self._store_space = store_space
         self._budget = budget
         self._max_message_bytes = max_request_bytes - REQUEST_HEADER_BYTES
 
@@ -153,7 +157,7 @@ class ApiContext:
 
     def _propose_with_space(self, deletion: tuple[Call, int, bytes]) -> None:
         call, kind, message = deletion
-        if self._space.has_space_for(kind, message):
+        if self._store_space.fits_request(kind, message):
             self.propose(call, kind, message)
         else:
             self.reject_no_space(call)
@@ -173,7 +177,7 @@ class ApiContext:
         """The response is already in memory, so it counts against the budget without waiting for it."""
         size_bytes = len(header) + len(body)
         share = self._budget.count(size_bytes)
-        share.sends(size_bytes, call.cut_off)
+        share.start_sending(size_bytes, call.cut_off)
         call.reply_in_parts([header, body], share.release)
 
     # --- permissions --------------------------------------------------------------------------------------------------

@@ -161,6 +161,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
         node.propose,
         node.linearizable,
         node.space,
+        node.store_space,
         node.list_budget,
         registry,
         node.config.max_request_bytes,

@@ -1,6 +1,6 @@
-"""The callbacks by which parts of a member ask for something and get the result later.
+"""Callback types with which the parts of a member request something and get the result later.
 
-A callback comes with a context, which it gets back. That saves a closure for each request.
+Each callback is passed with a context, which it gets back. That saves a closure per request.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Value = TypeVar("Value")
 Finish: TypeAlias = Callable[[Context, Result], None]
 """Gets the response to a proposal, its rejection by `apply`, or a NodeError."""
 Read: TypeAlias = Callable[[Context, Exception | None], None]
-"""Gets None when the read may be done, or the reason why it may not."""
+"""Gets None when the read may proceed, or the reason why it failed."""
 
 
 class Propose(Protocol):

@@ -19,9 +19,9 @@
 
 They are passed to the callback of a request as its result; `api` gives each its status code and etcd's text.
 
-    MemberEnded
+    StopReason
     ├── Removed                        this member was removed from the cluster
-    ├── DataForgotten                  its data directory is not the one with which it joined
+    ├── DataDirectoryMismatch                  its data directory is not the one with which it joined
     └── Diverged                       its state differs from that of the other members
 
 These end the member; the text says what happened and what to do.
@@ -102,17 +102,17 @@ class Stopped(NodeError):
     pass
 
 
-class MemberEnded(Exception):
+class StopReason(Exception):
     """The reason why a member that works must stop."""
 
 
-class Removed(MemberEnded):
+class Removed(StopReason):
     pass
 
 
-class DataForgotten(MemberEnded):
+class DataDirectoryMismatch(StopReason):
     pass
 
 
-class Diverged(MemberEnded):
+class Diverged(StopReason):
     pass

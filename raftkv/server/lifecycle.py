@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from raftkv.server.errors import MemberEnded
+    from raftkv.server.errors import StopReason
 
 _log = logging.getLogger(__name__)
 
@@ -34,13 +34,13 @@ class Lifecycle:
         is ahead of the disk, or the disk cannot be trusted."""
         if not self.failed:
             self.failed = True
-            _log.critical("this member must stop", exc_info=failure, extra={"kv": {"error": str(failure)}})
+            _log.critical("fatal error, stopping member", exc_info=failure, extra={"kv": {"error": str(failure)}})
             self._stop_writing()
             self._fail_waiting()
             if not self.stopped.done():
                 self.stopped.set_result(failure)
 
-    def end(self, reason: MemberEnded) -> None:
+    def end(self, reason: StopReason) -> None:
         """This member is sound and must stop all the same; the text says why, and what to do."""
         if not self.stopped.done():
             _log.critical(str(reason), extra={"kv": {"reason": type(reason).__name__}})

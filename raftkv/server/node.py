@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
-from raftkv.server.bootstrap.force_new_cluster import settle_flag
+from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
@@ -110,8 +110,8 @@ class Node:
         `to_peers`: for calling members over https."""
         self.loop = loop
         self.config = config
-        self.life = Lifecycle(loop, self._stop_writing, self._fail_waiting)
-        self.stopped, self.spawn = self.life.stopped, self.life.spawn
+        self.lifecycle = Lifecycle(loop, self._stop_writing, self._fail_waiting)
+        self.stopped, self.spawn = self.lifecycle.stopped, self.lifecycle.spawn
         self.counters = Counters()
         self.durations = Durations()
         self.slow_requests = SlowRequests(config.warning_unary_request_duration_s)
@@ -119,7 +119,7 @@ class Node:
         self._last_tick_s = loop.time()
         self._tick_timer: asyncio.TimerHandle | None = None
         self._ticked: Hook[[float]] = Hook()
-        self._take_state(booted)
+        self._set_state(booted)
         self._make_raft()
         self._make_apply()
         self._make_maintenance()
@@ -136,7 +136,7 @@ class Node:
 
     # --- building the parts -------------------------------------------------------------------------------------------
 
-    def _take_state(self, booted: Booted) -> None:
+    def _set_state(self, booted: Booted) -> None:
         """What lives on disk, and the state machines over it."""
         self.member_id = booted.member_id
         self.cluster_id = booted.cluster_id
@@ -151,7 +151,7 @@ class Node:
         self.log = booted.storage
         self._wal = booted.wal
         self._directory_lock = booted.lock
-        self.backend.failed.add_done_callback(lambda failed: self.life.fail(failed.result()))
+        self.backend.failed.add_done_callback(lambda failed: self.lifecycle.fail(failed.result()))
         self.min_lease_ttl_s = min_ttl_s(self.config.election_ticks, self.config.heartbeat_interval_ms)
 
     def _make_raft(self) -> None:
@@ -174,27 +174,27 @@ class Node:
         )
         self.rawnode = RawNode(raft_config, self.log, random.SystemRandom())
         self.reads = Reads(self.rawnode, secrets.randbits(62), self.slow_requests)
-        raft = self.raft = RaftNode(self.loop, self.life, self.rawnode, self.proposals, self.reads, self.applier)
+        raft = self.raft = RaftNode(self.loop, self.lifecycle, self.rawnode, self.proposals, self.reads, self.applier)
         self.propose, self.linearizable = raft.propose, raft.linearizable
-        self.log_writer = LogWriter(self.loop, self._wal, self.log, self.life.fail)
-        self.scheduler = Scheduler(self.loop, self.life.fail, lambda: raft.is_awake)
+        self.log_writer = LogWriter(self.loop, self._wal, self.log, self.lifecycle.fail)
+        self.scheduler = Scheduler(self.loop, self.lifecycle.fail, lambda: raft.is_awake)
 
     def _make_apply(self) -> None:
         config, backend = self.config, self.backend
         self.list_budget = ListBudget(config.max_list_bytes_in_flight)
         self.quota = Quota(backend, config.quota_backend_bytes)
         growth = Growth(backend, self.store, self.lessor)
-        self._store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
+        self.store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
         watchers = WatchCatchUp(self.hub, backend, self.scheduler)
         self.wake_watchers = watchers.wake
         policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
         self._apply_stage = ApplyStage(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
-        self.applies = ApplyQueue(self.raft, self._apply_stage, self._store_space, self.scheduler)
+        self.apply_queue = ApplyQueue(self.raft, self._apply_stage, self.store_space, self.scheduler)
         self._ticked.subscribe(self.list_budget.on_tick)
 
     def _make_maintenance(self) -> None:
-        config, backend, fail = self.config, self.backend, self.life.fail
+        config, backend, fail = self.config, self.backend, self.lifecycle.fail
         self.checkpoints = Checkpoints(
             self.loop, backend, self._wal, self.durations.apply, self.log.first_needed_on_disk, fail
         )
@@ -202,18 +202,18 @@ class Node:
             self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
         self._converter = Converter(self.scheduler, backend, self.store)
-        self._pausables: tuple[Pausable, ...] = (self.applies, self.compactor, self._converter, self.checkpoints)
-        self._exchange = asyncio.Lock()
+        self._pausables: tuple[Pausable, ...] = (self.apply_queue, self.compactor, self._converter, self.checkpoints)
+        self._swap_lock = asyncio.Lock()
         """Held while the open store is being replaced."""
         state_machines = (self.store, self.lessor, self.members, self.alarms, self.auth, self.hub)
-        self.defragmenter = Defragmenter(backend, self._pausables, state_machines, fail, self._exchange)
+        self.defragmenter = Defragmenter(backend, self._pausables, state_machines, fail, self._swap_lock)
         self.lease_keeper = LeaseKeeper(
             self.lessor,
             self.propose,
             lambda: self.rawnode.term,
             config.election_timeout_ms / 1000,
             LATE_TICKS * config.heartbeat_interval_ms / 1000,
-            self._store_space.fits_request,
+            self.store_space.fits_request,
             checkpoints=config.feature_gates["LeaseCheckpoint"],
         )
         self.new_lease_id = self.lease_keeper.new_id
@@ -222,7 +222,7 @@ class Node:
         self._ticked.subscribe(self.lease_keeper.on_tick, self.checkpoints.on_tick, free_memory.on_tick)
         if config.auto_compaction is not None:
             plan = make_plan(config.auto_compaction)
-            self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.leads, self.propose).on_tick)
+            self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.is_leader, self.propose).on_tick)
 
     def _make_peer_manager(self, booted: Booted, tls: Tls | None) -> None:
         """The links to other members, and what uses nothing else."""
@@ -234,10 +234,10 @@ class Node:
             self.backend,
             config.data_dir / "member" / "snap",
             self._pausables,
-            self._exchange,
+            self._swap_lock,
             peer_manager,
-            self.life.spawn,
-            self.life.fail,
+            self.lifecycle.spawn,
+            self.lifecycle.fail,
             tls,
         )
         self.divergence = Divergence(raft, self.applier, self.alarms, links)
@@ -246,7 +246,7 @@ class Node:
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
         self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peer_manager.clocks_ahead_s)
-        version = ClusterVersion(self.applier, lambda: self.leads, peer_manager.cluster_versions, self.propose)
+        version = ClusterVersion(self.applier, lambda: self.is_leader, peer_manager.cluster_versions, self.propose)
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
         self._apply_stage.applied.subscribe(self.divergence.on_applied)
@@ -261,7 +261,7 @@ class Node:
         self.promotions = Promotions(
             self.members,
             self.reconfiguration,
-            lambda: self.leads,
+            lambda: self.is_leader,
             self.loop.time,
             automatic=config.learner_auto_promote,
         )
@@ -298,7 +298,7 @@ class Node:
             applier=self.applier,
             members=self.members,
             connected_since=self.peer_manager.links.connected_since,
-            tell_leader=self.leader_calls.call,
+            call_leader=self.leader_calls.call,
             schedule=self.raft.wake,
             clock=self.loop.time,
         )
@@ -307,11 +307,10 @@ class Node:
             backend=self.backend,
             quota=self.quota,
             alarms=self.alarms,
-            store_space=self._store_space,
             log_is_full=self.log_writer.is_full,
             propose=self.propose,
             others=self.full_members,
-            lags=lambda: self.log_writer.lacks_space or self._store_space.lacks_space or self.installer.lacks_room,
+            lags=lambda: self.log_writer.lacks_space or self.store_space.lacks_space or self.installer.lacks_space,
             auto_disarm=self.config.auto_disarm,
         )
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
@@ -322,8 +321,8 @@ class Node:
 
     def _make_ready_loop(self) -> None:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links
-        batcher = Batcher(raft, log, self.applies, links, self._time_marks.before_own)
-        self._ready_loop = ReadyLoop(raft, batcher, log, links, self.applies, self.installer.install)
+        batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own)
+        self._ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
         self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state)
         self._ticked.subscribe(batcher.on_tick)
 
@@ -333,7 +332,7 @@ class Node:
             raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
         )
         self.inbox = Inbox(raft, log, peer_manager, forwarded, self.installer, self.divergence, self.leader_calls)
-        self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.copies)
+        self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
 
@@ -378,7 +377,7 @@ class Node:
 
         The peer URLs must be served already. Raises what ended the member instead.
         """
-        settle_flag(self.config)
+        clear_marker_if_unset(self.config)
         self.peer_manager.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         self.peer_manager.first_election.start()
@@ -409,10 +408,10 @@ class Node:
         )
         await publisher.publish()
 
-    async def hand_over(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Before `stop`: transfer the leadership, so that the others need not wait for an election timeout."""
         if not self.stopped.done():
-            await self.leadership.hand_over(self.config.election_timeout_ms / 1000)
+            await self.leadership.transfer_before_stop(self.config.election_timeout_ms / 1000)
 
     async def stop(self) -> None:
         """Answer all requests that wait, make everything durable, close the files."""
@@ -420,25 +419,25 @@ class Node:
             self._tick_timer.cancel()
         self._loop_lag.stop()
         self._stop_writing()
-        self.log_writer.stop(flush=not self.life.failed)
+        self.log_writer.stop(flush=not self.lifecycle.failed)
         self._fail_waiting()
         self.authenticator.close()
         self.peer_service.end_streams()
         await self.peer_manager.stop()
         await self.defragmenter.settled()
         await self.checkpoints.stop()
-        if not self.life.failed:
+        if not self.lifecycle.failed:
             try:
                 self._wal.close()
                 self.backend.close()
             except (WalError, BackendError, OSError) as failure:
-                self.life.fail(failure)
+                self.lifecycle.fail(failure)
         if not self.stopped.done():
             self.stopped.set_result(None)
         self._directory_lock.release()
 
     def _fail_waiting(self) -> None:
-        self.peer_manager.own_removal.answer_all()
+        self.peer_manager.own_removal.respond_all()
         self.proposals.fail_all(Stopped())
         self.reads.fail_all(Stopped())
         self.reconfiguration.fail_all(Stopped())
@@ -455,7 +454,7 @@ class Node:
         self._converter.pause()
         self.checkpoints.pause()
         self.scheduler.stop()
-        self.applies.stop()
+        self.apply_queue.stop()
 
     # --- the clock ----------------------------------------------------------------------------------------------------
 
@@ -477,7 +476,7 @@ class Node:
             self.reads.on_tick(now, self.config.request_timeout_s, RequestTimedOut())
             self._ticked.emit(now)
         except Exception as failure:
-            self.life.fail(failure)
+            self.lifecycle.fail(failure)
         self.raft.wake()
 
     def now(self) -> float:
@@ -501,7 +500,7 @@ class Node:
         return self._leader_changes.leader_id
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """This member leads and knows every lease."""
         return self.lease_keeper.primary
 

@@ -349,7 +349,7 @@ def test_auth_comes_with_a_snapshot(short_logs: GuardedCluster) -> None:
     _change_much(guarded, guarded.root(), 400)
     away.spawn()
     away.wait_serving()
-    wait_until("the snapshot is installed", lambda: "the store was replaced by a copy" in away.log_text())
+    wait_until("the snapshot is installed", lambda: "installed snapshot from leader" in away.log_text())
     _check_changed(guarded, away)
 
 
@@ -368,7 +368,7 @@ def test_a_snapshot_ends_the_tokens_of_deleted_users(short_logs: GuardedCluster)
         away.pause()
         _change_much(guarded, root, 1500)  # hundreds are in its sockets, and it takes them when it goes on
         away.resume()
-        wait_until("the snapshot is installed", lambda: "the store was replaced by a copy" in away.log_text())
+        wait_until("the snapshot is installed", lambda: "installed snapshot from leader" in away.log_text())
         # It was allowed when it began, and sees it all (W-25, W-60).
         revision = guarded.client(others[0], guarded.token(others[0], "carol")).range(b"k/01499").kvs[0].mod_revision
         assert len(watch.events_until(revision)) == 1500

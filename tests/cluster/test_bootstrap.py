@@ -46,7 +46,7 @@ def test_a_member_that_was_not_added_cannot_join(shared_cluster: Cluster) -> Non
     stranger = cluster.new_member("stranger")
     cluster.use_initial_cluster([*cluster.members, stranger])
     stranger.state = EXISTING
-    _check_rejects_to_start(stranger, _say(cluster, "member count is unequal", "etcdctl member add"))
+    _check_rejects_to_start(stranger, _say(cluster, "member count is unequal", "raftkv member add"))
     _check_serves(cluster)
 
 
@@ -56,7 +56,7 @@ def test_a_member_that_was_added_at_another_url_cannot_join(cluster: Cluster) ->
     when_healthy(lambda: cluster.leader().client.add_member("http://127.0.0.1:1", learner=True))
     cluster.use_initial_cluster([*cluster.members, stranger])
     stranger.state = EXISTING
-    _check_rejects_to_start(stranger, _say(cluster, "error validating peerURLs", "etcdctl member add"))
+    _check_rejects_to_start(stranger, _say(cluster, "error validating peerURLs", "raftkv member add"))
 
 
 def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
@@ -152,8 +152,8 @@ def test_a_member_without_its_data_is_rejected_and_comes_back_as_a_new_one(clust
     victim.wipe()
     _check_rejects_to_start(victim, "has already been bootstrapped", f"{old_id:x}")
     if cluster.program.kind == "raftkv":  # the error must say what to do
-        assert f"etcdctl member remove {old_id:x}" in victim.log_text()
-        assert f"etcdctl member add {victim.name} --peer-urls={victim.peer_url}" in victim.log_text()
+        assert f"raftkv member remove {old_id:x}" in victim.log_text()
+        assert f"raftkv member add {victim.name} --peer-urls={victim.peer_url}" in victim.log_text()
         # It must be refused again, and not find a directory that a first try has left.
         _check_rejects_to_start(victim, "has already been bootstrapped")
     cluster.leader().client.put(b"k", b"without it")
@@ -181,7 +181,7 @@ def test_a_member_without_its_data_cannot_join_under_its_old_id(cluster: Cluster
     victim.wipe()
     victim.state = EXISTING
     # The real etcd falls over a log that is shorter than the leader remembers; it, too, does not serve.
-    _check_rejects_to_start(victim, _say(cluster, "panic", f"etcdctl member remove {old_id:x}"))
+    _check_rejects_to_start(victim, _say(cluster, "panic", f"raftkv member remove {old_id:x}"))
     cluster.leader().client.put(b"k2")
 
 
@@ -202,7 +202,7 @@ def test_a_member_without_its_data_that_starts_first_is_found_out_later(cluster:
     others[0].spawn()
     code = victim.wait_exit(_REJECTED_S)
     assert code > 0, victim.tail()
-    assert f"etcdctl member remove {old_id:x}" in victim.log_text(), victim.tail()
+    assert f"raftkv member remove {old_id:x}" in victim.log_text(), victim.tail()
     others[1].spawn()
     for member in others:
         member.wait_serving()

@@ -225,7 +225,7 @@ def test_members_find_each_other_by_the_records_of_a_domain(
     _forget_the_members(cluster)
     cluster.members[0].spawn()
     assert cluster.members[0].wait_exit() == 1
-    assert f"no SRV record of {DOMAIN} names a member" in cluster.members[0].log_text()
+    assert f"no SRV records found for {DOMAIN}" in cluster.members[0].log_text()
 
     for number, member in enumerate(cluster.members):
         host = f"n{number}.{DOMAIN}"

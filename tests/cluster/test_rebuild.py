@@ -72,7 +72,7 @@ def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) 
     index_before = cluster.leader().client.status().raftAppliedIndex
     assert _overwrite_if_unchanged(cluster)
     assert victim.wait_exit() == 1
-    named = re.search(r"differs from that of the others from entry (\d+) on", victim.log_text())
+    named = re.search(r"diverged from the cluster at entry (\d+),", victim.log_text())
     assert named is not None, victim.log_tail()
     assert int(named[1]) > index_before
     assert "raftkv rebuild --data-dir" in victim.log_text()

@@ -215,4 +215,4 @@ def test_members_of_different_backups_do_not_mix(cluster: Cluster, new_cluster: 
     wait_until("no two members run that differ", parted)
     stopped = [member for member in mixed.members if not member.is_running()]
     assert all(member.wait_exit() == 1 for member in stopped)
-    assert all("differs from that of the others from entry 1 on" in member.log_text() for member in stopped)
+    assert all("diverged from the cluster at entry 1," in member.log_text() for member in stopped)

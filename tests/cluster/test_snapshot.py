@@ -62,7 +62,7 @@ def _write_entries(cluster: Cluster, method: str, requests: Iterable[Any]) -> li
 
 def _came_by_snapshot(member: Member) -> bool:
     """Whether the log of this process tells that a snapshot was installed."""
-    line = "applied incoming Raft snapshot" if member.program.kind == "etcd" else "the store was replaced by a copy"
+    line = "applied incoming Raft snapshot" if member.program.kind == "etcd" else "installed snapshot from leader"
     return line in member.log_text()
 
 

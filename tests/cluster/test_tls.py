@@ -171,7 +171,7 @@ def test_copies_of_the_store_travel_over_tls_too(secure_cluster: NewSecureCluste
     with ClusterLoad(cluster.serving(), "missed") as load:
         load.wait_more(600)
     cluster.restart(away)
-    wait_until("a copy is installed", lambda: "the store was replaced by a copy" in away.log_text())
+    wait_until("a copy is installed", lambda: "installed snapshot from leader" in away.log_text())
     check_all_members_have(cluster, load.history, watches=False)
 
     away.terminate()

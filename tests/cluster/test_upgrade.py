@@ -133,7 +133,7 @@ def test_an_upgraded_member_takes_a_copy_from_an_old_leader(new_cluster: NewClus
     missed = _miss_entries(cluster, "missed")
     _upgrade(cluster, away)
     _check_has(away, missed)
-    assert "the store was replaced by a copy" in away.log_text(), "it was filled by the log: the test tests nothing"
+    assert "installed snapshot from leader" in away.log_text(), "it was filled by the log: the test tests nothing"
     cluster.wait_same_hash()
 
 
@@ -156,7 +156,7 @@ def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: Ne
 
     _upgrade(cluster, away, _WITH_A_NEWER_STORE)
     _check_has(away, missed)
-    assert "the store was replaced by a copy" in away.log_text()
+    assert "installed snapshot from leader" in away.log_text()
     cluster.wait_same_hash()
 
 

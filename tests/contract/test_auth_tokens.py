@@ -318,9 +318,9 @@ def test_keys_that_cannot_be_used_end_the_start(
     missing = tmp_path / "missing"
     for setting, text in (
         (f"jwt,priv-key={missing},sign-method=RS256", "cannot be read: No such file or directory"),
-        (f"jwt,priv-key={private},sign-method=RS256", "is no RSA key, which RS256 needs"),
+        (f"jwt,priv-key={private},sign-method=RS256", "is not an RSA key, which RS256 needs"),
         (f"jwt,pub-key={public},sign-method=ES384", "is on the curve secp256r1, and ES384 needs secp384r1"),
-        (f"jwt,pub-key={private},sign-method=ES256", "It must hold a public key or certificate"),
+        (f"jwt,pub-key={private},sign-method=ES256", "It must contain a public key or certificate"),
         ("jwt,sign-method=ES256", "--auth-token: jwt needs a key file"),
     ):
         server = Server(subject_program, tmp_path / "member", [f"--auth-token={setting}"])

@@ -16,7 +16,7 @@ from raftkv.api.services import Services
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import build_routes
-from raftkv.server import Node, boot, find_founding
+from raftkv.server import Node, boot, find_initial_cluster
 from tests.sim.disk import Disk
 from tests.sim.loop import settle
 from tests.sim.process import Process
@@ -227,8 +227,8 @@ class Machine:
         """As `raftkv.daemon`, without its sockets and pages."""
         loop = asyncio.get_running_loop()
         config = self.config()
-        founding = None if config.has_data() else await find_founding(config)
-        node = self.node = Node(loop, config, boot(config, founding), status_of)
+        initial = None if config.has_data() else await find_initial_cluster(config)
+        node = self.node = Node(loop, config, boot(config, initial), status_of)
         self._promises.check_store(node)
         self._promises.watch_reads(node)
         told = self._told_to_stop
@@ -244,7 +244,7 @@ class Machine:
                 self._network.listen(self.client_address, process, lambda: routes)
                 await stopping
                 services.end_streams()
-                await node.hand_over()
+                await node.transfer_leadership()
                 self._network.close(self.client_address)
         else:
             starting.cancel()

@@ -105,7 +105,7 @@ class LongRead:
         context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
         is_large = expected_bytes > LARGE_BYTES
-        share = parts.budget.ask(expected_bytes) if is_large else parts.budget.count(expected_bytes or 1)
+        share = parts.budget.acquire(expected_bytes) if is_large else parts.budget.count(expected_bytes or 1)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
             if not share.granted:
@@ -159,14 +159,14 @@ class LongRead:
         if self.prefix_count is not None:
             self.prefix_count.sent_bytes += size_bytes
         if share is not None:
-            share.sends(size_bytes, self.call.cut_off)
+            share.start_sending(size_bytes, self.call.cut_off)
 
 
 def wait_for(share: BudgetShare) -> Job:
     """Wait until the budget grants what `share` has requested."""
     if not share.granted or share.wanted_bytes:
         granted = Signal()
-        share.on_room = granted.notify
+        share.on_granted = granted.notify
         yield granted
 
 

@@ -129,7 +129,7 @@ class RangeStream:
             while read.is_still_permitted():
                 kvs = pages.next(backend.read())
                 if share is None and len(kvs) > LARGE_BYTES:
-                    share = budget.ask(len(kvs))
+                    share = budget.acquire(len(kvs))
                     if not share.granted:  # nothing is sent yet, so drop these keys and restart later
                         del kvs
                         yield from wait_for(share)
@@ -145,7 +145,7 @@ class RangeStream:
                 del kvs
                 yield None if is_writable else self._writable
                 if share is None and pages.returned:
-                    share = budget.ask(BYTES_PER_STEP)
+                    share = budget.acquire(BYTES_PER_STEP)
                     yield from wait_for(share)
             else:
                 return

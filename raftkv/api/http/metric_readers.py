@@ -201,7 +201,7 @@ def _network(node: Node) -> dict[str, Reader]:
         "etcd_network_peer_received_bytes_total": lambda: _by_member(service.received_from),
         "etcd_network_peer_received_failures_total": lambda: _by_member(service.malformed_from),
     }
-    tables = {"send": peer_manager.copies.transfers.members, "receive": node.installer.transfers.members}
+    tables = {"send": peer_manager.snapshots.transfers.members, "receive": node.installer.transfers.members}
     for direction, table in tables.items():
         found[f"etcd_network_snapshot_{direction}_success"] = transfers(table, "succeeded")
         found[f"etcd_network_snapshot_{direction}_failures"] = transfers(table, "failed")
@@ -242,7 +242,7 @@ def _store(node: Node) -> dict[str, Reader]:
         "etcd_debugging_mvcc_events_total": lambda: hub.statistics().events_sent,
         "etcd_debugging_mvcc_pending_events_total": lambda: hub.statistics().backlog_revisions,
         "etcd_debugging_mvcc_total_put_size_in_bytes": lambda: node.counters.applied_bytes,
-        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": lambda: compactor.slices_ms,
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": lambda: compactor.steps_ms,
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": lambda: compactor.totals_ms,
         "etcd_debugging_mvcc_db_compaction_last": lambda: compactor.last_s,
         "etcd_debugging_mvcc_db_compaction_keys_total": lambda: compaction.removed,
@@ -368,8 +368,8 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_list_cache_bytes": lambda: node.store.range_cache.held_bytes,
         "raftkv_lists_waiting": lambda: budget.waiting,
-        "raftkv_lists_refused_total": lambda: budget.refused,
-        "raftkv_lists_given_up_total": lambda: budget.cut_off,
+        "raftkv_lists_refused_total": lambda: budget.rejected,
+        "raftkv_lists_given_up_total": lambda: budget.aborted,
         "raftkv_workers": lambda: 0,
         "raftkv_worker_restarts_total": lambda: 0,
         "raftkv_connections": per_port(lambda stats: stats.connections_accepted - stats.connections_closed),

@@ -1,1 +1,1 @@
-"""From settings and a data directory to the parts of a member."""
+"""Member startup: from the configuration and the data directory to an opened WAL and store."""

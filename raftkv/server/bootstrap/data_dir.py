@@ -1,9 +1,9 @@
-"""Opens a member's data directory, or makes a new one.
+"""Opens a member's data directory, or creates it.
 
-`joining` says what a new member begins with. A new directory is made so that a crash at any point does no harm: first
-the store, then the log, then a mark in the store that the log exists. The log decides whether a member exists. A store
-without log and without mark is left over from such a crash and is made again. The directory is locked while a process
-uses it. Starts nothing and knows no event loop.
+`initial_cluster` determines the initial state of a new member. Creation is crash-safe: first the store, then the WAL,
+then a marker in the store that the WAL exists. A member exists if its WAL does. A store with neither WAL nor marker is
+left over from a crash and is recreated. The directory is locked while a process uses it. This module starts nothing and
+does not use the event loop.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from raftkv.observability.metrics import new_histogram
 from raftkv.raft import ConfState, HardState, Snapshot
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
-from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, is_due, remember_use
-from raftkv.server.bootstrap.initial_cluster import Founding, found_cluster
+from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, should_force, write_marker
+from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.consensus.replica_log import ReplicaLog
 from raftkv.state.apply import Alarms, Applier, reserve_record
 from raftkv.state.auth import AuthStore
@@ -64,34 +64,35 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 GENESIS: Final = LogPosition(1, 1)
-"""Where the log of a new cluster of several members begins. All of them start as if from the same snapshot at entry 1,
-with the first membership in it. A member that joins later does not have that, so it gets a snapshot and never entry
+"""Where the Raft log of a new multi-member cluster starts. All members start as if from the same snapshot at entry 1,
+which contains the initial membership. A member that joins later lacks it, so it is sent a snapshot and never entry
 2."""
 
 _REPLACE: Final = (
-    "replace this member: raftkv member replace. Never bring back an old copy of its directory, because acknowledged "
-    "writes may be lost then. Only a lone member has to be made from a backup: raftkv snapshot restore"
+    "replace this member: raftkv member replace. Never restore an old copy of its data directory: acknowledged "
+    "writes could be lost. Only a single-node cluster has to be restored from a backup: raftkv snapshot restore"
 )
-"""An old copy has the id of this directory, so the other members cannot refuse it."""
+"""An old copy has the same data ID as this directory, so peers cannot reject it."""
 
-_UNWANTED_NAME: Final = "snap.tmp"
-"""A half-made store that is being deleted."""
+_DELETING_NAME: Final = "snap.tmp"
+"""A partially created store that is being deleted."""
 
 
 class Ids(NamedTuple):
-    """The metadata of the log: which member, of which cluster, with which data."""
+    """The WAL's metadata."""
 
     member_id: int
     cluster_id: int
     data_id: int
-    """Random, made with the log. It distinguishes this data directory from others of the same member. 0 in old ones."""
+    """Random, generated with the WAL. Distinguishes this data directory from others of the same member. 0 in format
+    1."""
 
     def encode(self) -> bytes:
         return _IDS.pack(_METADATA_FORMAT, *self)
 
     @classmethod
     def decode(cls, raw: bytes) -> Ids | None:
-        """None if raftkv has not written it."""
+        """Returns None if the metadata was not written by raftkv."""
         for metadata_format, layout in ((_METADATA_FORMAT, _IDS), (1, _OLD_IDS)):
             if len(raw) == layout.size and raw[0] == metadata_format:
                 return cls(*(*layout.unpack(raw)[1:], 0)[:3])
@@ -106,7 +107,7 @@ _OLD_IDS: Final = Struct(">BQQ")
 
 
 class Booted(NamedTuple):
-    """The opened data of a member: log, store, and the state machines over the store."""
+    """The opened data of a member: WAL, store, and the state machines on top of the store."""
 
     member_id: int
     cluster_id: int
@@ -124,16 +125,16 @@ class Booted(NamedTuple):
     lock: DirectoryLock
 
     def close(self) -> None:
-        """For a command that runs no node. Raises WalError, BackendError or OSError if the rest could not be written;
-        everything is closed then too."""
-        with ExitStack() as last_first:
-            last_first.callback(self.lock.release)
-            last_first.callback(self.backend.close)
-            last_first.callback(self.wal.close)
+        """For commands that run no node. Raises WalError, BackendError or OSError if the final writes fail; everything
+        is closed even then."""
+        with ExitStack() as stack:
+            stack.callback(self.lock.release)
+            stack.callback(self.backend.close)
+            stack.callback(self.wal.close)
 
 
 class DirectoryLock:
-    """Allows one process at a time on a data directory. Released by `release`, or when the process ends."""
+    """Allows one process at a time on a data directory. Released by `release`, or when the process exits."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "lock"
@@ -145,7 +146,7 @@ class DirectoryLock:
             os.close(self._fd)
             raise StartError(
                 f"the data directory {directory.parent} is in use by another raftkv (process {holder or 'unknown'})",
-                "Stop that process first, or give this one a data directory of its own with --data-dir",
+                "Stop that process first, or use a different --data-dir",
             ) from None
         with suppress(OSError):  # only for the message above; a full disk may have no block for it
             os.ftruncate(self._fd, 0)
@@ -155,10 +156,10 @@ class DirectoryLock:
         os.close(self._fd)
 
 
-def boot(config: Config, founding: Founding | None = None) -> Booted:
-    """Open the member's data, or make it if there is none. Raises StartError with a remedy.
+def boot(config: Config, initial: InitialCluster | None = None) -> Booted:
+    """Open the member's data directory, creating it if needed. Raises StartError with a remedy.
 
-    `founding`: what new data begins with; by default it follows from the settings alone.
+    `initial`: the cluster that a new member starts in; by default it is derived from the settings alone.
     """
     reject_etcd_data(config.data_dir, config.wal_dir)
     member_dir = config.data_dir / "member"
@@ -168,49 +169,51 @@ def boot(config: Config, founding: Founding | None = None) -> Booted:
     except OSError as failure:
         raise StartError(
             f"the data directory {config.data_dir} cannot be used: {failure.strerror}",
-            remedy_for(failure) or "Give --data-dir a directory that this user may write to",
+            remedy_for(failure) or "Set --data-dir to a directory that this user can write to",
         ) from failure
     try:
-        return _open_or_explain(config, member_dir / "snap", lock, founding)
+        return _open_or_raise(config, member_dir / "snap", lock, initial)
     except BaseException:
         lock.release()
         raise
 
 
-def _open_or_explain(config: Config, store_dir: Path, lock: DirectoryLock, founding: Founding | None) -> Booted:
+def _open_or_raise(config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None) -> Booted:
     try:
-        return _open(config, store_dir, lock, founding)
-    except WalCorruptError as damage:
+        return _open(config, store_dir, lock, initial)
+    except WalCorruptError as error:
         raise StartError(
-            str(damage),
-            f"Nothing was changed. Do not delete the file by hand, but {_REPLACE}",
-        ) from damage
+            str(error),
+            f"Nothing was changed. Do not delete the file. Instead, {_REPLACE}",
+        ) from error
     except WalFullError as failure:
-        raise StartError(str(failure), "Make room on the disk: the log needs 64 MiB, the store as much") from failure
+        raise StartError(str(failure), "Free up disk space: the WAL and the store need 64 MiB each") from failure
     except LimitError as limit:
         raise StartError(limit.reason, f"{limit.remedy[0].upper()}{limit.remedy[1:]}") from limit
     except (WalError, BackendError, OSError, MemoryError) as failure:
-        reason = str(failure) or "there is not enough memory"
+        reason = str(failure) or "out of memory"
         raise StartError(f"the data in {config.data_dir} cannot be opened: {reason}", remedy_for(failure)) from failure
 
 
-def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Founding | None) -> Booted:
+def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None) -> Booted:
     try:
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     except WalMissingError:
-        config.has_data()  # raises if the directory cannot be read: the log may exist then
-        _reject_lost_log(config, store_dir)
-        _make(config, store_dir, founding or found_cluster(config))
+        config.has_data()  # raises if the directory is unreadable, in which case the WAL may exist
+        _check_wal_not_lost(config, store_dir)
+        _create(config, store_dir, initial or static_initial_cluster(config))
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     _report_log(contents)
     ids = Ids.decode(contents.metadata)
     if ids is None:
-        raise StartError(f"the log in {config.wal_dir} was not written by this raftkv", "Use the version that wrote it")
-    # The log decides whether a received copy of another member's store replaces this one.
+        raise StartError(
+            f"the WAL in {config.wal_dir} was not written by this version of raftkv", "Use the version that wrote it"
+        )
+    # The WAL decides whether a received snapshot replaces this store.
     resolve_received(store_dir, (contents.base.index, contents.base.term))
-    if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the log after a crash
-        # Checked before the store is reset to its last checkpoint, which does not show this any more.
-        _reject_short_log(contents, last_applied(store_dir), config)
+    if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the WAL after a crash
+        # Checked before the store is reset to its last checkpoint, which would hide the problem.
+        _check_wal_not_behind(contents, last_applied(store_dir), config)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
     _defragment_if_due(config, backend)
@@ -222,33 +225,35 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, founding: Foundi
     auth = AuthStore(tables, partial(reserve_record, backend))
     applier = Applier(backend, store, lessor, members, alarms, auth)
     applier.load()
-    _reject_other_owner(config, store_dir, backend, ids)
-    _reject_mismatch(contents, applier, config)
+    _check_same_member(config, store_dir, backend, ids)
+    _check_store_matches_wal(contents, applier, config)
     if backend.read().get(Meta.LOG_CREATED, db=tables.meta) is None:
         backend.reserve_batch(0, 1)
         backend.begin_write().put(Meta.LOG_CREATED, b"\x01", db=tables.meta)
-        backend.make_durable()  # before the log has entries that the store does not have
+        backend.make_durable()  # before the WAL has entries that the store does not have
     if backend.read().get(Meta.CONF_STATE, db=tables.meta) is None:
-        raise StartError(f"the store in {store_dir} does not name its members", f"Delete nothing, but {_REPLACE}")
-    if is_due(config):
+        raise StartError(
+            f"the store in {store_dir} has no cluster membership", f"Do not delete anything. Instead, {_REPLACE}"
+        )
+    if should_force(config):
         if members.get(ids.member_id) is None:
             raise StartError(
                 f"member {ids.member_id:x} was removed from its cluster, so --force-new-cluster cannot use its data",
                 "Use the data directory of a member that was not removed",
             )
         contents = force_new_cluster(ids.member_id, wal, contents, backend, applier, members)
-        remember_use(config)
+        write_marker(config)
     elif config.force_new_cluster:
         _log.warning(
-            "--force-new-cluster has no effect: an earlier start has done it. Remove it from the settings. To do it "
-            "again, start this member once without it"
+            "ignoring --force-new-cluster: it was already applied at an earlier start. Remove it from the "
+            "configuration. To apply it again, first start this member once without it",
         )
-    storage = _remember_log(contents, applier)
+    storage = _load_raft_log(contents, applier)
     return Booted(*ids, applier.conf_state, backend, wal, storage, store, lessor, members, alarms, auth, applier, lock)
 
 
 def _defragment_if_due(config: Config, backend: Backend) -> None:
-    """If the copy cannot be made, for want of room or memory, the member starts anyway: free pages are used again."""
+    """If there is not enough disk space or memory, the member starts anyway: free pages are reused."""
     reclaimable_bytes = backend.size_bytes - backend.in_use_bytes
     threshold_bytes = config.bootstrap_defrag_threshold_bytes
     if not threshold_bytes or reclaimable_bytes < threshold_bytes:
@@ -260,29 +265,29 @@ def _defragment_if_due(config: Config, backend: Backend) -> None:
         raise
     except (BackendError, OSError) as failure:
         backend.abandon_defragment(job)
-        _log.warning("could not defragment the store at start", extra={"kv": {"reason": str(failure)}})
+        _log.warning("defragmentation at startup failed", extra={"kv": {"reason": str(failure)}})
     else:
         backend.finish_defragment(job)
 
 
-def _reject_other_owner(config: Config, store_dir: Path, backend: Backend, ids: Ids) -> None:
+def _check_same_member(config: Config, store_dir: Path, backend: Backend, ids: Ids) -> None:
     meta = backend.tables.meta
     owner = [unpack_u64(backend.read().get(key, bytes(8), meta)) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID)]
     if owner != [ids.member_id, ids.cluster_id]:
         raise StartError(
-            f"the log in {config.wal_dir} and the store in {store_dir} belong to different members",
+            f"the WAL in {config.wal_dir} and the store in {store_dir} belong to different members",
             f"If --wal-dir was changed, change it back; otherwise {_REPLACE}",
         )
 
 
-def _reject_lost_log(config: Config, store_dir: Path) -> None:
-    """Raise StartError if this store had a log: with a new one, entries would get indexes that were used before.
+def _check_wal_not_lost(config: Config, store_dir: Path) -> None:
+    """Raise StartError if this store had a WAL: with a new one, log indexes would be reused.
 
-    Only the mark tells. The applied index does not, because the first writes may have been in the log only. A store
-    without the mark is deleted.
+    Only the marker shows this. The applied index does not, because the first writes may have been in the WAL only. A
+    store without the marker is deleted.
     """
-    unwanted = store_dir.with_name(_UNWANTED_NAME)
-    shutil.rmtree(unwanted, ignore_errors=True)
+    deleting = store_dir.with_name(_DELETING_NAME)
+    shutil.rmtree(deleting, ignore_errors=True)
     if not exists(store_dir):
         return
     backend = Backend.open(store_dir)
@@ -290,50 +295,50 @@ def _reject_lost_log(config: Config, store_dir: Path) -> None:
     backend.close()
     if had_log:
         raise StartError(
-            f"there is a store in {store_dir} but no log in {config.wal_dir}",
+            f"there is a store in {store_dir} but no WAL in {config.wal_dir}",
             "If --wal-dir was changed, change it back. If a restore was interrupted, delete the directory and restore "
             f"again. Otherwise {_REPLACE}",
         )
-    # Under its old name, what a crash leaves of it would be taken for a damaged store.
-    os.rename(store_dir, unwanted)
+    # Rename it first. Otherwise a crash during deletion would leave what looks like a corrupt store.
+    os.rename(store_dir, deleting)
     sync_directory(store_dir.parent)
-    shutil.rmtree(unwanted)
+    shutil.rmtree(deleting)
 
 
-def _make(config: Config, store_dir: Path, founding: Founding) -> None:
-    """Make the data of a new member: the store, then the log."""
-    # The log of a single first member begins at entry 1, as in every version of raftkv.
-    base = GENESIS if len(founding.members) > 1 and not founding.joins else ORIGIN
+def _create(config: Config, store_dir: Path, initial: InitialCluster) -> None:
+    """Create the files of a new member: first the store, then the WAL."""
+    # The log of a single-node cluster starts at entry 1, as in every version of raftkv.
+    base = GENESIS if len(initial.members) > 1 and not initial.joins else ORIGIN
     backend = Backend.open(store_dir)
-    write_founding(backend.begin_write(), backend.tables, founding, base)
+    write_initial_cluster(backend.begin_write(), backend.tables, initial, base)
     backend.commit()
-    backend.close()  # durable before the log
-    ids = Ids(founding.member_id, founding.cluster_id, secrets.randbits(64) or 1)
+    backend.close()  # durable before the WAL
+    ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
     make_directory(config.wal_dir)
     Wal.create(config.wal_dir, ids.encode(), base=base, unsafe_no_fsync=config.unsafe_no_fsync).close()
     fields = {
         "member_id": f"{ids.member_id:x}",
         "cluster_id": f"{ids.cluster_id:x}",
         "data_dir": str(config.data_dir),
-        "members": len(founding.members),
-        "joins": founding.joins,
+        "members": len(initial.members),
+        "joins": initial.joins,
     }
-    _log.info("created the data of a new member", extra={"kv": fields})
+    _log.info("initialized data directory for new member", extra={"kv": fields})
 
 
-def write_founding(txn: WriteTxn, tables: Tables, founding: Founding, base: LogPosition) -> ConfState:
+def write_initial_cluster(txn: WriteTxn, tables: Tables, initial: InitialCluster, base: LogPosition) -> ConfState:
     """Write the members, the ids and Raft's configuration into a new store; returns the configuration. `base`: the
-    position after which the log begins. The tables of members must be empty."""
+    position after which the log starts. The membership tables must be empty."""
     members = Members(tables)
-    for each in founding.members:
+    for each in initial.members:
         members.add(txn, each)
-    for removed_id in founding.removed:
+    for removed_id in initial.removed:
         txn.put(pack_u64(removed_id), b"", db=tables.members_removed)
-    conf_state = ConfState(voters=() if founding.joins else tuple(each.id for each in founding.members))
+    conf_state = ConfState(voters=() if initial.joins else tuple(each.id for each in initial.members))
     meta = {
         Meta.CONF_STATE: encode_conf_state(conf_state),
-        Meta.CLUSTER_ID: pack_u64(founding.cluster_id),
-        Meta.MEMBER_ID: pack_u64(founding.member_id),
+        Meta.CLUSTER_ID: pack_u64(initial.cluster_id),
+        Meta.MEMBER_ID: pack_u64(initial.member_id),
         Meta.STORAGE_VERSION: CLUSTER_VERSION.encode("ascii"),
         Meta.CONSISTENT_INDEX: pack_consistent_index(base.index, base.term),
     }
@@ -345,35 +350,35 @@ def write_founding(txn: WriteTxn, tables: Tables, founding: Founding, base: LogP
 def _report_log(contents: WalContents) -> None:
     if contents.torn is not None:
         _log.warning(
-            "removed an incomplete record from the end of the log: it was being written when this member stopped, and "
-            "was never acknowledged",
+            "truncated a torn record at the end of the WAL: it was being written when this member stopped, and was "
+            "never acknowledged",
             extra={"kv": contents.torn._asdict()},
         )
 
 
-def _reject_mismatch(contents: WalContents, applier: Applier, config: Config) -> None:
+def _check_store_matches_wal(contents: WalContents, applier: Applier, config: Config) -> None:
     """Raise StartError unless the applied index of the store lies within the log."""
     if applier.index < contents.base.index:
         raise StartError(
-            f"the store has applied entry {applier.index}, but the log in {config.wal_dir} begins after entry "
+            f"the store has applied entry {applier.index}, but the WAL in {config.wal_dir} starts after entry "
             f"{contents.base.index}",
-            f"The two do not belong together. Delete nothing, but {_REPLACE}",
+            f"They do not belong together. Do not delete anything. Instead, {_REPLACE}",
         )
-    _reject_short_log(contents, applier.index, config)
+    _check_wal_not_behind(contents, applier.index, config)
 
 
-def _reject_short_log(contents: WalContents, applied: int, config: Config) -> None:
+def _check_wal_not_behind(contents: WalContents, applied: int, config: Config) -> None:
     """Raise StartError if the store is ahead of the log. Only durable entries are applied, so entries must have been
     lost, and new entries at those indexes would never be applied."""
     if applied > contents.last.index:
         raise StartError(
-            f"the store has applied entry {applied}, but the log in {config.wal_dir} ends at entry "
+            f"the store has applied entry {applied}, but the WAL in {config.wal_dir} ends at entry "
             f"{contents.last.index}",
-            f"Entries were lost from the log. Delete nothing, but {_REPLACE}",
+            f"Entries are missing from the WAL. Do not delete anything. Instead, {_REPLACE}",
         )
 
 
-def _remember_log(contents: WalContents, applier: Applier) -> ReplicaLog:
+def _load_raft_log(contents: WalContents, applier: Applier) -> ReplicaLog:
     term, vote, commit = contents.hard_state
     # The commit index on disk may be old. Everything applied was committed.
     commit = min(max(commit, applier.index), contents.last.index)

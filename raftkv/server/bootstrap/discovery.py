@@ -1,4 +1,4 @@
-"""Finds the members of a new cluster when it starts: through another etcd cluster, or from SRV records.
+"""Finds the members of a new cluster at startup: through another etcd cluster, or from SRV records.
 
 This is etcd's v3 discovery protocol. Under the token, the key `_config/size` holds the number of members. Each member
 writes `members/<its id>` and waits until that many have registered; the first ones form the cluster. Any etcd or raftkv
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 REGISTRY: Final = "/_etcd/registry"
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """How often the registrations are read while waiting for more."""
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 10.0
 MAX_MEMBERS: Final = 1000
-"""The most registrations that are read. The cluster is full long before."""
+"""Limit on the registrations that are read. Far more than any cluster has."""
 
 _RANGE: Final = b"/etcdserverpb.KV/Range"
 _PUT: Final = b"/etcdserverpb.KV/Put"
@@ -52,17 +52,17 @@ _PERMANENT: Final = frozenset(
         Code.UNIMPLEMENTED,
     }
 )
-"""Errors that trying again does not change."""
+"""Errors that are not worth retrying."""
 _AUTH_HAS_CHANGED: Final = "etcdserver: revision of auth store is old"
 
 Members = Mapping[str, tuple[Url, ...]]
 
 
 async def discovered(config: Config) -> Config:
-    """The configuration with the members that discovery finds, or unchanged without discovery. Waits for the other
-    members without a limit.
+    """Return the configuration with the discovered members, or unchanged if discovery is off. Waits indefinitely for
+    the other members.
 
-    Raises StartError for an error that trying again does not change.
+    Raises StartError for a permanent error.
     """
     if config.discovery is not None:
         token = config.discovery.token
@@ -73,7 +73,7 @@ async def discovered(config: Config) -> Config:
     else:
         return config
     fields = {name: [str(url) for url in urls] for name, urls in members.items()}
-    _log.info("discovered the members", extra={"kv": {"members": fields}})
+    _log.info("discovered cluster members", extra={"kv": {"members": fields}})
     found = dataclasses.replace(config, initial_cluster=members, initial_cluster_token=token)
     verify_bootstrap(found)
     return found
@@ -108,13 +108,13 @@ def _as_members(entries: Mapping[str, str]) -> Members:
         if name in members or not taken.isdisjoint(urls):
             raise StartError(
                 f"discovery: member {number} has registered as {text!r}, and another one has the same name or URL",
-                "Give every member a --name and URLs of its own, and start again with a new token",
+                "Give every member a unique --name and unique URLs, and start again with a new token",
             )
         members[name] = urls
     return members
 
 
-class _Asks(Protocol):
+class _RegistryClient(Protocol):
     """Sends requests to the registry."""
 
     async def call(self, path: bytes, request: Message, kind: type[_Response]) -> _Response: ...
@@ -128,7 +128,7 @@ _Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.PutResponse)
 class _Registry:
     """The registrations under one token."""
 
-    def __init__(self, client: _Asks, token: str) -> None:
+    def __init__(self, client: _RegistryClient, token: str) -> None:
         self._client = client
         self._token = token
         self._prefix = f"{REGISTRY}/{token}/members/"
@@ -139,47 +139,47 @@ class _Registry:
     async def join(self, own: str, contents: str) -> Mapping[str, str]:
         """Register as `own` and wait for the others. Returns member id -> registration. Raises StartError."""
         size = await self._size()
-        told, registered = -1, False
+        logged, registered = -1, False
         while True:
             entries = await self._entries()
-            ahead = list(entries)[:size]
-            if len(ahead) == size and own not in ahead:
+            first = list(entries)[:size]
+            if len(first) == size and own not in first:
                 raise StartError(
                     f"discovery: cluster is full: {size} members have registered with token {self._token!r}, and this "
                     "one is not among them",
-                    "Add it to the running cluster (etcdctl member add) and start it with "
+                    "Add it to the running cluster (raftkv member add) and start it with "
                     "--initial-cluster-state=existing, or give it the token of another cluster",
                 )
             if entries.get(own) != contents:
                 if registered and own in entries:
                     raise StartError(
                         f"discovery: another member has registered with the same peer URLs, as {entries[own]!r}",
-                        "Give every member --initial-advertise-peer-urls of its own",
+                        "Give every member unique --initial-advertise-peer-urls",
                     )
                 registered = True
                 request = rpc_pb2.PutRequest(key=f"{self._prefix}{own}".encode(), value=contents.encode())
                 await self._client.call(_PUT, request, rpc_pb2.PutResponse)
                 continue
-            if len(ahead) == size:
-                return {each: entries[each] for each in ahead}
-            if told < 0:
+            if len(first) == size:
+                return {each: entries[each] for each in first}
+            if logged < 0:
                 # Report readiness, because the service manager may start the other members after this one.
                 notify(f"{READY}\nSTATUS=Waiting for the other members to register")
-            if len(ahead) != told:
-                told = len(ahead)
-                fields = {"registered": told, "size": size, "token": self._token}
+            if len(first) != logged:
+                logged = len(first)
+                fields = {"registered": logged, "size": size, "token": self._token}
                 _log.info("waiting for the other members to register", extra={"kv": fields})
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _size(self) -> int:
         key = f"{REGISTRY}/{self._token}/_config/size"
         response = await self._client.call(_RANGE, rpc_pb2.RangeRequest(key=key.encode()), rpc_pb2.RangeResponse)
-        how = f"Write the number of members into the discovery service: etcdctl put {key} 3"
+        hint = f"Write the number of members into the discovery service: raftkv put {key} 3"
         if not response.kvs:
-            raise StartError(f"discovery: size key not found: there is no {key}", how)
+            raise StartError(f"discovery: size key not found: there is no {key}", hint)
         text = response.kvs[0].value.decode("ascii", "replace")
         if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= MAX_MEMBERS):
-            raise StartError(f"discovery: size key is bad: {key} is {text[:40]!r}", how)
+            raise StartError(f"discovery: size key is bad: {key} is {text[:40]!r}", hint)
         return int(text)
 
     async def _entries(self) -> Mapping[str, str]:
@@ -201,7 +201,7 @@ def _text(raw: bytes) -> str:
 
 
 class _EtcdClient:
-    """Calls the first endpoint that answers, and tries again as long as none does."""
+    """Calls the first endpoint that responds, and retries while none does."""
 
     def __init__(self, settings: Discovery) -> None:
         loop = asyncio.get_running_loop()
@@ -230,30 +230,31 @@ class _EtcdClient:
             channel.close()
 
     async def call(self, path: bytes, request: Message, kind: type[_Response]) -> _Response:
-        """Raises StartError for an error that trying again does not change."""
+        """Raises StartError for a permanent error."""
         pause_s = RETRY_FIRST_S
         while True:
-            why: list[str] = []
+            reasons: list[str] = []
             for url, channel in zip(self._settings.endpoints, self._channels, strict=True):
                 try:
-                    return await self._ask(channel, path, request, kind)
+                    return await self._call_endpoint(channel, path, request, kind)
                 except RpcError as failure:
                     if failure.code in _PERMANENT:
                         raise StartError(
-                            f"the discovery service at {url} refuses: {failure.text}",
+                            f"the discovery service at {url} rejected the request: {failure.text}",
                             "Check --discovery-endpoints, --discovery-user and the TLS settings for discovery",
                         ) from None
-                    why.append(f"{url}: {failure.text}")
+                    reasons.append(f"{url}: {failure.text}")
                 except DecodeError:
                     raise StartError(
-                        f"the server at {url} is no etcd", "Correct --discovery-endpoints: it takes client URLs"
+                        f"the server at {url} is not an etcd server",
+                        "Correct --discovery-endpoints: it takes client URLs",
                     ) from None
-            fields = {"reasons": why, "again_in_s": pause_s}
-            _log.warning("the discovery service does not answer; trying again", extra={"kv": fields})
+            fields = {"reasons": reasons, "again_in_s": pause_s}
+            _log.warning("discovery service unavailable, retrying", extra={"kv": fields})
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_MAX_S)
 
-    async def _ask(self, channel: Channel, path: bytes, request: Message, kind: type[_Response]) -> _Response:
+    async def _call_endpoint(self, channel: Channel, path: bytes, request: Message, kind: type[_Response]) -> _Response:
         settings = self._settings
         if settings.user and not self._token:
             try:

@@ -1,6 +1,6 @@
-"""Recognises the data directory of an etcd before anything is written there.
+"""Detects an etcd data directory before anything is written to it.
 
-Both programs use `NAME.etcd` by default and the same names for the files of the log, so this happens easily.
+Both programs default to `NAME.etcd` and use the same WAL file names, so the mix-up happens easily.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ def is_conversion_committed(data_dir: Path) -> bool:
 
 
 def reject_etcd_data(data_dir: Path, wal_dir: Path | None = None) -> None:
-    """Raises StartError if an etcd has written this directory, or the log in `wal_dir`."""
+    """Raises StartError if etcd wrote this directory, or the WAL in `wal_dir`."""
     if is_conversion_committed(data_dir):
         raise StartError(
             f"the conversion of etcd's data in {data_dir} was interrupted",
-            "Nothing was changed. Start the member once, which finishes it",
+            "Nothing was changed. Start the member to finish the conversion",
         )
     if is_etcd_directory(data_dir):
         log = f" --etcd-wal-dir={quote(str(wal_dir))}" if wal_dir and not has_log(data_dir / LOG) else ""
         command = f"raftkv snapshot restore {quote(str(data_dir))}{log} --data-dir=NEW"
         raise StartError(
-            f"{data_dir} is the data directory of an etcd, and raftkv stores data in another format",
+            f"{data_dir} is an etcd data directory, and raftkv uses a different storage format",
             "Nothing was changed. Stop that etcd. Then start with --convert-etcd-data to convert the directory in "
             f"place, or convert it into a new one: {command}",
         )
     if wal_dir is not None and is_etcd_log(wal_dir):
         raise StartError(
-            f"{wal_dir} has the log of an etcd, and raftkv writes another format",
-            "Nothing was changed. Give --wal-dir a new or empty directory",
+            f"{wal_dir} contains an etcd WAL, and raftkv uses a different format",
+            "Nothing was changed. Set --wal-dir to a new or empty directory",
         )

@@ -1,11 +1,11 @@
-"""--force-new-cluster: after the loss of a majority, turns one member into a cluster of its own.
+"""--force-new-cluster: after quorum is lost, turns one member into a single-node cluster.
 
-Everything in its store and its log is kept, even entries that were not known to be committed, so no acknowledged write
-that reached this member is lost. Membership changes that were not applied yet are replaced by empty entries, because
-they were meant for the old cluster. This runs at start, before Raft.
+Everything in its store and WAL is kept, even entries that were not known to be committed, so no acknowledged write that
+reached this member is lost. Unapplied membership changes are replaced by empty entries, because they were meant for the
+old cluster. This runs at startup, before Raft.
 
-The flag may stay in the settings by mistake. New members would then be removed at the next restart, and what they have
-would be lost. So it counts once: a file says that it was used, until the member starts without it.
+The flag may stay in the configuration by mistake. New members would then be removed at the next restart, and their data
+lost. So it takes effect only once: a marker file records its use until the member starts without it.
 """
 
 from __future__ import annotations
@@ -30,37 +30,37 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-_USED: Final = "forced"
-"""A file beside the store and not a record in it, because a copy of another member's store may replace that one."""
+_MARKER: Final = "forced"
+"""A file next to the store rather than a record in it, because a snapshot may replace the store."""
 
 
-def is_due(config: Config) -> bool:
+def should_force(config: Config) -> bool:
     """Whether this start has to remove the other members."""
-    return config.force_new_cluster and not exists(_mark(config))
+    return config.force_new_cluster and not exists(_marker(config))
 
 
-def _mark(config: Config) -> Path:
-    return config.data_dir / "member" / _USED
+def _marker(config: Config) -> Path:
+    return config.data_dir / "member" / _MARKER
 
 
-def remember_use(config: Config) -> None:
-    """When everything else is durable. If a crash comes before, the next start finds no other members to remove."""
-    mark = _mark(config)
-    os.close(os.open(mark, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-    sync_directory(mark.parent)
+def write_marker(config: Config) -> None:
+    """Call this once everything else is durable. After a crash before it, the next start finds no members to remove."""
+    marker = _marker(config)
+    os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    sync_directory(marker.parent)
 
 
-def settle_flag(config: Config) -> None:
-    """When a member starts: without the flag, the next one counts again. Other commands that open the data directory do
-    not know whether the flag is still in the settings."""
-    if not config.force_new_cluster and exists(_mark(config)):
-        os.unlink(_mark(config))
+def clear_marker_if_unset(config: Config) -> None:
+    """At member startup: starting without the flag re-arms it. Other commands that open the data directory must not
+    call this, because they do not know whether the flag is still configured."""
+    if not config.force_new_cluster and exists(_marker(config)):
+        os.unlink(_marker(config))
 
 
 def force_new_cluster(
     member_id: int, wal: Wal, contents: WalContents, backend: Backend, applier: Applier, members: Members
 ) -> WalContents:
-    """Blocks until log and store are durable. After a crash in between, the next start with the flag does it again.
+    """Blocks until WAL and store are durable. After a crash in between, the next start with the flag repeats it.
 
     Raises NoSpaceError; nothing was changed then.
     """
@@ -70,8 +70,8 @@ def force_new_cluster(
     rest = [_without_change(each) for each in contents.entries if each.index > applier.index]
     term, vote, commit = contents.hard_state
     hard_state = HardState(term, vote, max(commit, applier.index))
-    # The log is written first. If a crash left only the store changed, an old membership change would be applied to the
-    # new cluster. If it leaves only the log changed, nothing is lost that the store would keep.
+    # The WAL is written first. If a crash left only the store changed, an old membership change would be applied to the
+    # new cluster. If it leaves only the WAL changed, nothing is lost that the store would keep.
     wal.stage(hard_state, rest, whole=True)
     wal.sync()
     txn = backend.begin_write()
@@ -80,7 +80,7 @@ def force_new_cluster(
     backend.make_durable()
     applier.load()
     fields = {"member": f"{member_id:x}", "dropped": [f"{each:x}" for each in others]}
-    _log.warning("this member is now a cluster of its own; the others were removed", extra={"kv": fields})
+    _log.warning("forced a new single-node cluster, removed all other members", extra={"kv": fields})
     contents.entries[:] = kept + rest
     contents.hard_state = hard_state
     return contents

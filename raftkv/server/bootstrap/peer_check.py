@@ -1,8 +1,7 @@
-"""Checks, before --force-new-cluster removes the other members, that they are really gone.
+"""Checks that the other members are really down before --force-new-cluster removes them.
 
-A member that was removed stops when it learns of it. So if this one were made a cluster of its own while a majority
-runs, that majority would stop, and what it has written without this member would be lost. Asks over the network, and
-changes nothing.
+A removed member stops when it learns of its removal. So if this member were forced into a new cluster while a quorum is
+still running, that quorum would stop, and its newer writes would be lost. Queries peers, and changes nothing.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.errors import StartError
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.initial_cluster import ask_members
+from raftkv.server.bootstrap.initial_cluster import fetch_members
 from raftkv.storage.backend import BackendError
 from raftkv.storage.wal import WalError
 from raftkv.system.remedies import remedy_for
@@ -25,17 +24,17 @@ if TYPE_CHECKING:
     from raftkv.state.membership import Member
 
 _REJECTIONS: Final = ("certificate", "unknown ca")
-"""Parts of the texts of errors. A member whose certificate is refused, or that refuses this one's, is not lost. The
-certificates may have expired on all members at once, or this machine has a wrong clock since a power cut."""
+"""Substrings of TLS errors. A peer whose certificate is rejected, or that rejects ours, is still running. The
+certificates may have expired on all members together, or this machine's clock may be wrong after a power failure."""
 
 
-async def reject_unless_alone(config: Config, tls: Tls | None) -> None:
-    """Raises StartError if another member runs, or if there is no data to go on with."""
+async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
+    """Raises StartError if another member is running, or if this one has no data."""
     if not config.has_data():
         if len(config.initial_cluster) != 1:  # none: discovery would find the members
             raise StartError(
-                f"--force-new-cluster goes on with the data of a member, and {config.data_dir} has none",
-                "Name the directory of the member that is left: --data-dir, and --wal-dir if it was started with one",
+                f"--force-new-cluster needs the data of an existing member, but {config.data_dir} has none",
+                "Set --data-dir (and --wal-dir, if it had one) to the directory of the surviving member",
             )
         return
     cluster_id, others = _others(config)
@@ -43,10 +42,10 @@ async def reject_unless_alone(config: Config, tls: Tls | None) -> None:
     found = [f"{each.name or f'{each.id:x}'} at {url}" for each, url in zip(others, running, strict=True) if url]
     if found:
         raise StartError(
-            f"--force-new-cluster would remove members that still run: {', '.join(found)}. They would stop, and what "
-            "only they have would be lost",
-            "Start this member without the flag, and see `raftkv status`. If these members are to be given up all the "
-            "same, stop them first, and never start them again",
+            f"--force-new-cluster would remove members that are still running: {', '.join(found)}. They would stop, "
+            "and writes that only they have would be lost",
+            "Start this member without the flag, and check `raftkv status`. To abandon these members anyway, stop "
+            "them first and never restart them",
         )
 
 
@@ -62,10 +61,10 @@ def _others(config: Config) -> tuple[int, list[Member]]:
 
 
 async def _url_in_use(member: Member, cluster_id: int, tls: Tls | None) -> str:
-    """Where that member runs; empty if it does not."""
+    """The URL at which that member is running; empty if it is down."""
     for url in member.peer_urls:
         try:
-            response = await ask_members(url, tls=tls)
+            response = await fetch_members(url, tls=tls)
         except RpcError as failure:
             if any(each in failure.text for each in _REJECTIONS):
                 return f"{url} ({failure.text})"

@@ -1,6 +1,6 @@
-"""Tells the service manager (systemd) when this member is ready.
+"""Notifies the service manager (systemd) when this member is ready.
 
-A member is ready when it serves clients. If there is no leader, it is ready once it serves other members: machines may
+A member is ready when it serves clients. If there is no leader, it is ready once it serves peers: machines may
 be set up one after the other, and the first must not wait for the second. If there is a leader, readiness waits until
 this member has joined it, so a rolling restart never stops two members at a time.
 """
@@ -19,36 +19,36 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 ELECTIONS: Final = 3
-"""After so many election timeouts without a leader, too few members are running to elect one."""
+"""After this many election timeouts without a leader, too few members are running to elect one."""
 
 
 class Readiness:
-    """Made when the member begins to serve other members."""
+    """Created when the member starts to serve its peers."""
 
     def __init__(
         self,
         now: float,
         election_timeout_s: float,
         leader: Callable[[], int],
-        tell: Callable[[str], object] = notify,
+        notify: Callable[[str], object] = notify,
     ) -> None:
         """`leader`: the id of the leader, NOBODY if none is known."""
-        self._patience_s = ELECTIONS * election_timeout_s
+        self._timeout_s = ELECTIONS * election_timeout_s
         self._leader = leader
-        self._tell = tell
-        self._alone_since_s = now
-        self._told = False
+        self._notify = notify
+        self._leaderless_since_s = now
+        self._notified = False
 
     def on_tick(self, now: float) -> None:
-        if self._told:
+        if self._notified:
             return
         if self._leader() != NOBODY:
-            self._alone_since_s = now
-        elif now - self._alone_since_s >= self._patience_s:
-            self._told = True
-            self._tell(f"{READY}\nSTATUS=Waiting for other members, there is no leader yet")
-            _log.info("no leader yet: serving other members and waiting for enough of them to start")
+            self._leaderless_since_s = now
+        elif now - self._leaderless_since_s >= self._timeout_s:
+            self._notified = True
+            self._notify(f"{READY}\nSTATUS=Waiting for other members, no leader yet")
+            _log.info("no leader yet, serving peers and waiting for a quorum to start")
 
     def serves_clients(self) -> None:
-        self._told = True
-        self._tell(f"{READY}\nSTATUS=Serving clients")
+        self._notified = True
+        self._notify(f"{READY}\nSTATUS=Serving clients")

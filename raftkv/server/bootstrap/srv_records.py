@@ -25,12 +25,12 @@ SERVICES: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
 class Record(NamedTuple):
     priority: int
     host: str
-    """Without the dot at its end."""
+    """Without the trailing dot."""
     port: int
 
 
 class NoRecordsError(Exception):
-    """The text says why."""
+    """The lookup failed; the message has the reason."""
 
 
 Lookup = Callable[[str], list[Record]]
@@ -38,18 +38,18 @@ Lookup = Callable[[str], list[Record]]
 
 
 def look_up(name: str) -> list[Record]:
-    # Not above: few members need it.
+    # Imported here, because few members need it.
     from dns.exception import DNSException
     from dns.name import root
-    from dns.resolver import resolve as ask
+    from dns.resolver import resolve as query
 
     try:
-        response = ask(name, "SRV")
+        response = query(name, "SRV")
     except DNSException as failure:
         raise NoRecordsError(str(failure)) from None
     # The root as target means that there is no such service (RFC 2782).
-    there = (each for each in response if each.target != root)
-    return [Record(each.priority, each.target.to_text(omit_final_dot=True).lower(), each.port) for each in there]
+    available = (each for each in response if each.target != root)
+    return [Record(each.priority, each.target.to_text(omit_final_dot=True).lower(), each.port) for each in available]
 
 
 def members_by_srv(
@@ -57,19 +57,19 @@ def members_by_srv(
 ) -> Mapping[str, tuple[Url, ...]]:
     """Member name -> its peer URLs. Raises StartError when there are no records, or none of this member."""
     suffix = f"-{config.discovery_srv_name}" if config.discovery_srv_name else ""
-    urls, why = [], []
+    urls, reasons = [], []
     for scheme, service in SERVICES:
         name = f"_{service}{suffix}._tcp.{config.discovery_srv}"
         try:
             records = sorted(lookup(name))
         except NoRecordsError as failure:
-            why.append(f"{name}: {failure}")
+            reasons.append(f"{name}: {failure}")
             continue
         urls += [_url(name, scheme, each) for each in records]
     if not urls:
         raise StartError(
-            f"no SRV record of {config.discovery_srv} names a member: {'; '.join(why) or 'there are none'}",
-            "Is --discovery-srv the right domain, and does this machine's resolver know it?",
+            f"no SRV records found for {config.discovery_srv}: {'; '.join(reasons) or 'the response is empty'}",
+            "Check that --discovery-srv is the right domain, and that this host can resolve it",
         )
     return _named(config, dict.fromkeys(urls), resolver)
 
@@ -78,7 +78,7 @@ def _url(name: str, scheme: str, record: Record) -> Url:
     try:
         return Url.parse(f"{scheme}://{record.host}:{record.port}")
     except ValueError as problem:
-        raise StartError(f"the SRV record of {name} cannot be used: {problem}", "Correct it in the DNS") from None
+        raise StartError(f"the SRV record of {name} cannot be used: {problem}", "Correct the DNS record") from None
 
 
 def _named(config: Config, urls: Mapping[Url, None], resolver: Resolver) -> Mapping[str, tuple[Url, ...]]:
@@ -86,9 +86,9 @@ def _named(config: Config, urls: Mapping[Url, None], resolver: Resolver) -> Mapp
     own = [url for url in urls if any(same_endpoint(url, each, resolver) for each in advertised)]
     if not own:
         raise StartError(
-            f"none of the SRV records of {config.discovery_srv} is this member: they name "
+            f"none of the SRV records of {config.discovery_srv} matches this member: they list "
             f"{', '.join(map(str, urls))}, and its --initial-advertise-peer-urls are {', '.join(map(str, advertised))}",
-            "Add a record for it to the DNS, or correct --initial-advertise-peer-urls",
+            "Add a DNS record for it, or correct --initial-advertise-peer-urls",
         )
     numbers = (str(number) for number in count() if str(number) != config.name)
     return {config.name: tuple(own)} | {next(numbers): (url,) for url in urls if url not in own}

@@ -1,1 +1,1 @@
-"""This member among the others: membership, leadership, and what members tell and ask each other."""
+"""This member in its cluster: membership, leadership, and requests between peers."""

@@ -1,6 +1,6 @@
 """The cluster version: the highest version that every member supports.
 
-Members tell each other their own version in probes. The leader compares them and proposes the result.
+Members exchange their versions in probes. The leader compares them and proposes the result.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ CHECK_EVERY_S: Final = 4.0
 
 
 class ClusterVersion:
-    """Keeps the cluster version right while members are upgraded."""
+    """Keeps the cluster version up to date while members are upgraded."""
 
     def __init__(
         self,
         applier: Applier,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         member_versions: Callable[[], list[str | None]],
         propose: Propose,
     ) -> None:
         self._applier = applier
-        self._leads = leads
+        self._is_leader = is_leader
         self._member_versions = member_versions
         self._propose = propose
         self._last_check_s = 0.0
@@ -38,7 +38,7 @@ class ClusterVersion:
         if now - self._last_check_s < CHECK_EVERY_S:
             return
         self._last_check_s = now
-        if self._leads():
+        if self._is_leader():
             due = due_version(self._applier.versions.protocol, self._member_versions())
             if due is not None:
                 self._propose(Kind.CLUSTER_VERSION, due.encode("ascii"), _forget_result, None)

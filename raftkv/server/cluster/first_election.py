@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from raftkv.raft import RawNode
 
 FIRST_LINK_S: Final = 5.0
-"""A starting member waits this long for a connection to another one; then it fast-forwards all the same."""
+"""A starting member waits this long for a connection to a peer; then it fast-forwards its election timer anyway."""
 
 
 class FirstElection:
@@ -34,12 +34,12 @@ class FirstElection:
         self._fast_forwarded = False
 
     def start(self) -> None:
-        """An only member campaigns at once: no other could win."""
+        """The only member of a cluster campaigns immediately: no other could win."""
         if self._enabled and self._is_only_member():
             self._rawnode.campaign()
 
     def on_peer_connected(self) -> None:
-        """A leader would be heard from soon, so the first time the election timeout is fast-forwarded."""
+        """On the first connection, fast-forward the election timer: an existing leader would send a heartbeat soon."""
         if not self._fast_forwarded:
             self._fast_forwarded = True
             if self._enabled and self._rawnode.lead == NOBODY and not self._is_only_member():

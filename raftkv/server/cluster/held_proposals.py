@@ -1,7 +1,7 @@
-"""Keeps what other members have proposed for their clients, while the leadership is being moved.
+"""Holds proposals forwarded by followers during a leadership transfer.
 
-A leader that hands over refuses proposals, and for a moment it does not know the next leader. No member would send them
-again, so the clients would wait for the request timeout.
+A leader rejects proposals while it transfers leadership, and then briefly does not know the new leader. No member would
+resend them, so their clients would wait for the request timeout.
 """
 
 from __future__ import annotations
@@ -15,39 +15,39 @@ if TYPE_CHECKING:
 
     from raftkv.raft import Message
 
-AGAIN_S: Final = 0.005
+RETRY_S: Final = 0.005
 MAX_BYTES: Final = 16 << 20
-"""Of entries. Further proposals are lost."""
+"""Total size of the held entries. Further proposals are dropped."""
 
 
 class HeldProposals:
-    def __init__(self, loop: asyncio.AbstractEventLoop, is_proposed: Callable[[Message], bool], keep_s: float) -> None:
-        """`is_proposed(message)` gives it to the core. False: the core refuses it for now. `keep_s`: for how long it is
-        tried again."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, try_propose: Callable[[Message], bool], keep_s: float) -> None:
+        """`try_propose(message)` passes it to the core, and returns False if the core rejects it for now. `keep_s`: how
+        long to retry."""
         self._loop = loop
-        self._is_proposed = is_proposed
+        self._try_propose = try_propose
         self._keep_s = keep_s
-        self._kept: deque[tuple[float, Message]] = deque()
-        """(until when, message), oldest first."""
+        self._held: deque[tuple[float, Message]] = deque()
+        """(deadline, message), oldest first."""
         self._size_bytes = 0
 
     def add(self, message: Message) -> None:
         size_bytes = _size_of(message)
         if self._size_bytes + size_bytes <= MAX_BYTES:
             self._size_bytes += size_bytes
-            self._kept.append((self._loop.time() + self._keep_s, message))
-            if len(self._kept) == 1:
-                self._loop.call_later(AGAIN_S, self._try_again)
+            self._held.append((self._loop.time() + self._keep_s, message))
+            if len(self._held) == 1:
+                self._loop.call_later(RETRY_S, self._retry)
 
-    def _try_again(self) -> None:
-        """If the core refuses one, it refuses the later ones too. There may be thousands."""
+    def _retry(self) -> None:
+        """If the core rejects one, it rejects the later ones too. There may be thousands."""
         now = self._loop.time()
-        while self._kept:
-            until_s, message = self._kept[0]
-            if now < until_s and not self._is_proposed(message):
-                self._loop.call_later(AGAIN_S, self._try_again)
+        while self._held:
+            until_s, message = self._held[0]
+            if now < until_s and not self._try_propose(message):
+                self._loop.call_later(RETRY_S, self._retry)
                 return
-            self._kept.popleft()
+            self._held.popleft()
             self._size_bytes -= _size_of(message)
 
 

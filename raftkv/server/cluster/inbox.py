@@ -1,4 +1,4 @@
-"""Dispatches what other members send: Raft messages to the core, snapshot offers to the installer, and calls to the
+"""Dispatches what peers send: Raft messages to the core, snapshot offers to the installer, and calls to the
 parts that respond to them."""
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.time_marks import TimeMarks
 
-KEEP_TIMEOUTS: Final = 2
-"""Election timeouts for which proposals are kept during a leadership transfer, which is abandoned after one."""
+HOLD_ELECTION_TIMEOUTS: Final = 2
+"""Election timeouts for which proposals are held during a leadership transfer, which is abandoned after one."""
 
 
 class ForwardedProposals:
-    """Gives the core the proposals of other members, or keeps them until it can use them."""
+    """Passes proposals from peers to the core, or holds them until it can accept them."""
 
     def __init__(
         self,
@@ -41,17 +41,17 @@ class ForwardedProposals:
         self._log = log
         self._reconfiguration = reconfiguration
         self._time_marks = time_marks
-        self._kept = HeldProposals(raft.loop, self._is_proposed, KEEP_TIMEOUTS * election_timeout_s)
+        self._held = HeldProposals(raft.loop, self._try_propose, HOLD_ELECTION_TIMEOUTS * election_timeout_s)
 
     def add(self, message: Message) -> None:
         """Raises BadMessage."""
-        if not self._is_proposed(message):
-            self._kept.add(message)
+        if not self._try_propose(message):
+            self._held.add(message)
 
-    def _is_proposed(self, message: Message) -> bool:
-        """False: the core has dropped it, but can use it soon."""
+    def _try_propose(self, message: Message) -> bool:
+        """Returns False if the core has dropped it, but will accept it soon."""
         core = self._raft.core
-        if self._raft.life.stopped.done() or (core.is_leader and not self._log.accepts(message.entries)):
+        if self._raft.lifecycle.stopped.done() or (core.is_leader and not self._log.accepts(message.entries)):
             return True  # dropped, as if the network had lost it
         if self._reconfiguration.hold(message, self.add):
             return True
@@ -83,7 +83,7 @@ class Inbox:
 
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage."""
-        if self._raft.life.stopped.done():
+        if self._raft.lifecycle.stopped.done():
             return
         if message.state_index:
             self._divergence.check(message.sender, message.state_index, message.state_hash)
@@ -105,7 +105,7 @@ class Inbox:
             return
         link = self._peer_manager.links.get(message.sender)
         if link is None:
-            raise BadMessage(f"a snapshot is offered by {message.sender:x}, which is not a known member")
+            raise BadMessage(f"snapshot offered by unknown member {message.sender:x}")
         self._installer.on_offer(message, link.url)
 
     def probed(self) -> peer_pb2.ProbeResponse:

@@ -1,4 +1,4 @@
-"""Tells the parts of this member when the leader, or this member's role, has changed."""
+"""Notifies the parts of this member when the leader, or this member's role, has changed."""
 
 from __future__ import annotations
 

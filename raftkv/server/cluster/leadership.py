@@ -1,6 +1,6 @@
-"""Transfers the leadership: when a client asks for it (MoveLeader), or before the leader stops or is removed.
+"""Transfers leadership: on a client's request (MoveLeader), or before the leader stops or is removed.
 
-The transfer itself is done by the core, which abandons it after an election timeout. This part waits for the result.
+The core performs the transfer, and abandons it after an election timeout. This module waits for the result.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.02
 
 Moved: TypeAlias = Callable[[Any, "NodeError | None"], None]
-"""moved(context, None) when the target leads, or moved(context, error)."""
+"""moved(context, None) when the target has become leader, or moved(context, error)."""
 
 
 class Leadership:
@@ -41,7 +41,7 @@ class Leadership:
         if not self._rawnode.is_leader:
             moved(context, NotLeader())
         elif target == status.id:
-            moved(context, None)  # it leads already
+            moved(context, None)  # it is already the leader
         elif target == NOBODY or target not in status.conf_state.voters:
             moved(context, BadTransferee())
         else:
@@ -67,25 +67,25 @@ class Leadership:
         for _, _, moved, context in moves:
             moved(context, Stopped())
 
-    async def hand_over(self, election_timeout_s: float) -> None:
-        """Before this member stops. Waits until the transfer is done or the core abandons it."""
-        if not self.begin_hand_over():
+    async def transfer_before_stop(self, election_timeout_s: float) -> None:
+        """Transfer leadership, and wait until the transfer is done or the core abandons it."""
+        if not self.start_transfer():
             return
         loop = asyncio.get_running_loop()
         until_s = loop.time() + election_timeout_s
         while self._rawnode.is_leader and loop.time() < until_s:
             await asyncio.sleep(POLL_S)
 
-    def begin_hand_over(self) -> bool:
-        """If this member leads, transfer the leadership to the voter that has been connected the longest, of those that
-        have all committed entries. False: it does not lead, or reaches no other voter."""
+    def start_transfer(self) -> bool:
+        """Start a transfer to the longest-connected voter, preferring those that have all committed entries. Returns
+        False if this member is not the leader, or can reach no other voter."""
         status = self._rawnode.status()
         others = [each for each in status.conf_state.voters if each != status.id]
         since = {each: since_s for each in others if (since_s := self._connected_since(each)) is not None}
         if not self._rawnode.is_leader or not since:
             return False
-        # A member may be connected and get no further: its disk is full, or its answers do not arrive. It could not
-        # take over, and meanwhile this leader would refuse all writes.
+        # A member may be connected but make no progress: its disk is full, or its responses are lost. It could not take
+        # over, and meanwhile this leader would reject all writes.
         lags = {each: status.progress[each].match < status.committed for each in since}
         target = min(since, key=lambda each: (lags[each], since[each], each))
         self._rawnode.transfer_leader(target)

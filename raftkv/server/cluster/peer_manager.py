@@ -1,6 +1,6 @@
-"""Keeps the links to other members in line with the member list, and reports what happens on them to Raft's core.
+"""Keeps the peer links in sync with the member list, and reports link events to the Raft core.
 
-What other members send is dispatched by `inbox`.
+Incoming messages are dispatched by `inbox`.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from raftkv.raft import NOBODY, MessageType
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.cluster.first_election import FirstElection
 from raftkv.server.cluster.own_removal import OwnRemoval
-from raftkv.server.errors import DataForgotten, Removed
+from raftkv.server.errors import DataDirectoryMismatch, Removed
 from raftkv.server.hooks import Hook
 from raftkv.server.maintenance.log_readers import LogReaders
 from raftkv.server.transport import (
     Identity,
     KnownDirectories,
     Links,
-    Refused,
+    Rejected,
     RejectedAsRemoved,
     RejectedByCluster,
     RejectedWithOtherData,
@@ -50,10 +50,10 @@ class PeerManager:
         self, raft: RaftNode, config: Config, booted: Booted, sent_snapshots: Histogram, tls: Tls | None
     ) -> None:
         """`tls`: for calling members over https."""
-        loop, life = raft.loop, raft.life
+        loop, lifecycle = raft.loop, raft.lifecycle
         self._raft = raft
         self._loop = loop
-        self._life = life
+        self._lifecycle = lifecycle
         self._rawnode = raft.core
         self._config = config
         self._applier = booted.applier
@@ -62,8 +62,8 @@ class PeerManager:
         self.members = booted.members
         self.directories = KnownDirectories(config.data_dir / "member", booted.members)
         self.links = Links(loop, self.identity, self._own_urls, self, tls)
-        self.copies = SnapshotServer(
-            loop, booted.backend, self._encoded_conf_state, self._on_copy_ended, sent_snapshots
+        self.snapshots = SnapshotServer(
+            loop, booted.backend, self._encoded_conf_state, self._on_snapshot_ended, sent_snapshots
         )
         self.log_readers = LogReaders()
         self.first_election = FirstElection(
@@ -74,7 +74,11 @@ class PeerManager:
             enabled=config.initial_election_tick_advance,
         )
         self.own_removal = OwnRemoval(
-            raft.member_id, self.links, raft.voters, lambda: life.end(removed(raft.member_id)), config.request_timeout_s
+            raft.member_id,
+            self.links,
+            raft.voters,
+            lambda: lifecycle.end(removed(raft.member_id)),
+            config.request_timeout_s,
         )
         self.members_updated: Final[Hook[[]]] = Hook()
         self.link_closed: Final[Hook[[int]]] = Hook()
@@ -84,11 +88,11 @@ class PeerManager:
         self._known: tuple[Member, ...] = ()
         """The members as of the last update of the links."""
         self._reported_s: dict[int, float] = {}
-        """Peer -> when its refusal was last logged."""
+        """Peer -> when its rejection was last logged."""
 
     def _own_urls(self) -> Sequence[str]:
-        """Where this member listens for others, according to the member list and to its settings. They differ while its
-        URLs are being changed."""
+        """This member's peer URLs, from both the member list and its settings. They differ while the URLs are being
+        changed."""
         own = self.members.get(self.identity.member_id)
         listed = own.peer_urls if own is not None else ()
         return tuple(dict.fromkeys((*listed, *map(str, self._config.initial_advertise_peer_urls))))
@@ -102,12 +106,12 @@ class PeerManager:
         self.update_links()
         self.links.on_tick(now)
         self.own_removal.on_tick(now)
-        self.copies.on_tick(now)
+        self.snapshots.on_tick(now)
         self.first_election.on_tick(now)
         self.trim_log()
 
     def update_links(self) -> None:
-        """Make the links follow the member list. Cheap if nothing has changed."""
+        """Sync the links with the member list. Cheap if nothing has changed."""
         members = tuple(self.members)
         if members != self._known:
             self._known = members
@@ -115,38 +119,38 @@ class PeerManager:
             self._loop.call_soon(self._check_connected)  # not in the middle of an entry that is being applied
 
     def _check_connected(self) -> None:
-        """A member has perhaps published another data directory than that of the member that is connected."""
+        """Recheck connected peers: the data ID that a member has published may differ from that of its connection."""
         self.members_updated.emit()
         for link in self.links:
             link.check()
 
     def on_members_changed(self) -> None:
-        """A change of the membership was applied."""
+        """A membership change was applied."""
         self.trim_log()  # a member that joins must not be sent the log's first entry: see ReplicaLog.trim
         self.update_links()
         if self.members.was_removed(self.identity.member_id):
             self.own_removal.begin(self._loop.time())
 
     def trim_log(self) -> None:
-        """Forget entries of the log in memory that no other member will ask for. On disk the log reaches back to the
-        last checkpoint, or as far as this."""
+        """Drop in-memory log entries that no peer will need. The WAL reaches back to the last checkpoint, or as far as
+        the in-memory log."""
         keep = 0 if self._raft.is_only_member() else self._config.snapshot_catchup_entries
         keep = self.log_readers.entries_to_keep(keep, self._loop.time())
-        self._log_in_memory.trim(keep, self.copies.oldest_index)
+        self._log_in_memory.trim(keep, self.snapshots.oldest_index)
 
     async def stop(self) -> None:
-        await self.copies.stop()
+        await self.snapshots.stop()
         self.links.close()
 
     # --- links --------------------------------------------------------------------------------------------------------
 
     def accepts(self, peer_id: int, data_id: int) -> bool:
-        """False for a member that lost its data directory. The others would count on votes and log entries that it no
+        """False for a member that lost its data directory. The others would rely on votes and log entries that it no
         longer has, and acknowledged writes could be lost."""
         recognised = self.directories.recognises(peer_id, data_id)
         if not recognised and self._may_log_rejection(peer_id):
             _log.error(
-                "ignoring a member whose data directory was replaced: remove it from the cluster and add it again",
+                "rejecting peer whose data directory was replaced: remove it from the cluster and add it again",
                 extra={"kv": {"peer": f"{peer_id:x}"}},
             )
         return recognised
@@ -156,22 +160,24 @@ class PeerManager:
 
     def on_link_down(self, peer_id: int) -> None:
         self._rawnode.report_unreachable(peer_id)
-        self.copies.on_member_lost(peer_id)
+        self.snapshots.on_member_lost(peer_id)
         self._raft.wake()
 
-    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
+    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
         if isinstance(rejection, RejectedAsRemoved) and self.own_removal.in_flight:
             self.own_removal.on_rejected(peer_id)
         elif isinstance(rejection, RejectedAsRemoved):
-            self._life.end(removed(self.identity.member_id))
+            self._lifecycle.end(removed(self.identity.member_id))
         elif isinstance(rejection, RejectedWithOtherData):
-            self._life.end(forgotten(self.identity.member_id))
+            self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
             hint = ""
             if isinstance(rejection, RejectedByCluster):
-                hint = "its peer URL leads to a member of another cluster: check --initial-cluster and the token"
+                hint = (
+                    "its peer URL belongs to a different cluster: check --initial-cluster and --initial-cluster-token"
+                )
             fields = {"peer": f"{peer_id:x}", "reason": str(rejection), "hint": hint}
-            _log.error("another member refuses to talk to this one", extra={"kv": fields})
+            _log.error("connection rejected by peer", extra={"kv": fields})
 
     def _may_log_rejection(self, peer_id: int) -> bool:
         now = self._loop.time()
@@ -185,7 +191,7 @@ class PeerManager:
         if link is not None:
             link.try_also(urls)
             link.connect_now()
-        self.copies.on_member_connected(member_id)
+        self.snapshots.on_member_connected(member_id)
 
     def on_unknown_member(self, member_id: int, urls: Sequence[str]) -> None:
         self.links.add_unlisted(member_id, urls)
@@ -205,9 +211,9 @@ class PeerManager:
             self._rawnode.report_unreachable(message.to)
 
     def on_snapshot_offered(self, member_id: int) -> None:
-        self.copies.expect(member_id)
+        self.snapshots.expect(member_id)
 
-    def _on_copy_ended(self, member_id: int, received: bool) -> None:
+    def _on_snapshot_ended(self, member_id: int, received: bool) -> None:
         self._rawnode.report_snapshot(member_id, received)
         self._raft.wake()
 
@@ -216,11 +222,10 @@ class PeerManager:
     def on_snapshot_ready(self, message: Message) -> bool:
         rawnode = self._rawnode
         if message.term < rawnode.term and rawnode.lead not in (NOBODY, self.identity.member_id):
-            # Another member leads by now. What was committed under the last leader stays committed, so the copy is
-            # still valid.
+            # The leader has changed since the offer. Committed entries stay committed, so the snapshot is still valid.
             message.term, message.sender = rawnode.term, rawnode.lead
         assert message.snapshot is not None
-        # The copy may be newer than the offer, and have entries of a leader that this member has not heard of yet.
+        # The snapshot may be newer than the offer, and include entries from a term that this member has not seen yet.
         message.term = max(message.term, message.snapshot.term)
         self._raft.step(message)
         return self._rawnode.pending_snapshot is message.snapshot
@@ -232,10 +237,10 @@ class PeerManager:
     def on_store_replaced(self) -> None:
         self.store_replaced.emit()
 
-    # --- what is known of the members ---------------------------------------------------------------------------------
+    # --- peer information ---------------------------------------------------------------------------------------------
 
     def cluster_versions(self) -> list[str | None]:
-        """The highest version that each other member supports; None for one that has not answered yet."""
+        """The highest version that each other member supports; None for one that has not responded yet."""
         return [None if link is None else link.cluster_version for link in self._other_links()]
 
     def clocks_ahead_s(self) -> list[float | None]:
@@ -257,16 +262,16 @@ class PeerManager:
 
 def removed(member_id: int) -> Removed:
     return Removed(
-        f"{TEXT_REMOVED}, so {member_id:x} stops. To add it again, remove its data directory, run etcdctl member add, "
-        "and start it with --initial-cluster-state=existing"
+        f"{TEXT_REMOVED}, so {member_id:x} is stopping. To add it again, delete its data directory, run "
+        "raftkv member add, and start it with --initial-cluster-state=existing"
     )
 
 
-def forgotten(member_id: int) -> DataForgotten:
-    return DataForgotten(
-        f"member {member_id:x} joined the cluster with another data directory than this one. The other members refuse "
-        "it, because without that data it no longer knows its votes and log entries. If --data-dir is wrong, correct "
-        f"it. If the data is lost, replace the member: etcdctl member remove {member_id:x}; etcdctl member add; then "
-        "start it with an empty data directory and --initial-cluster-state=existing. If the cluster has never served "
-        "clients, you can also empty the data directories of all members and start them again"
+def data_directory_mismatch(member_id: int) -> DataDirectoryMismatch:
+    return DataDirectoryMismatch(
+        f"member {member_id:x} joined the cluster with a different data directory. Its peers reject it, because it "
+        "has lost its votes and Raft log. If --data-dir is wrong, correct it. If the data is lost, replace the member: "
+        f"raftkv member remove {member_id:x}; raftkv member add; then start it with an empty data directory and "
+        "--initial-cluster-state=existing. If the cluster has never served clients, you can also empty the data "
+        "directories of all members and restart them"
     )

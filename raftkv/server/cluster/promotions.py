@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-ANSWER_S: Final = 0.2
-"""The refusal is sent this long before the deadline, because it says more than a time-out."""
+DEADLINE_MARGIN_S: Final = 0.2
+"""The rejection is sent this long before the deadline, because it is more informative than a timeout."""
 MAX_WAITING: Final = 64
-LOOK_EVERY_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 """How often automatic promotion checks the learners."""
-TRY_AGAIN_S: Final = 30.0
-"""After an automatic promotion was refused."""
+RETRY_S: Final = 30.0
+"""After an automatic promotion was rejected."""
 
 
 class Promotions:
@@ -36,21 +36,21 @@ class Promotions:
         self,
         members: Members,
         reconfiguration: Reconfiguration,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         clock: Callable[[], float],
         *,
         automatic: bool,
     ) -> None:
         self._members = members
         self._reconfiguration = reconfiguration
-        self._leads = leads
+        self._is_leader = is_leader
         self._clock = clock
         self._automatic = automatic
-        self._next_look_s = 0.0
+        self._next_check_s = 0.0
         self._waiting: list[tuple[int, float, Finish[Any], Any]] = []
         """(learner, deadline, callback, its context)."""
         self._promoting: set[int] = set()
-        """Learners whose automatic promotion is under way."""
+        """Learners whose automatic promotion is in progress."""
         self.promoted = 0
         self.failed: dict[type[Exception], tuple[Exception, int]] = {}
         """Type of error -> the last one, and how many."""
@@ -61,7 +61,7 @@ class Promotions:
         if len(self._waiting) >= MAX_WAITING:
             finish(context, TooManyRequests())
         else:
-            self._try(member_id, until_s - ANSWER_S, finish, context)
+            self._try(member_id, until_s - DEADLINE_MARGIN_S, finish, context)
 
     def _try(self, member_id: int, until_s: float, finish: Finish[Context], context: Context) -> None:
         def on_result(_context: None, result: Result) -> None:
@@ -84,8 +84,8 @@ class Promotions:
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             self._try(*each)
-        if self._automatic and now >= self._next_look_s and self._leads():
-            self._next_look_s = now + LOOK_EVERY_S
+        if self._automatic and now >= self._next_check_s and self._is_leader():
+            self._next_check_s = now + CHECK_INTERVAL_S
             for member in self._members:
                 if member.is_learner and member.started and member.id not in self._promoting:
                     self._promoting.add(member.id)
@@ -99,11 +99,11 @@ class Promotions:
         self._count(result)
         fields = {"member": f"{member_id:x}"}
         if isinstance(result, Exception):
-            self._next_look_s = self._clock() + TRY_AGAIN_S
+            self._next_check_s = self._clock() + RETRY_S
             fields["error"] = str(result) or type(result).__name__
-            _log.warning("a learner has caught up but could not be promoted", extra={"kv": fields})
+            _log.warning("automatic promotion of learner failed", extra={"kv": fields})
         else:
-            _log.info("a learner has caught up and was promoted to voter", extra={"kv": fields})
+            _log.info("promoted learner to voter", extra={"kv": fields})
 
     def fail_all(self, error: Exception) -> None:
         waiting, self._waiting = self._waiting, []

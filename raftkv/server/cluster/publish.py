@@ -1,7 +1,7 @@
-"""A starting member tells the cluster its name and client URLs before it serves clients.
+"""Publishes a starting member's name and client URLs to the cluster before it serves clients.
 
-It proposes its record until an entry with it is applied. Two refusals are final and end the member: it was removed, or
-it runs with another data directory than the one it joined with.
+The member proposes its record until it is applied. Two rejections are final and stop the member: it was removed, or its
+data directory is not the one it joined with.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
-from raftkv.server.cluster.peer_manager import forgotten, removed
+from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
@@ -38,11 +38,10 @@ class Publisher:
         retry_s: float,
         repeat_s: float,
     ) -> None:
-        """`own`: the record to publish. `cluster_versions`: see `PeerManager`. `lags_without_space`: this member does
-        not keep up because its disk is full. `retry_s`: the pause after a refusal. `repeat_s`: how long to wait for a
+        """`own`: the record to publish. `cluster_versions`: see `PeerManager`. `lags_without_space`: this member is lagging because its disk is full. `retry_s`: the pause after a rejection. `repeat_s`: how long to wait for a
         result before the record is proposed again."""
         self._own = own
-        self._life = raft.life
+        self._lifecycle = raft.lifecycle
         self._rawnode = raft.core
         self._applier = applier
         self._members = members
@@ -54,7 +53,7 @@ class Publisher:
 
     async def publish(self) -> None:
         """Returns when this member may serve clients. The leader of a new cluster also decides the cluster version.
-        Raises what ended the member instead."""
+        If the member stops first, raises the reason."""
         await self._apply(Kind.PUBLISH, self._own.SerializeToString())
         while not self._applier.cluster_version:
             if self._rawnode.lead == self._own.ID:
@@ -64,13 +63,13 @@ class Publisher:
                 await self._pause()
 
     async def _apply(self, kind: int, message: bytes) -> None:
-        """Propose until it is applied, or the member has ended."""
-        own_id, stopped = self._own.ID, self._life.stopped
+        """Propose until it is applied, or the member has stopped."""
+        own_id, stopped = self._own.ID, self._lifecycle.stopped
         while True:
             applied: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
             while not (applied.done() or stopped.done()):
-                # More than once: a leader that fails may take a proposal with it, and only the request timeout would
-                # tell. It does no harm if several are applied.
+                # Propose repeatedly: a proposal may be lost when a leader fails, which only the request timeout would
+                # reveal. Applying it several times is harmless.
                 self._propose(kind, message, settle, applied)
                 await asyncio.wait((applied, stopped), timeout=self._repeat_s, return_when=asyncio.FIRST_COMPLETED)
             if stopped.done():
@@ -79,22 +78,22 @@ class Publisher:
             if isinstance(result, Response):
                 return
             if isinstance(result, DataDirectoryChanged):
-                self._life.end(forgotten(own_id))
+                self._lifecycle.end(data_directory_mismatch(own_id))
             elif isinstance(result, MemberNotFound) and self._members.was_removed(own_id):
-                self._life.end(removed(own_id))
+                self._lifecycle.end(removed(own_id))
             elif not isinstance(result, RequestTimedOut):
                 await self._pause()
             elif self._lags_without_space() and self._was_published:
-                return  # until its disk has room it applies nothing, but it has older data to serve
+                return  # it cannot apply until disk space is freed, but it has older data to serve
 
     @property
     def _was_published(self) -> bool:
-        """Before a restart."""
+        """Whether this member was published before its restart."""
         own = self._members.get(self._own.ID)
         return own is not None and bool(own.client_urls) and bool(self._applier.cluster_version)
 
     async def _pause(self) -> None:
-        stopped = self._life.stopped
+        stopped = self._lifecycle.stopped
         await asyncio.wait((stopped,), timeout=self._retry_s)
         if stopped.done():
             raise stopped.result() or Stopped

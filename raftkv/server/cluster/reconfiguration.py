@@ -1,4 +1,4 @@
-"""Changes of the membership: checked, proposed one at a time, and answered when they are applied.
+"""Checks membership changes, proposes them one at a time, and responds when they are applied.
 
 Raft allows one change at a time (thesis §4.1), so others wait in a queue: those of this member's clients, and on the
 leader also those that followers forwarded. `membership.checks` decides whether the cluster would still have a quorum
@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from raftkv.state.membership import Members
 
 MAX_WAITING: Final = 64
-"""The most changes in each of the two queues. More are refused, or dropped if they were forwarded."""
+"""Limit for each of the two queues. More are rejected, or dropped if they were forwarded."""
 
 Operation: TypeAlias = "MemberChange.Operation.ValueType"
 
 
 class _Change(NamedTuple):
-    """A request of one of this member's clients."""
+    """A request from a client of this member."""
 
     arrived_s: float
     operation: Operation
@@ -75,19 +75,19 @@ class Reconfiguration:
         self._timeout_errors = timeout_errors
         self._leadership = leadership
         self._own_removal = own_removal
-        self._handed_over_in = 0
-        """The last term in which this leader tried to hand over because it is to be removed."""
+        self._transfer_term = 0
+        """The last term in which this leader started a leadership transfer because it is being removed."""
         self._timeout_s = config.request_timeout_s
         self._strict = config.strict_reconfig_check
         self._max_learners = config.max_learners
         self._queue: deque[_Change] = deque()
         self._forwarded: deque[Callable[[], None]] = deque()
-        """Each retries a follower's proposal with a change. While another change is in flight, the core would replace
+        """Each retries a membership change proposed by a follower. While another change is in flight, the core would replace
         it by an empty entry."""
         self._in_flight = 0
         """Batch number of this member's change that is in the log; 0 for none."""
 
-    # --- requests of clients ------------------------------------------------------------------------------------------
+    # --- client requests ----------------------------------------------------------------------------------------------
 
     def add(self, peer_urls: Sequence[str], is_learner: bool, finish: Finish[Context], context: Context) -> None:
         """`finish(context, result)` is called once, as for `RaftNode.propose`."""
@@ -97,7 +97,9 @@ class Reconfiguration:
         member = Member(member_id, tuple(sorted(peer_urls)), is_learner=is_learner)
         operation = MemberChange.ADD_LEARNER if is_learner else MemberChange.ADD
         try:
-            checks.check_add(self._members, member, self._reach(), strict=self._strict, max_learners=self._max_learners)
+            checks.check_add(
+                self._members, member, self._connectivity(), strict=self._strict, max_learners=self._max_learners
+            )
         except MembershipError as rejection:
             finish(context, rejection)
             return
@@ -105,16 +107,16 @@ class Reconfiguration:
 
     def remove(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         try:
-            checks.check_remove(self._members, member_id, self._reach(), strict=self._strict)
+            checks.check_remove(self._members, member_id, self._connectivity(), strict=self._strict)
         except MembershipError as rejection:
             finish(context, rejection)
             return
         if member_id == self._own_id:
-            finish = partial(self._own_removal.answer, finish)
+            finish = partial(self._own_removal.respond, finish)
         self._enqueue(MemberChange.REMOVE, member_id, (), finish, context)
 
     def promote(self, member_id: int, finish: Finish[Context], context: Context) -> None:
-        """On the leader only: it knows how much of the log the learner has. A learner that is not ready is refused;
+        """On the leader only: it knows how much of the log the learner has. A learner that is not ready is rejected;
         `Promotions` waits for it."""
         status = self._rawnode.status()
         if not self._rawnode.is_leader:
@@ -129,7 +131,7 @@ class Reconfiguration:
             return
         self._enqueue(MemberChange.PROMOTE, member_id, (), finish, context)
 
-    def _reach(self) -> checks.Links:
+    def _connectivity(self) -> checks.Links:
         now = self._clock()
         return checks.Links(
             own_id=self._own_id,
@@ -150,11 +152,11 @@ class Reconfiguration:
         self.propose_next(now)
 
     def on_applied(self, _index: int) -> None:
-        if self._queue or self._forwarded:  # later: the core has yet to hear that this batch is applied
+        if self._queue or self._forwarded:  # deferred: the core does not know yet that this batch is applied
             self._raft.loop.call_soon(self.propose_next, self._clock())
 
     def propose_next(self, now: float) -> None:
-        """Propose the next change if none is under way. Called after every applied batch and with every tick. Changes
+        """Propose the next change if none is in progress. Called after every applied batch and with every tick. Changes
         that have waited for the request timeout fail."""
         while self._queue and now - self._queue[0].arrived_s >= self._timeout_s:
             late = self._queue.popleft()
@@ -165,28 +167,28 @@ class Reconfiguration:
             self._forwarded.popleft()()
         if self._queue and not self._in_flight and self._reaches_leader and self._may_change:
             change = self._queue[0]
-            if change.operation != MemberChange.REMOVE or not self._hands_over_before_removing(change.member_id):
+            if change.operation != MemberChange.REMOVE or not self._transfers_before_removing(change.member_id):
                 self._propose(self._queue.popleft())
 
     @property
     def _reaches_leader(self) -> bool:
-        """Otherwise a change would be lost, and hold up the next ones until it has timed out."""
+        """Otherwise a change would be lost, and block the next ones until it has timed out."""
         return self._rawnode.is_leader or self._links.reaches(self._rawnode.lead)
 
     @property
     def _may_change(self) -> bool:
-        """A follower does not know whether a change is under way, so it forwards its own; the leader keeps it back."""
+        """A follower does not know whether a change is in progress, so it forwards its own; the leader holds it."""
         return not self._rawnode.is_leader or self._rawnode.can_change_conf
 
-    def _hands_over_before_removing(self, member_id: int) -> bool:
-        """Whether this leader is to be removed, and hands over first. The next leader then removes it. What other
-        members forward to a removed leader is lost, and their clients would wait for the request timeout."""
+    def _transfers_before_removing(self, member_id: int) -> bool:
+        """Whether this leader is being removed and transfers leadership first, so that the next leader removes it.
+        Proposals forwarded to a removed leader are lost, and their clients would wait for the request timeout."""
         rawnode = self._rawnode
         if member_id != self._own_id or not rawnode.is_leader:
             return False
-        if self._handed_over_in != rawnode.term:  # only once: perhaps no other member can lead now
-            self._handed_over_in = rawnode.term
-            self._leadership.begin_hand_over()
+        if self._transfer_term != rawnode.term:  # only once per term: there may be no other member that can take over
+            self._transfer_term = rawnode.term
+            self._leadership.start_transfer()
         return rawnode.status().lead_transferee != NOBODY
 
     def _propose(self, change: _Change) -> None:
@@ -202,7 +204,7 @@ class Reconfiguration:
         self._raft.wake()
 
     def hold(self, message: Message, retry: Callable[[Message], None]) -> bool:
-        """On the leader: whether this message of a follower contains a change that cannot be proposed yet. It is then
+        """On the leader: whether this follower's message contains a change that cannot be proposed yet. It is then
         passed to `retry` later, or dropped if the queue is full, as if the network had lost it."""
         if message.type is not MessageType.PROP:
             return False
@@ -211,7 +213,7 @@ class Reconfiguration:
             return False
         if self._may_change:
             for each in changes:
-                self._hands_over_before_removing(_removed_by(each))  # the core then refuses it: see `HeldProposals`
+                self._transfers_before_removing(_removed_by(each))  # the core then rejects it: see `HeldProposals`
             return False
         if len(self._forwarded) < MAX_WAITING:
             self._forwarded.append(partial(retry, message))
@@ -233,5 +235,5 @@ def _removed_by(change: bytes) -> int:
     try:
         changes = decode_conf_change(change).changes
     except BadConfChange:
-        return NOBODY  # the core refuses it
+        return NOBODY  # the core rejects it
     return next((each.node_id for each in changes if each.type is ConfChangeType.REMOVE), NOBODY)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
-from raftkv.server.transport import CopyFacts, PeerCallError, fetch_copy
+from raftkv.server.transport import PeerCallError, SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-PATIENT_S: Final = 1.0
+DRAIN_READS_S: Final = 1.0
 """How long the exchange waits for long reads before it refuses new ones."""
 RETRY_S: Final = 0.01
 PROGRESS_S: Final = 5.0
@@ -42,7 +42,7 @@ NO_SPACE_S: Final = 5.0
 """How long to wait between attempts on a full disk: each costs the leader work."""
 OPEN_S: Final = 30.0
 """A leader offers its store again after this long if no copy was opened. Until then it is asked again."""
-GO_ON_S: Final = 1.0
+NEXT_ENTRIES_S: Final = 1.0
 """A leader whose log continues a copy has sent the next entries by then."""
 
 
@@ -67,7 +67,7 @@ class Installer:
         backend: Backend,
         store_dir: Path,
         pausables: Sequence[Pausable],
-        exchange: asyncio.Lock,
+        swap_lock: asyncio.Lock,
         receiver: Receiver,
         spawn: Callable[..., asyncio.Task[None]],
         on_failed: Callable[[Exception], None],
@@ -77,7 +77,7 @@ class Installer:
         self._backend = backend
         self._store_dir = store_dir
         self._pausables = pausables
-        self._exchange_lock = exchange
+        self._swap_lock = swap_lock
         self._receiver = receiver
         self._spawn = spawn
         self._on_failed = on_failed
@@ -88,7 +88,7 @@ class Installer:
         """The member that a copy is being fetched from, and the task."""
         self._fetched = False
         """The copy is complete, and is being checked in a thread."""
-        self._ending = False
+        self._aborting = False
         """The fetch has failed, or was given up for that of a new leader, and is being cleared away."""
         self._next_offer: tuple[Message, str] | None = None
         """What to fetch if the fetch under way fails, or if the leader's log does not continue the copy."""
@@ -106,7 +106,7 @@ class Installer:
         return self._received is not None
 
     @property
-    def lacks_room(self) -> bool:
+    def lacks_space(self) -> bool:
         """The disk was too full for the last copy that was offered, and no entries have come since."""
         return self._full_at == self._receiver.last_index
 
@@ -122,19 +122,19 @@ class Installer:
         if self._stopped:
             return
         if not self.busy:
-            self._begin_fetch(message, url)
+            self._start_fetch(message, url)
             return
         self._next_offer = (message, url)
         if self._fetch_task is None or self._fetched:
             return  # a complete copy is used, even if another member leads by now
-        if self._fetch_task[0] == message.sender or self._ending:
+        if self._fetch_task[0] == message.sender or self._aborting:
             return
         # The leader has changed, and the old one may not answer any more. Cancel that transfer; the next begins when
         # the cancelled one has removed its file. Cancelling twice would interrupt that.
-        self._ending = True
+        self._aborting = True
         self._fetch_task[1].cancel()
 
-    def _begin_fetch(self, message: Message, url: str) -> None:
+    def _start_fetch(self, message: Message, url: str) -> None:
         self._next_offer = None
         task = self._spawn(self._fetch(message, url))
         self._fetch_task = (message.sender, task)
@@ -142,39 +142,39 @@ class Installer:
 
     def _on_fetched(self, _task: asyncio.Task[None]) -> None:
         succeeded, self._fetched = self._fetched, False
-        self._fetch_task, self._ending = None, False
+        self._fetch_task, self._aborting = None, False
         if self._next_offer is not None and not self._stopped and not succeeded:
-            self._begin_fetch(*self._next_offer)
+            self._start_fetch(*self._next_offer)
 
-    def _watch_log(self) -> None:
+    def _schedule_offer_retry(self) -> None:
         """A complete copy is in place, or was not needed. The last offer came before that, so the leader may wait for
         this member to take it."""
         if self._next_offer is not None:
-            asyncio.get_running_loop().call_later(GO_ON_S, self._reconsider, self._receiver.last_index)
+            asyncio.get_running_loop().call_later(NEXT_ENTRIES_S, self._retry_offer, self._receiver.last_index)
 
-    def _reconsider(self, last_index: int) -> None:
+    def _retry_offer(self, last_index: int) -> None:
         if self._next_offer is None or self.busy or self._stopped:
             return
         message, url = self._next_offer
         self._next_offer = None
         assert message.snapshot is not None
         if self._receiver.last_index == last_index < message.snapshot.index:
-            self._begin_fetch(message, url)
+            self._start_fetch(message, url)
 
     async def _fetch(self, message: Message, url: str) -> None:
         assert message.snapshot is not None
         loop = asyncio.get_running_loop()
         receiving: list[ReceivedSnapshot] = []
-        given_up = threading.Event()
-        began_s = told_s = loop.time()
+        cancelled = threading.Event()
+        started_s = logged_s = loop.time()
         transfers = self.transfers.of(message.sender)
         transfers.in_flight += 1
 
-        def begin(facts: CopyFacts) -> ReceivedSnapshot:
-            fields = {"from": f"{message.sender:x}", "index": facts.applied, "size_bytes": facts.size_bytes}
-            _log.info("fetching a copy of the store: the leader's log is too short", extra={"kv": fields})
-            received = ReceivedSnapshot(self._store_dir, facts.size_bytes)
-            if given_up.is_set():
+        def begin(info: SnapshotInfo) -> ReceivedSnapshot:
+            fields = {"from": f"{message.sender:x}", "index": info.applied, "size_bytes": info.size_bytes}
+            _log.info("fetching snapshot from leader", extra={"kv": fields})
+            received = ReceivedSnapshot(self._store_dir, info.size_bytes)
+            if cancelled.is_set():
                 received.discard()
                 raise BackendError("the transfer was cancelled")
             receiving.append(received)
@@ -182,14 +182,14 @@ class Installer:
             return received
 
         def progress(done_bytes: int, size_bytes: int) -> None:
-            nonlocal told_s
-            if loop.time() - told_s >= PROGRESS_S:
-                told_s = loop.time()
+            nonlocal logged_s
+            if loop.time() - logged_s >= PROGRESS_S:
+                logged_s = loop.time()
                 percent = 100 * done_bytes // size_bytes
-                _log.info("fetching the store", extra={"kv": {"percent": percent, "bytes": done_bytes}})
+                _log.info("snapshot transfer in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
 
         try:
-            facts = await fetch_copy(
+            info = await fetch_snapshot(
                 self._identity,
                 message.sender,
                 url,
@@ -197,75 +197,73 @@ class Installer:
                 begin,
                 progress,
                 self._tls,
-                patience_s=OPEN_S,
+                retry_for_s=OPEN_S,
             )
             self._fetched = True
-            await loop.run_in_executor(None, self._finish, receiving[0], facts)
+            await loop.run_in_executor(None, self._finish, receiving[0], info)
         except (PeerCallError, BackendError, OSError, WireError) as failure:
-            self._fetched, self._ending = False, True
+            self._fetched, self._aborting = False, True
             self.failed += 1
             transfers.failed += 1
             for each in receiving:
                 await loop.run_in_executor(None, each.discard)
             fields = {"from": f"{message.sender:x}", "error": str(failure)}
-            _log.warning("could not fetch the store; the leader will offer it again", extra={"kv": fields})
+            _log.warning("failed to fetch snapshot, the leader will offer it again", extra={"kv": fields})
             if isinstance(failure, NoSpaceError):
                 self._full_at = self._receiver.last_index
                 await asyncio.sleep(NO_SPACE_S)
         except asyncio.CancelledError:
-            given_up.set()
+            cancelled.set()
             transfers.failed += 1
             for each in receiving:
                 await loop.run_in_executor(None, each.discard)
             raise
         else:
             transfers.succeeded += 1
-            transfers.durations.observe(loop.time() - began_s)
-            self.saves.observe(loop.time() - began_s)
-            self._offer_to_core(message, receiving[0], facts)
+            transfers.durations.observe(loop.time() - started_s)
+            self.saves.observe(loop.time() - started_s)
+            self._offer_to_core(message, receiving[0], info)
         finally:
             transfers.in_flight -= 1
 
-    def _finish(self, received: ReceivedSnapshot, facts: CopyFacts) -> None:
+    def _finish(self, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
         """In a thread: check the copy, write this member's identity into it, and sync it."""
         identity = self._identity
-        expect = Expected(facts.applied, facts.term, identity.cluster_id, facts.conf_state, identity.member_id)
+        expect = Expected(info.applied, info.term, identity.cluster_id, info.conf_state, identity.member_id)
         received.finish(expect)
 
-    def _offer_to_core(self, message: Message, received: ReceivedSnapshot, facts: CopyFacts) -> None:
+    def _offer_to_core(self, message: Message, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
         if self._stopped:
             return  # the next start removes it, because the log has no record of it
-        message.snapshot = Snapshot(facts.applied, facts.term, decode_conf_state(facts.conf_state))
+        message.snapshot = Snapshot(info.applied, info.term, decode_conf_state(info.conf_state))
         self._received = received
         if not self._receiver.on_snapshot_ready(message):
             self._received = None
             self._spawn(_discard(received))
-            self._watch_log()
+            self._schedule_offer_retry()
 
     # --- exchanging ---------------------------------------------------------------------------------------------------
 
     def install(self, snapshot: Snapshot, done: Callable[[], None]) -> None:
         """The log has been restarted behind this snapshot, durably: put its store in place, then call `done`."""
         received = self._received
-        assert received is not None, "the core gets snapshots only from here"
+        assert received is not None, "only the installer passes snapshots to the core"
         assert (received.consistent_index, received.term) == (snapshot.index, snapshot.term), (
-            "one is under way at a time"
+            "only one snapshot is installed at a time"
         )
-        self._spawn(self._wait_and_exchange(received, snapshot, done))
+        self._spawn(self._lock_and_swap(received, snapshot, done))
 
-    async def _wait_and_exchange(
-        self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]
-    ) -> None:
-        async with self._exchange_lock:  # a defragmentation may be under way
-            await self._exchange(received, snapshot, done)
+    async def _lock_and_swap(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
+        async with self._swap_lock:  # a defragmentation may be under way
+            await self._swap(received, snapshot, done)
 
-    async def _exchange(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
+    async def _swap(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
         for each in self._pausables:
             each.pause()
         try:
             for each in self._pausables:
                 await each.settled()
-            await self._readers_gone()
+            await self._wait_for_readers()
             if self._stopped:
                 return  # the next start puts it in place
             self._backend.install(received)
@@ -278,18 +276,18 @@ class Installer:
             self._backend.reject_pins = False
         self._received = None
         self.installed += 1
-        _log.info("the store was replaced by a copy", extra={"kv": {"index": snapshot.index, "term": snapshot.term}})
+        _log.info("installed snapshot from leader", extra={"kv": {"index": snapshot.index, "term": snapshot.term}})
         for each in self._pausables:
             each.resume()
         done()
-        self._watch_log()
+        self._schedule_offer_retry()
 
-    async def _readers_gone(self) -> None:
-        """Wait until no long read uses the old store. After PATIENT_S new ones are refused."""
+    async def _wait_for_readers(self) -> None:
+        """Wait until no long read uses the old store. After DRAIN_READS_S new ones are refused."""
         loop = asyncio.get_running_loop()
-        patient_until_s = loop.time() + PATIENT_S
+        drain_until_s = loop.time() + DRAIN_READS_S
         while self._backend.blocking_pin_count:
-            self._backend.reject_pins = loop.time() >= patient_until_s
+            self._backend.reject_pins = loop.time() >= drain_until_s
             await asyncio.sleep(RETRY_S)
 
     def stop(self) -> None:

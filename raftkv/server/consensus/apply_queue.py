@@ -29,9 +29,9 @@ SETTLE_POLL_S: Final = 0.005
 
 
 class ApplyQueue:
-    def __init__(self, raft: RaftNode, applying: ApplyStage, space: StoreSpace, scheduler: Scheduler) -> None:
+    def __init__(self, raft: RaftNode, apply_stage: ApplyStage, space: StoreSpace, scheduler: Scheduler) -> None:
         self._raft = raft
-        self._apply_stage = applying
+        self._apply_stage = apply_stage
         self._space = space
         self._scheduler = scheduler
         self._entries: deque[Entry] = deque()

@@ -45,11 +45,11 @@ class ApplyMetrics:
                 "size_bytes": size_bytes,
                 "last_index": entries[-1].index,
             }
-            _log.warning("applying a batch took too long", extra={"kv": fields})
+            _log.warning("apply batch took too long", extra={"kv": fields})
 
     def on_long_entry(self, index: int, busy_s: float) -> None:
         self._durations.observe(busy_s)
-        _log.info("applied an entry in slices", extra={"kv": {"index": index, "busy_ms": round(busy_s * 1000, 3)}})
+        _log.info("applied long entry in steps", extra={"kv": {"index": index, "busy_ms": round(busy_s * 1000, 3)}})
 
 
 class ApplyStage:

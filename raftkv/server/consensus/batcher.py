@@ -38,14 +38,19 @@ class Network(Protocol):
 
 class Batcher:
     def __init__(
-        self, raft: RaftNode, log: LogWriter, applies: ApplyQueue, network: Network, before_batch: Callable[[], None]
+        self,
+        raft: RaftNode,
+        log: LogWriter,
+        apply_queue: ApplyQueue,
+        network: Network,
+        before_batch: Callable[[], None],
     ) -> None:
         """`before_batch` is called before this leader makes log entries of the queue. It may add to the queue."""
         self._raft = raft
         self._core = raft.core
         self._proposals = raft.proposals
         self._log = log
-        self._applies = applies
+        self._apply_queue = apply_queue
         self._network = network
         self._before_batch = before_batch
         self._in_flight: deque[int] = deque()
@@ -57,7 +62,7 @@ class Batcher:
     def propose(self) -> None:
         """As leader, append the queued requests to the log if it is time for a batch. As follower, forward them."""
         core, proposals = self._core, self._proposals
-        if not proposals.queued or self._applies.is_paused:
+        if not proposals.queued or self._apply_queue.is_paused:
             return
         if core.is_leader:
             if self._log.is_syncing or self._is_window_full():
@@ -78,14 +83,16 @@ class Batcher:
     def _is_window_full(self) -> bool:
         """While apply lags, a batch counts only until it is committed. Catching up may take minutes after a pause, and
         the other members need to hear of expired leases and of alarms meanwhile."""
-        done = self._core.committed if self._applies.lags else self._core.applied
+        done = self._core.committed if self._apply_queue.lags else self._core.applied
         while self._in_flight and self._in_flight[0] <= done:
             self._in_flight.popleft()
         return len(self._in_flight) >= self._max_in_flight
 
     def _propose_entries(self) -> None:
         size_bytes = 0
-        while self._proposals.queued and size_bytes < MAX_PROPOSED_BYTES and not self._leaves_to_successor(size_bytes):
+        while (
+            self._proposals.queued and size_bytes < MAX_PROPOSED_BYTES and not self._defers_to_next_leader(size_bytes)
+        ):
             number, data = self._proposals.take_batch()
             size_bytes += len(data)
             try:
@@ -93,7 +100,7 @@ class Batcher:
             except ProposalDropped:
                 self._proposals.fail_batch(number, ProposalLost())
 
-    def _leaves_to_successor(self, size_bytes: int) -> bool:
+    def _defers_to_next_leader(self, size_bytes: int) -> bool:
         """This leader's disk is nearly full. Another member will lead soon, and get what is queued."""
         core = self._core
         return core.is_leader and not core.is_quorum and not self._log.has_space_for(size_bytes + MAX_ENTRY_BYTES)

@@ -105,17 +105,17 @@ class LogWriter:
         if not self.lacks_space:
             self._accepted_bytes = size_bytes
         elif not lacked_space:
-            _log.error("disk full: this member accepts no more log entries until there is space")
+            _log.error("disk full: not accepting log entries until space is freed")
         return not self.lacks_space
 
-    def is_full(self, *, room_was_made: bool = False) -> bool:
+    def is_full(self, *, space_was_freed: bool = False) -> bool:
         """Whether the disk is too full for the next WAL segment. If so, try to allocate it again.
 
-        Returns the result of the last attempt. With `room_was_made` the file system is asked instead.
+        Returns the result of the last attempt. With `space_was_freed` the file system is asked instead.
         """
         was_full = self._wal.preallocate_failed
         if was_full:
             self._wal.retry_preallocation()
         # This usually follows a flush. A member that started without a spare segment may accept nothing to flush.
         self._syncer.maintain_log()
-        return was_full and not (room_was_made and self._wal.disk_has_space())
+        return was_full and not (space_was_freed and self._wal.disk_has_space())

@@ -26,14 +26,14 @@ class RaftNode:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        life: Lifecycle,
+        lifecycle: Lifecycle,
         core: RawNode,
         proposals: Proposals,
         reads: Reads,
         applier: Applier,
     ) -> None:
         self.loop: Final = loop
-        self.life: Final = life
+        self.lifecycle: Final = lifecycle
         self.core: Final = core
         self.proposals: Final = proposals
         self.reads: Final = reads
@@ -46,7 +46,7 @@ class RaftNode:
     def propose(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
         """Have a request applied by all members; `finish(context, result)` is called later, exactly once. A proposal
         made without a leader waits for one."""
-        if self.life.stopped.done():
+        if self.lifecycle.stopped.done():
             finish(context, Stopped())
         elif self.proposals.add(kind, message, finish, context):
             self.wake()
@@ -55,7 +55,7 @@ class RaftNode:
 
     def linearizable(self, read: Read[Context], context: Context) -> None:
         """Call `read(context, None)` when a read of the local store is linearizable, or `read(context, error)`."""
-        if self.life.stopped.done():
+        if self.lifecycle.stopped.done():
             read(context, Stopped())
         elif self.core.is_quorum and self._has_applied_all_acknowledged:
             read(context, None)
@@ -72,12 +72,12 @@ class RaftNode:
     def confirm_leadership(self, read: Read[Context], context: Context) -> None:
         """Call `read(context, None)` when a majority has said that this member still leads, or `read(context, error)`.
         Unlike `linearizable` it does not wait until anything is applied, which a defragmentation may delay for long."""
-        if self.life.stopped.done():
+        if self.lifecycle.stopped.done():
             read(context, Stopped())
         elif self.core.is_quorum:
             read(context, None)
         else:
-            self.reads.add_question(read, context)
+            self.reads.add_leader_check(read, context)
             self._start_reads()
 
     def _start_reads(self) -> None:
@@ -88,8 +88,8 @@ class RaftNode:
         """Give the core a message of another member. Raises BadMessage."""
         try:
             self.core.step(message)
-        except WalCorrupt as damage:
-            self.life.fail(damage)
+        except WalCorrupt as error:
+            self.lifecycle.fail(error)
         else:
             self.wake()
 

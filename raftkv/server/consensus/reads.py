@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 0.5
 """A round without an answer is asked for again: the request or its answer may have been lost."""
-LOOK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 """How often to look for reads whose clients are gone."""
 
 Waiter: TypeAlias = "tuple[Read[Any], Any]"
@@ -26,15 +26,15 @@ Waiter: TypeAlias = "tuple[Read[Any], Any]"
 
 class Reads:
     __slots__ = (
-        "_asked_at",
-        "_gathering",
-        "_looked_at",
-        "_questions",
+        "_checked_at",
+        "_leader_checks",
+        "_pending",
         "_rawnode",
         "_ready_at",
+        "_requested_at",
         "_round",
         "_sent",
-        "_sent_questions",
+        "_sent_leader_checks",
         "_slow_requests",
         "_started_at",
         "failed",
@@ -46,19 +46,19 @@ class Reads:
         to a round from before the restart may still arrive, and it does not cover what was written since."""
         self._rawnode = rawnode
         self._slow_requests = slow_requests
-        self._gathering: list[Waiter] = []
+        self._pending: list[Waiter] = []
         """Reads for the next round. Bounded by the open requests of the clients."""
         self._sent: list[Waiter] = []
         """Reads of the round under way."""
-        self._questions: list[Waiter] = []
-        """For the next round, too: see `add_question`."""
-        self._sent_questions: list[Waiter] = []
+        self._leader_checks: list[Waiter] = []
+        """For the next round, too: see `add_leader_check`."""
+        self._sent_leader_checks: list[Waiter] = []
         self._round = first_round
         self._started_at = 0.0
-        self._asked_at = 0.0
+        self._requested_at = 0.0
         self._ready_at: list[tuple[int, list[Waiter]]] = []
         """(read index, its reads): confirmed, but not applied that far yet; ascending."""
-        self._looked_at = 0.0
+        self._checked_at = 0.0
         """When `_ready_at` was last searched for reads whose clients are gone."""
         self.slow = 0
         """etcd_server_slow_read_indexes_total"""
@@ -67,34 +67,34 @@ class Reads:
 
     def add(self, read: Read[Context], context: Context) -> None:
         """`read` is called later. The caller wakes the Ready loop afterwards."""
-        self._gathering.append((read, context))
+        self._pending.append((read, context))
 
-    def add_question(self, read: Read[Context], context: Context) -> None:
+    def add_leader_check(self, read: Read[Context], context: Context) -> None:
         """Like `add`, but `read` does not wait until anything is applied. It only learns that this leader leads."""
-        self._questions.append((read, context))
+        self._leader_checks.append((read, context))
 
     def maybe_start(self, now: float) -> None:
         """Begin the next round if reads wait and none is under way."""
-        if (self._gathering or self._questions) and not (self._sent or self._sent_questions):
-            self._sent, self._gathering = self._gathering, []
-            self._sent_questions, self._questions = self._questions, []
+        if (self._pending or self._leader_checks) and not (self._sent or self._sent_leader_checks):
+            self._sent, self._pending = self._pending, []
+            self._sent_leader_checks, self._leader_checks = self._leader_checks, []
             self._round += 1
             self._started_at = now
-            self._ask(now)
+            self._request_index(now)
 
-    def _ask(self, now: float) -> None:
-        self._asked_at = now
+    def _request_index(self, now: float) -> None:
+        self._requested_at = now
         self._rawnode.read_index(self._round.to_bytes(8, "big"))
 
     def on_read_states(self, states: list[ReadState], applied: int, now: float) -> None:
         for state in states:
-            sent, questions = self._sent, self._sent_questions
-            if (sent or questions) and state.context == self._round.to_bytes(8, "big"):
+            sent, checks = self._sent, self._sent_leader_checks
+            if (sent or checks) and state.context == self._round.to_bytes(8, "big"):
                 if self._slow_requests is not None:
-                    self._slow_requests.note("reads", len(sent) + len(questions), now - self._started_at)
+                    self._slow_requests.note("reads", len(sent) + len(checks), now - self._started_at)
                 self._ready_at.append((state.index, sent))
-                self._sent, self._sent_questions = [], []
-                for read, context in questions:
+                self._sent, self._sent_leader_checks = [], []
+                for read, context in checks:
                     read(context, None)
         self.on_applied(applied)
         self.maybe_start(now)
@@ -108,29 +108,29 @@ class Reads:
     def on_leader_changed(self, error: NodeError, now: float) -> None:
         """The old leader will not answer the round under way. Reads that wait for the next round go to the new
         leader."""
-        if self._sent or self._sent_questions:
+        if self._sent or self._sent_leader_checks:
             self._fail_round(error)
         self.maybe_start(now)
 
     def _fail_round(self, error: NodeError) -> None:
         self.failed += 1
-        waiting = self._sent + self._sent_questions
-        self._sent, self._sent_questions = [], []
+        waiting = self._sent + self._sent_leader_checks
+        self._sent, self._sent_leader_checks = [], []
         self._fail(waiting, error)
 
     def on_tick(self, now: float, timeout_s: float, error: NodeError) -> None:
         """Ask again if no answer came; fail reads that are older than the request timeout."""
-        if self._ready_at and now - self._looked_at >= LOOK_S:
-            self._looked_at = now
+        if self._ready_at and now - self._checked_at >= CHECK_INTERVAL_S:
+            self._checked_at = now
             self._drop_abandoned()
-        if not (self._sent or self._sent_questions):
+        if not (self._sent or self._sent_leader_checks):
             return
         if now - self._started_at >= timeout_s:
             self._fail_round(error)
             self.maybe_start(now)
-        elif now - self._asked_at >= RETRY_S:
+        elif now - self._requested_at >= RETRY_S:
             self.slow += 1
-            self._ask(now)
+            self._request_index(now)
 
     def _drop_abandoned(self) -> None:
         """A member with a full disk, or one that fetches another one's store, may apply nothing for hours. Its clients
@@ -146,11 +146,11 @@ class Reads:
         self._fail(gone, RequestTimedOut())
 
     def fail_all(self, error: NodeError) -> None:
-        waiting = [*self._sent, *self._gathering, *self._sent_questions, *self._questions]
+        waiting = [*self._sent, *self._pending, *self._sent_leader_checks, *self._leader_checks]
         for _, reads in self._ready_at:
             waiting += reads
-        self._sent, self._gathering, self._ready_at = [], [], []
-        self._sent_questions, self._questions = [], []
+        self._sent, self._pending, self._ready_at = [], [], []
+        self._sent_leader_checks, self._leader_checks = [], []
         self._fail(waiting, error)
 
     @staticmethod

@@ -41,7 +41,7 @@ class ReadyLoop:
         batcher: Batcher,
         log: LogWriter,
         transport: Transport,
-        applies: ApplyQueue,
+        apply_queue: ApplyQueue,
         install: Install,
     ) -> None:
         self._raft = raft
@@ -49,7 +49,7 @@ class ReadyLoop:
         self._batcher = batcher
         self._log = log
         self._transport = transport
-        self._applies = applies
+        self._apply_queue = apply_queue
         self._install = install
         self._saved: deque[Ready] = deque()
         """Durable, but not yet reported to the core, because the snapshot in the first is being installed."""
@@ -67,11 +67,11 @@ class ReadyLoop:
             while self._core.has_ready() and not self._log.is_backlogged:
                 self._persist_and_send(self._core.ready())
             self._log.flush()
-            if self._applies.apply_next():
+            if self._apply_queue.apply_next():
                 # After the responses have left and the sockets were read: the next batch is larger then.
                 self._raft.loop.call_soon(self._raft.wake)
         except Exception as failure:
-            self._raft.life.fail(failure)
+            self._raft.lifecycle.fail(failure)
 
     def _persist_and_send(self, ready: Ready) -> None:
         if ready.soft_state is not None:
@@ -82,9 +82,9 @@ class ReadyLoop:
         if ready.messages:
             self._transport.send(ready.messages)
         if ready.committed_entries:
-            self._applies.add(ready)
+            self._apply_queue.add(ready)
         if ready.read_states:
-            self._raft.reads.on_read_states(ready.read_states, self._applies.applied, self._raft.loop.time())
+            self._raft.reads.on_read_states(ready.read_states, self._apply_queue.applied, self._raft.loop.time())
 
     def _on_saved(self, saved: Sequence[Ready]) -> None:
         if self._stopped:
@@ -100,7 +100,7 @@ class ReadyLoop:
         while self._saved:
             snapshot = self._saved[0].snapshot
             if snapshot is not None:
-                self._applies.clear()  # the snapshot contains these entries
+                self._apply_queue.clear()  # the snapshot contains these entries
                 self._install(snapshot, self._on_installed)
                 return
             self._acknowledge(self._saved.popleft())
@@ -112,7 +112,7 @@ class ReadyLoop:
 
     def _acknowledge(self, ready: Ready) -> None:
         self._core.advance_append(ready)
-        self._applies.on_saved(ready)
+        self._apply_queue.on_saved(ready)
         if ready.messages_after_sync:
             self._transport.send(ready.messages_after_sync)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.proposals import Proposals
     from raftkv.state.apply import Result
 
-PATIENCE_S: Final = 300.0
+MAX_CLOCK_BEHIND_S: Final = 300.0
 """If the stored times are ahead of the clock for so long, they are wrong, and not the clock."""
 NO_PROPOSER: Final = 0
 """For a batch whose results no member waits for."""
@@ -83,6 +83,6 @@ class TimeMarks:
             return None
         if self._behind is None or self._behind[0] != term:
             self._behind = term, time.monotonic()
-        if time.monotonic() - self._behind[1] < PATIENCE_S:
+        if time.monotonic() - self._behind[1] < MAX_CLOCK_BEHIND_S:
             return None
         return peer_pb2.LeaseCheckpoints(term=term, time_s=now_s, replaces_later_times=True).SerializeToString()

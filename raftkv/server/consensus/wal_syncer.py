@@ -100,7 +100,7 @@ class WalSyncer:
                 self._syncing = (descriptor, perf_counter())
                 self._sync(descriptor)
                 return
-        self._give(self._flush)
+        self._submit(self._flush)
 
     def stop(self) -> bool:
         """Finish the flush under way, then end the thread. Blocks. Afterwards only a failure is reported.
@@ -127,7 +127,7 @@ class WalSyncer:
         try:
             self._kernel.submit(descriptor)
         except OSError as error:
-            self._do_without_kernel(error)
+            self._fall_back_to_thread(error)
 
     def _on_synced(self) -> None:
         assert self._kernel is not None
@@ -136,7 +136,7 @@ class WalSyncer:
             self._kernel.finish()
         except OSError as error:
             if error.errno in UNSUPPORTED:
-                self._do_without_kernel(error)
+                self._fall_back_to_thread(error)
             else:
                 self._end(error)
             return
@@ -152,14 +152,14 @@ class WalSyncer:
             return
         self._report(result)
 
-    def _do_without_kernel(self, why: OSError) -> None:
+    def _fall_back_to_thread(self, reason: OSError) -> None:
         """This file system, or a sandbox, does not allow it: sync this flush and all later ones in the thread."""
         assert self._kernel is not None
-        _log.info("kernel async fdatasync unavailable; using a thread", extra={"kv": {"reason": str(why)}})
+        _log.info("kernel async fdatasync unavailable, using a thread", extra={"kv": {"reason": str(reason)}})
         self._loop.remove_reader(self._kernel.fileno())
         self._kernel.close()
         self._kernel = None
-        self._give(self._sync_in_thread)
+        self._submit(self._sync_in_thread)
 
     def _sync_in_thread(self) -> Callable[[], None]:
         assert self._syncing is not None
@@ -171,7 +171,7 @@ class WalSyncer:
 
     # --- in the thread ------------------------------------------------------------------------------------------------
 
-    def _give(self, job: Job) -> None:
+    def _submit(self, job: Job) -> None:
         self._thread_jobs += 1
         self._jobs.put(job)
 
@@ -215,4 +215,4 @@ class WalSyncer:
     def maintain_log(self) -> None:
         """Start one short step of housekeeping if no flush is under way. The next flush waits for it."""
         if not (self.busy or self._thread_jobs or self._stopped) and self._wal.maintenance_due:
-            self._give(self._maintain)
+            self._submit(self._maintain)

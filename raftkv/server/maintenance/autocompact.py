@@ -96,18 +96,18 @@ def make_plan(settings: AutoCompaction) -> Plan:
 
 
 class AutoCompactor:
-    __slots__ = ("_compacted", "_in_flight", "_leads", "_next_sample_s", "_plan", "_propose", "_store")
+    __slots__ = ("_compacted", "_in_flight", "_is_leader", "_next_sample_s", "_plan", "_propose", "_store")
 
     def __init__(
         self,
         plan: Plan,
         store: Store,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         propose: Propose,
     ) -> None:
         self._plan = plan
         self._store = store
-        self._leads = leads
+        self._is_leader = is_leader
         self._propose = propose
         self._next_sample_s: float | None = None
         """None before the first tick."""
@@ -126,7 +126,7 @@ class AutoCompactor:
 
     def _sample(self) -> None:
         revision = self._plan.sample(self._store.current_revision)
-        if revision <= 0 or revision == self._compacted or self._in_flight or not self._leads():
+        if revision <= 0 or revision == self._compacted or self._in_flight or not self._is_leader():
             return
         self._in_flight = True
         message = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
@@ -139,7 +139,7 @@ class AutoCompactor:
         if isinstance(result, Response | CompactedError):
             self._compacted = revision
             self._plan.on_compacted()
-            _log.info("compacted automatically", extra={"kv": fields})
+            _log.info("completed automatic compaction", extra={"kv": fields})
         else:
             # Still due: the next sample asks again.
             fields |= {"error": str(result) or type(result).__name__, "retry_s": self._plan.interval_s}

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from raftkv.server.scheduler import Job
     from raftkv.storage.backend import Backend, WriteTxn
 
-HELD_S: Final = 0.01
+HELD_RETRY_S: Final = 0.01
 """How often to try again while a long entry is applied: nothing else may be written then."""
 
 
@@ -37,7 +37,7 @@ class BackgroundWriter:
     def _wait_for_store(self) -> Job:
         """Must come before each step that touches the store."""
         while self._paused or self._backend.is_held:
-            yield self._resumed if self._paused else HELD_S
+            yield self._resumed if self._paused else HELD_RETRY_S
 
     def _write(self, pages: int, change: Callable[[WriteTxn], None]) -> None:
         """Run `change` in the open transaction. Raises NoSpaceError before it if there is no space for `pages`."""

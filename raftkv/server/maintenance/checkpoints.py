@@ -116,7 +116,7 @@ class Checkpoints:
     def _note_failure(self, checkpoint: Checkpoint, failure: BaseException) -> None:
         if checkpoint.trusted:
             # The pages are on disk, but not the file that names them (a full disk). The previous checkpoint is valid.
-            _log.warning("checkpoint failed; trying again", extra={"kv": {"error": str(failure)}})
+            _log.warning("checkpoint failed, retrying", extra={"kv": {"error": str(failure)}})
             return
         # The kernel may have dropped the pages that it could not write, so the content of the disk is unknown.
         self._on_failed(failure if isinstance(failure, Exception) else RuntimeError(str(failure)))

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend, ReadTxn
 
 KEPT: Final = 10
-MAX_OVERTAKEN: Final = 3
+MAX_SUPERSEDED: Final = 3
 """If compactions come faster than the store can be hashed, later ones skip the hash, so that data is deleted at all."""
 
 
-class _Overtaken(Exception):
+class _Superseded(Exception):
     """A newer compaction, or another store, has made the hash obsolete."""
 
 
@@ -45,12 +45,12 @@ class CompactionHashes:
 
     def steps(self) -> Steps[None]:
         """When they end, the hash is known or was skipped, and old revisions may be deleted."""
-        for _ in range(MAX_OVERTAKEN + 1):
+        for _ in range(MAX_SUPERSEDED + 1):
             unhashed = self._store.compaction.unhashed
             if unhashed is None:
                 return
             compacted, revision = unhashed
-            with suppress(_Overtaken):
+            with suppress(_Superseded):
                 hashing = self._store.hash_kv(partial(self._read, unhashed), revision, compacted=compacted)
                 self._results[revision] = yield from hashing
                 if len(self._results) > KEPT:
@@ -61,5 +61,5 @@ class CompactionHashes:
     def _read(self, unhashed: tuple[int, int]) -> ReadTxn:
         """Each step may read the newest state: only a compaction removes old revisions, and it waits for the hash."""
         if self._store.compaction.unhashed != unhashed:
-            raise _Overtaken
+            raise _Superseded
         return self._backend.read()

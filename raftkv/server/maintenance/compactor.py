@@ -30,11 +30,11 @@ PAGES_PER_EVENT: Final = 3
 
 
 class Compactor(BackgroundWriter):
-    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store, slice_events: int, pause_s: float) -> None:
+    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store, batch_events: int, pause_s: float) -> None:
         super().__init__(backend)
         self._scheduler = scheduler
         self._store = store
-        self._slice_events = slice_events
+        self._batch_events = batch_events
         self.hashes = CompactionHashes(backend, store)
         self._pause_s = pause_s
         self._working = False
@@ -42,7 +42,7 @@ class Compactor(BackgroundWriter):
         """Called when nothing is left to delete. Bounded by the open Compact requests."""
         self.last_s = 0
         """Unix time at which the last one began; 0: none yet."""
-        self.slices_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
+        self.steps_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
         self.totals_ms = new_histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds")
 
     def wake(self) -> None:
@@ -68,10 +68,10 @@ class Compactor(BackgroundWriter):
                 yield 0.0 if self._waiting else self._pause_s
                 yield from self._wait_for_store()
             try:
-                self._delete_slice()
+                self._delete_batch()
             except NoSpaceError as failure:
                 # Deleting needs a few new pages. It can wait until the disk has them.
-                _log.warning("compaction waits for disk space", extra={"kv": {"error": str(failure)}})
+                _log.warning("compaction is waiting for disk space", extra={"kv": {"error": str(failure)}})
                 yield RETRY_S
                 continue
             if not self._store.compaction.pending:
@@ -80,15 +80,15 @@ class Compactor(BackgroundWriter):
         took_ms = (time.perf_counter() - started_s) * 1000
         self.totals_ms.observe(took_ms)
         fields = {"revision": self._store.compacted_revision, "took_ms": round(took_ms, 3)}
-        _log.info("compacted the store", extra={"kv": fields})
+        _log.info("finished compaction", extra={"kv": fields})
         self._working = False
         waiting, self._waiting = self._waiting, []
         for callback in waiting:
             callback()
 
-    def _delete_slice(self) -> None:
-        began_s, compaction, events = time.perf_counter(), self._store.compaction, self._slice_events
+    def _delete_batch(self) -> None:
+        began_s, compaction, events = time.perf_counter(), self._store.compaction, self._batch_events
         self._write(PAGES_PER_EVENT * events, lambda txn: compaction.remove_batch(txn, events))
         if self._backend.commit_due or (self._waiting and not compaction.pending):
             self._backend.commit()  # the response to `compact --physical` says that the deletion is committed
-        self.slices_ms.observe((time.perf_counter() - began_s) * 1000)
+        self.steps_ms.observe((time.perf_counter() - began_s) * 1000)

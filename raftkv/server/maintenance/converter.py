@@ -37,7 +37,7 @@ class Converter(BackgroundWriter):
     def wake(self) -> None:
         if self._store.conversion.pending and not self._working:
             self._working = True
-            _log.info("converting the store to the current format in the background")
+            _log.info("converting store to the current format in the background")
             self._scheduler.add(self._convert())
 
     def resume(self) -> None:
@@ -53,11 +53,11 @@ class Converter(BackgroundWriter):
                 if self._backend.commit_due or not conversion.pending:
                     self._backend.commit()
             except NoSpaceError as failure:
-                _log.warning("conversion waits for disk space", extra={"kv": {"error": str(failure)}})
+                _log.warning("store conversion is waiting for disk space", extra={"kv": {"error": str(failure)}})
                 yield RETRY_S
                 continue
             if not conversion.pending:
                 break
             yield PAUSE_S
         self._working = False
-        _log.info("the store is converted", extra={"kv": {"size_bytes": self._backend.size_bytes}})
+        _log.info("finished converting store", extra={"kv": {"size_bytes": self._backend.size_bytes}})

@@ -53,11 +53,11 @@ class Defragmenter:
         pausables: Sequence[Pausable],
         rebindables: Sequence[Rebindable],
         on_failed: Callable[[Exception], None],
-        exchange: asyncio.Lock,
+        swap_lock: asyncio.Lock,
     ) -> None:
-        """`exchange`: held while the open store is replaced. Two replacements at once would end each other's pause."""
+        """`swap_lock`: held while the open store is replaced. Two replacements at once would end each other's pause."""
         self._backend = backend
-        self._exchange = exchange
+        self._swap_lock = swap_lock
         self._on_failed = on_failed
         self._pausables = pausables
         self._rebindables = rebindables
@@ -74,12 +74,12 @@ class Defragmenter:
     async def run(self) -> None:
         """Raises DefragmentRejected, NoSpaceError, BackendError or OSError; the store is then as it was."""
         if self._running:
-            raise DefragmentRejected("a defragmentation is under way")
-        if self._exchange.locked():
-            raise DefragmentRejected("the store is being replaced by another member's; it needs no defragmentation")
+            raise DefragmentRejected("defragmentation is already in progress")
+        if self._swap_lock.locked():
+            raise DefragmentRejected("a snapshot is being installed, so the store needs no defragmentation")
         self._running = True
         started_s = perf_counter()
-        await self._exchange.acquire()
+        await self._swap_lock.acquire()
         before_bytes = self._backend.size_bytes
         for each in self._pausables:
             each.pause()
@@ -92,10 +92,10 @@ class Defragmenter:
             if not self._halted:
                 for each in self._pausables:
                     each.resume()
-            self._exchange.release()
+            self._swap_lock.release()
         self.durations.observe(perf_counter() - started_s)
         _log.info(
-            "defragmented",
+            "finished defragmentation",
             extra={"kv": {"size_bytes_before": before_bytes, "size_bytes": self._backend.size_bytes}},
         )
 
@@ -115,7 +115,7 @@ class Defragmenter:
         job = self._job = self._backend.begin_defragment()
         try:
             await asyncio.get_running_loop().run_in_executor(None, job.run)
-            await self._readers_gone()
+            await self._wait_for_readers()
             self._reject_if_halted()
         except BaseException:
             self._backend.abandon_defragment(job)
@@ -133,13 +133,13 @@ class Defragmenter:
 
     def _reject_if_halted(self) -> None:
         if self._halted:
-            raise DefragmentRejected("this member stops")
+            raise DefragmentRejected("this member is stopping")
 
-    async def _readers_gone(self) -> None:
+    async def _wait_for_readers(self) -> None:
         """Wait until no read uses the old store. Copies of it go on without."""
         loop = asyncio.get_running_loop()
-        give_up = loop.time() + WAIT_FOR_READERS_S
+        deadline_s = loop.time() + WAIT_FOR_READERS_S
         while self._backend.blocking_pin_count and not self._halted:
-            if loop.time() >= give_up:
-                raise DefragmentRejected("long reads are using the store; try again when they are done")
+            if loop.time() >= deadline_s:
+                raise DefragmentRejected("long reads are using the store; retry when they have finished")
             await asyncio.sleep(RETRY_S)

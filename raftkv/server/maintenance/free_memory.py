@@ -21,15 +21,15 @@ _trim: Final = find_function("malloc_trim")
 
 
 class FreeMemory:
-    __slots__ = ("_cache", "_given_s")
+    __slots__ = ("_cache", "_trimmed_s")
 
     def __init__(self, now_s: float, cache: RangeCache) -> None:
-        self._given_s = now_s
+        self._trimmed_s = now_s
         self._cache = cache
 
     def on_tick(self, now_s: float) -> None:
-        if now_s - self._given_s >= INTERVAL_S:
-            self._given_s = now_s
+        if now_s - self._trimmed_s >= INTERVAL_S:
+            self._trimmed_s = now_s
             self._cache.clear_unused()
             if _trim is not None:
                 _trim(0)

@@ -33,16 +33,16 @@ class LeaseKeeper:
         "_checkpoints",
         "_extend_s",
         "_has_space_for",
-        "_heard_s",
         "_in_flight",
         "_last_scan_s",
         "_last_tick_s",
         "_late_s",
-        "_led_term",
+        "_leader_term",
         "_lessor",
         "_propose",
         "_saves",
         "_saving",
+        "_suspended_s",
         "_term",
         "expired",
     )
@@ -65,14 +65,14 @@ class LeaseKeeper:
         self._lessor = lessor
         self._propose = propose
         self._term = term
-        self._led_term = 0
+        self._leader_term = 0
         """The term in which this member became leader. Proposals name it, and are refused in a later one. By the time
         of a proposal, the current term may already be that of the next leader."""
         self._extend_s = election_timeout_s
         self._late_s = late_s
         self._last_tick_s = 0.0
         self._last_scan_s = 0.0
-        self._heard_s = math.inf
+        self._suspended_s = math.inf
         """When this process was suspended: renewals that arrived since may still be in the sockets. inf: all were
         read."""
         self._in_flight = 0
@@ -88,10 +88,10 @@ class LeaseKeeper:
         return self._lessor.is_primary
 
     def promote(self, now: float) -> None:
-        self._led_term = self._term()
+        self._leader_term = self._term()
         self._saving.clear()  # what an earlier term has proposed is refused in this one
         self._last_tick_s = now
-        self._heard_s = math.inf
+        self._suspended_s = math.inf
         self._lessor.promote(now, self._extend_s)
 
     def demote(self) -> None:
@@ -103,11 +103,11 @@ class LeaseKeeper:
         if not self.primary or now - self._last_scan_s < SCAN_INTERVAL_S:
             return
         self._last_scan_s = now
-        self._heard_s = math.inf
-        room = MAX_IN_FLIGHT - self._in_flight
-        for lease_id in self._lessor.expired(now, room) if room else ():
+        self._suspended_s = math.inf
+        capacity = MAX_IN_FLIGHT - self._in_flight
+        for lease_id in self._lessor.expired(now, capacity) if capacity else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
-            message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._led_term).SerializeToString()
+            message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._leader_term).SerializeToString()
             if self._has_space_for(Kind.LEASE_EXPIRE, message):  # else the lessor names it again later
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
@@ -119,8 +119,8 @@ class LeaseKeeper:
     def _note_suspension(self, now: float) -> None:
         """After a suspension, read what waits in the sockets before the next scan. Not twice in a row: otherwise a
         process that is always late would never end a lease."""
-        if now - self._last_tick_s > self._late_s and self._heard_s == math.inf:
-            self._heard_s = self._last_tick_s
+        if now - self._last_tick_s > self._late_s and self._suspended_s == math.inf:
+            self._suspended_s = self._last_tick_s
             self._last_scan_s = now
 
     def new_id(self) -> int:
@@ -136,7 +136,7 @@ class LeaseKeeper:
         A remaining time that was saved, or is being saved, is from before the renewal. So it is reset.
         """
         self._note_suspension(now)
-        ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
+        ttl_s = self._lessor.renew(lease_id, now, self._suspended_s)
         if lease_id in self._saving or self._lessor.has_checkpoint(lease_id):
             renewal = (lease_id, self._saving.get(lease_id), finish, context, ttl_s)
             self._save([(lease_id, 0)], self._on_reset, renewal)
@@ -169,7 +169,7 @@ class LeaseKeeper:
 
     def _save(self, leases: Iterable[tuple[int, int]], finish: Finish[Context], context: Context) -> None:
         """(lease id, seconds)."""
-        message = peer_pb2.LeaseCheckpoints(term=self._led_term)
+        message = peer_pb2.LeaseCheckpoints(term=self._leader_term)
         for lease_id, remaining_s in leases:
             message.leases.add(ID=lease_id, remaining_s=remaining_s)
         self._propose(Kind.LEASE_CHECKPOINT, message.SerializeToString(), finish, context)

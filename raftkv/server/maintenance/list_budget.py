@@ -26,7 +26,7 @@ MAX_WAITING: Final = 1000
 STALLED_S: Final = 10.0
 MIN_PROGRESS_BYTES: Final = 640 << 10
 """A client that takes less than this in STALLED_S, while other replies wait for room, is disconnected."""
-LOOK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 """How often the progress of clients is checked."""
 
 
@@ -34,10 +34,10 @@ def _do_nothing() -> None: ...
 
 
 class BudgetShare:
-    """What one reply holds of the budget. End it with `close`, or by releasing the size given to `sends`. Doing both
+    """What one reply holds of the budget. End it with `close`, or by releasing the size given to `start_sending`. Doing both
     does no harm."""
 
-    __slots__ = ("_budget", "cut_off", "granted", "held_bytes", "mark_bytes", "marked_s", "on_room", "wanted_bytes")
+    __slots__ = ("_budget", "cut_off", "granted", "held_bytes", "mark_bytes", "marked_s", "on_granted", "wanted_bytes")
 
     def __init__(self, budget: ListBudget, size_bytes: int) -> None:
         self._budget = budget
@@ -46,7 +46,7 @@ class BudgetShare:
         self.granted = False
         self.wanted_bytes = 0
         """How much it waits to grow by."""
-        self.on_room: Callable[[], None] = _do_nothing
+        self.on_granted: Callable[[], None] = _do_nothing
         """Called when the room that it waits for is granted. This happens in the middle of sending another reply, so it
         may only schedule work."""
         self.cut_off: Callable[[], None] | None = None
@@ -56,38 +56,47 @@ class BudgetShare:
         self.mark_bytes = 0
 
     def grow_to(self, size_bytes: int) -> bool:
-        """Hold at least this much, while the reply is being made. False: `on_room` is called when there is room."""
+        """Hold at least this much, while the reply is being made. False: `on_granted` is called when there is room."""
         assert self.granted, "a share in the queue cannot grow"
         assert self.held_bytes, "an empty share would not be found when there is room"
         return size_bytes <= self.held_bytes or self._budget.grow(self, size_bytes - self.held_bytes)
 
-    def sends(self, size_bytes: int, cut_off: Callable[[], None]) -> None:
+    def start_sending(self, size_bytes: int, cut_off: Callable[[], None]) -> None:
         """The reply is complete and has this size. From now on the share only shrinks."""
         self._budget.settle(self, size_bytes)
         self.cut_off = cut_off
-        self.on_room = _do_nothing
+        self.on_granted = _do_nothing
 
     def release(self, size_bytes: int) -> None:
         """This much was handed to the kernel, or never will be. More than is held counts as all of it."""
-        self._budget.give_back(self, size_bytes)
+        self._budget.release_bytes(self, size_bytes)
 
     def close(self) -> None:
         """The reply is sent, or its client is gone."""
-        self._budget.give_back(self, self.held_bytes)
-        self.on_room = _do_nothing  # do not keep its object in memory
+        self._budget.release_bytes(self, self.held_bytes)
+        self.on_granted = _do_nothing  # do not keep its object in memory
 
 
 class ListBudget:
     """`limit_bytes` 0: no limit; bytes in flight are only counted."""
 
-    __slots__ = ("_growing", "_looked_s", "_shares", "_waiting", "cut_off", "in_flight_bytes", "limit_bytes", "refused")
+    __slots__ = (
+        "_checked_s",
+        "_growing",
+        "_shares",
+        "_waiting",
+        "aborted",
+        "in_flight_bytes",
+        "limit_bytes",
+        "rejected",
+    )
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.in_flight_bytes = 0
-        self.refused = 0
+        self.rejected = 0
         """Replies that found the queue full."""
-        self.cut_off = 0
+        self.aborted = 0
         """Replies that ended because their client did not read them."""
         self._shares: dict[BudgetShare, None] = {}
         """Granted shares that hold something, the oldest first. Bounded by the limit, and by open calls."""
@@ -95,7 +104,7 @@ class ListBudget:
         """In the order in which they came. At most MAX_WAITING."""
         self._growing = 0
         """How many granted shares wait to grow."""
-        self._looked_s = float("-inf")
+        self._checked_s = float("-inf")
 
     @property
     def waiting(self) -> int:
@@ -110,18 +119,18 @@ class ListBudget:
         free_bytes = self.limit_bytes - (0 if can_wait else self.in_flight_bytes)
         return min(max(free_bytes // 2, MIN_TXN_BYTES), MAX_REPLY_BYTES)
 
-    def ask(self, size_bytes: int) -> BudgetShare:
+    def acquire(self, size_bytes: int) -> BudgetShare:
         """A share for a reply that may become this large. Raises TooManyRequests.
 
-        Unless it is `granted` at once, its `on_room` will be called.
+        Unless it is `granted` at once, its `on_granted` will be called.
         """
         share = BudgetShare(self, size_bytes)
-        if not self.waiting and self._has_room(size_bytes):
+        if not self.waiting and self._has_capacity(size_bytes):
             self._grant(share)
         elif len(self._waiting) < MAX_WAITING:
             self._waiting[share] = None
         else:
-            self.refused += 1
+            self.rejected += 1
             raise TooManyRequests
         return share
 
@@ -133,16 +142,16 @@ class ListBudget:
 
     def on_tick(self, now_s: float) -> None:
         """Disconnect clients that make others wait. To be called about once a second, or more often."""
-        if now_s - self._looked_s < LOOK_S:
+        if now_s - self._checked_s < CHECK_INTERVAL_S:
             return
-        self._looked_s = now_s
+        self._checked_s = now_s
         for share in list(self._shares):
             if share.cut_off is None:
                 continue
             if share.mark_bytes - share.held_bytes >= MIN_PROGRESS_BYTES or share.marked_s < 0:
                 share.marked_s, share.mark_bytes = now_s, share.held_bytes
             elif self.waiting and now_s - share.marked_s >= STALLED_S:
-                self.cut_off += 1
+                self.aborted += 1
                 share.cut_off()
                 share.marked_s, share.mark_bytes = now_s, share.held_bytes
 
@@ -162,7 +171,7 @@ class ListBudget:
         if less_bytes > 0:
             self._admit()
 
-    def give_back(self, share: BudgetShare, size_bytes: int) -> None:
+    def release_bytes(self, share: BudgetShare, size_bytes: int) -> None:
         if not share.granted:
             self._waiting.pop(share, None)
             share.held_bytes = 0
@@ -175,11 +184,11 @@ class ListBudget:
 
     # --- within
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _has_capacity(self, size_bytes: int) -> bool:
         return not self.limit_bytes or not self._shares or self.in_flight_bytes + size_bytes <= self.limit_bytes
 
     def _may_grow(self, share: BudgetShare, more_bytes: int) -> bool:
-        return self._has_room(more_bytes) or next(iter(self._shares)) is share
+        return self._has_capacity(more_bytes) or next(iter(self._shares)) is share
 
     def _grant(self, share: BudgetShare) -> None:
         share.granted = True
@@ -205,11 +214,11 @@ class ListBudget:
                 self._hold(share, share.held_bytes + share.wanted_bytes)
                 share.wanted_bytes = 0
                 self._growing -= 1
-                share.on_room()
+                share.on_granted()
         while self._waiting:
             share = next(iter(self._waiting))
-            if not self._has_room(share.held_bytes):
+            if not self._has_capacity(share.held_bytes):
                 return
             del self._waiting[share]
             self._grant(share)
-            share.on_room()
+            share.on_granted()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-LEAVE_S: Final = 600.0
+GRACE_S: Final = 600.0
 """How long a backup may be away."""
 NO_LIMIT: Final = 1 << 62
 
@@ -26,7 +26,7 @@ class LogReaders:
 
     def leave(self, now_s: float) -> None:
         self._count -= 1
-        self._until_s = now_s + LEAVE_S
+        self._until_s = now_s + GRACE_S
 
     def entries_to_keep(self, otherwise: int, now_s: float) -> int:
         return NO_LIMIT if self._count or now_s < self._until_s else otherwise

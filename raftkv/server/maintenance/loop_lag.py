@@ -28,9 +28,9 @@ class LoopLag:
     def start(self) -> None:
         # The loop's own clock may count whole milliseconds.
         self._due_s = perf_counter() + INTERVAL_S
-        self._timer = self._loop.call_later(INTERVAL_S, self._look)
+        self._timer = self._loop.call_later(INTERVAL_S, self._measure)
 
-    def _look(self) -> None:
+    def _measure(self) -> None:
         self._lags.observe(max(0.0, perf_counter() - self._due_s))
         self.start()
 

@@ -18,10 +18,10 @@ AHEAD_BYTES: Final = 64 << 20
 still be applied."""
 NEAR_BYTES: Final = 64 << 20
 """While the file is further below the quota than this, its free pages need not be counted."""
-RELIEF_PART: Final = 10
+DISARM_QUOTA_DIVISOR: Final = 10
 """A tenth of the quota must be free before the alarm ends, or the next writes would raise it again."""
 
-RELIEF_BYTES: Final = 3 * AHEAD_BYTES
+DISARM_FREE_BYTES: Final = 3 * AHEAD_BYTES
 """A full disk counts as full until it has room for two further reservations of the store and the next segment of the
 log. With less it would be full again at once."""
 
@@ -73,13 +73,13 @@ class Quota:
             self.update()
 
     @property
-    def is_relieved(self) -> bool:
+    def has_enough_headroom(self) -> bool:
         """There is room for more than the next few requests, as of the last `update`."""
         if self._limit_bytes is None:
             return self.headroom_bytes > 0
         # One request that never fits must not keep the alarm for ever.
         rejected_bytes = min(2 * self._rejected_bytes, self._limit_bytes // 2)
-        return self.headroom_bytes > max(self._limit_bytes // RELIEF_PART, rejected_bytes)
+        return self.headroom_bytes > max(self._limit_bytes // DISARM_QUOTA_DIVISOR, rejected_bytes)
 
     def update(self) -> None:
         """After every commit."""
@@ -103,7 +103,7 @@ class Quota:
         is ended elsewhere."""
         self._wal_is_full = wal_is_full
         free_bytes = self._backend.disk_free_bytes
-        if self.disk_is_full and free_bytes >= RELIEF_BYTES:
+        if self.disk_is_full and free_bytes >= DISARM_FREE_BYTES:
             self._reserve()
         self.is_tight = self.disk_is_full or free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES
         self.update()

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from raftkv.server.callbacks import Propose
     from raftkv.server.maintenance.full_members import FullMembers
     from raftkv.server.maintenance.quota import Quota
-    from raftkv.server.maintenance.store_space import StoreSpace
     from raftkv.state.apply import Alarms, Result
     from raftkv.storage.backend import Backend
 
@@ -35,8 +34,8 @@ NEAR_BYTES: Final = 64 << 20
 
 
 class LogIsFull(Protocol):
-    def __call__(self, *, room_was_made: bool) -> bool:
-        """As of the last try; with `room_was_made`, what the file system says now."""
+    def __call__(self, *, space_was_freed: bool) -> bool:
+        """As of the last try; with `space_was_freed`, what the file system says now."""
 
 
 class SpaceWatch:
@@ -46,7 +45,6 @@ class SpaceWatch:
         backend: Backend,
         quota: Quota,
         alarms: Alarms,
-        store_space: StoreSpace,
         log_is_full: LogIsFull,
         propose: Propose,
         others: FullMembers,
@@ -60,12 +58,11 @@ class SpaceWatch:
         self._backend = backend
         self._quota = quota
         self._alarms = alarms
-        self._store_space = store_space
         self._log_is_full = log_is_full
         self._propose = propose
         self._others = others
         self._lags = lags
-        self._others_suffice = False
+        self._others_have_quorum = False
         """As of the last check: the others are a majority with space, even if this disk is full."""
         self._auto_disarm = auto_disarm
         self._proposed = False
@@ -79,21 +76,21 @@ class SpaceWatch:
             self._last_s = now
             self.check()
 
-    def check(self, *, room_was_made: bool = False) -> None:
+    def check(self, *, space_was_freed: bool = False) -> None:
         quota = self._quota
         was_full = quota.headroom_bytes == 0
-        quota.retry(wal_is_full=self._log_is_full(room_was_made=room_was_made))
-        if room_was_made:
+        quota.retry(wal_is_full=self._log_is_full(space_was_freed=space_was_freed))
+        if space_was_freed:
             return  # the next regular check, or the next write, decides about the alarm
         has_majority = self._others.has_majority_with_space(is_full=quota.has_full_disk)
-        self._others_suffice = has_majority and not self._others.is_alone
-        quota.reject_on_full_disk(self._lags() or not self._others_suffice)
+        self._others_have_quorum = has_majority and not self._others.is_sole_voter
+        quota.reject_on_full_disk(self._lags() or not self._others_have_quorum)
         if not has_majority or (quota.headroom_bytes == 0 and not was_full):
             self.raise_alarm()
         elif self._auto_disarm and not quota.has_full_disk:
-            self._end_alarms()
+            self._disarm_alarms()
 
-    def _end_alarms(self) -> None:
+    def _disarm_alarms(self) -> None:
         """End this member's alarm; as leader also those of members that the majority does not need."""
         ending = [
             member_id
@@ -103,8 +100,8 @@ class SpaceWatch:
         ]
         if ending and not self._proposed:
             self._quota.measure()
-            if self._quota.is_relieved:
-                _log.info("there is disk space again: accepting writes", extra={"kv": {"member": f"{ending[0]:x}"}})
+            if self._quota.has_enough_headroom:
+                _log.info("space available again, disarming NOSPACE alarm", extra={"kv": {"member": f"{ending[0]:x}"}})
                 self._propose_alarm(rpc_pb2.AlarmRequest.DEACTIVATE, ending[0])
 
     def before_apply(self, entries: Sequence[Entry]) -> None:
@@ -120,7 +117,7 @@ class SpaceWatch:
         refused and raise the alarm again."""
         if self._raised and not self._is_active():
             self._raised = False
-            self.check(room_was_made=True)
+            self.check(space_was_freed=True)
 
     def _is_raised_or_proposed(self) -> bool:
         return self._proposed or self._is_active()
@@ -130,11 +127,11 @@ class SpaceWatch:
 
     def raise_alarm(self) -> None:
         """Tell all members, once, that this one has no space."""
-        if self._is_raised_or_proposed() or (self._others_suffice and self._quota.has_full_disk):
+        if self._is_raised_or_proposed() or (self._others_have_quorum and self._quota.has_full_disk):
             return
         _log.warning(
-            "no space for more data: refusing writes until some is freed"
-            + ("" if self._auto_disarm else " and the alarm disarmed"),
+            "out of space, raising NOSPACE alarm: rejecting writes until space is freed"
+            + ("" if self._auto_disarm else " and the alarm is disarmed"),
             extra={
                 "kv": {
                     "in_use_bytes": self._backend.in_use_bytes,
@@ -148,7 +145,7 @@ class SpaceWatch:
     @property
     def is_left_behind(self) -> bool:
         """This member lags because its disk is full, and the others can continue without it."""
-        return self._others_suffice and self._lags()
+        return self._others_have_quorum and self._lags()
 
     def _propose_alarm(self, action: rpc_pb2.AlarmRequest.AlarmAction.ValueType, member_id: int) -> None:
         self._proposed = True
@@ -159,6 +156,3 @@ class SpaceWatch:
     def _on_applied(self, _context: None, _result: Result) -> None:
         self._proposed = False
         self._raised = self._is_active()
-
-    def has_space_for(self, kind: int, message: bytes) -> bool:
-        return self._store_space.fits_request(kind, message)

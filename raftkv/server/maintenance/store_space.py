@@ -46,12 +46,12 @@ class StoreSpace:
         except NoSpaceError as failure:
             if not self.lacks_space:
                 fields = {"applied": self._core.applied, "committed": self._core.committed, "error": str(failure)}
-                _log.error("disk full: this member applies no more entries until there is space", extra={"kv": fields})
+                _log.error("disk full: not applying entries until space is freed", extra={"kv": fields})
             self.lacks_space, self._retry_at_s = True, self._clock() + RETRY_S
             return False
         if self.lacks_space:
             self.lacks_space = False
-            _log.info("disk has space again: this member catches up")
+            _log.info("disk space available again, resuming apply")
         return True
 
     def fits_request(self, kind: int, message: bytes) -> bool:

@@ -47,7 +47,7 @@ MAX_WAITING: Final = 256
 """Passwords that wait for a thread: about ten seconds' work with the default cost. More are refused."""
 MAX_PASSWORD_BYTES: Final = 72
 """bcrypt ignores the rest."""
-MAX_FOREIGN_COST: Final = 16
+MAX_CLIENT_HASH_COST: Final = 16
 """The highest cost of a hash that a client made: about four seconds' work. A cost of 31 would occupy a thread for days,
 and nothing can stop the thread, not even the end of the process."""
 MAX_HELD_TOKENS: Final = 1024
@@ -225,20 +225,20 @@ class Authenticator:
             raise AuthFailed
         if user.options.no_password:
             raise PasswordlessUser
-        raw, kept = password.encode()[:MAX_PASSWORD_BYTES], user.password
-        if not self._can_compare(name, kept) or not await self._in_thread(lambda: _fits(raw, kept)):
+        raw, hashed = password.encode()[:MAX_PASSWORD_BYTES], user.password
+        if not self._can_compare(name, hashed) or not await self._in_thread(lambda: _password_matches(raw, hashed)):
             raise AuthFailed
 
-    def _can_compare(self, name: str, kept: bytes) -> bool:
+    def _can_compare(self, name: str, hashed: bytes) -> bool:
         """False if there is no hash, or it is not one of bcrypt, or its cost is too high. Then no password is
         accepted."""
-        made = _BCRYPT.fullmatch(kept)
-        if made is None:
+        match = _BCRYPT.fullmatch(hashed)
+        if match is None:
             return False
-        cost, limit = int(made[1]), max(MAX_FOREIGN_COST, self._config.bcrypt_cost)
+        cost, limit = int(match[1]), max(MAX_CLIENT_HASH_COST, self._config.bcrypt_cost)
         if cost > limit:
             fields = {"user": name, "cost": cost, "limit": limit}
-            _log.warning("login refused: this user's password hash is too expensive to check", extra={"kv": fields})
+            _log.warning("authentication rejected: bcrypt cost of password hash is too high", extra={"kv": fields})
         return cost <= limit
 
     async def _make_token(self, name: str, auth_revision: int) -> tuple[int, str]:
@@ -258,7 +258,7 @@ class Authenticator:
 
     async def _confirm_read_index(self, call: Any) -> None:
         read: asyncio.Future[Exception | None] = self._loop.create_future()
-        self._linearizable(lambda _asked, error: settle(read, error), call)
+        self._linearizable(lambda _call, error: settle(read, error), call)
         error = await read
         if error is not None:
             raise error
@@ -279,9 +279,9 @@ def _make_nonce() -> str:
     return "".join(secrets.choice(string.ascii_letters) for _ in range(NONCE_LETTERS))
 
 
-def _fits(password: bytes, kept: bytes) -> bool:
+def _password_matches(password: bytes, hashed: bytes) -> bool:
     try:
-        return bcrypt.checkpw(password, kept)
+        return bcrypt.checkpw(password, hashed)
     except ValueError:  # a cost below 4, or an invalid salt
         return False
 

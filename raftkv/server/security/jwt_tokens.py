@@ -32,7 +32,7 @@ _log = logging.getLogger(__name__)
 DEFAULT_TTL: Final = "5m"
 MIN_RSA_BITS: Final = 2048
 """Shorter keys can be broken, and newer libraries refuse them."""
-REMEMBERED: Final = 4096
+MAX_CACHED_TOKENS: Final = 4096
 """Verified tokens that are kept in memory. When full, all are dropped."""
 _MAX_REVISION: Final = 2**64 - 1
 
@@ -77,7 +77,7 @@ class JwtTokens:
         found = self._verified.get(token)
         if found is None:
             found = self._read(token)
-            if len(self._verified) >= REMEMBERED:
+            if len(self._verified) >= MAX_CACHED_TOKENS:
                 self._verified.clear()
             self._verified[token] = found
         identity, not_before, until = found
@@ -151,22 +151,22 @@ def load_jwt(setting: AuthToken) -> JwtTokens:
         public = _load_key("pub-key", options["pub-key"], method, _parse_public)
     tokens = JwtTokens(method, ttl_s, private, public)
     if tokens.signs:
-        _reject_other_pair(tokens, options)
+        _check_key_pair(tokens, options)
     else:
         _log.warning(
-            "this member verifies tokens but cannot issue them: call Authenticate on another one",
+            "this member can verify tokens but cannot issue them: call Authenticate on another member",
             extra={"kv": {"because": "--auth-token has a pub-key and no priv-key"}},
         )
     return tokens
 
 
-def _reject_other_pair(tokens: JwtTokens, options: Mapping[str, str]) -> None:
+def _check_key_pair(tokens: JwtTokens, options: Mapping[str, str]) -> None:
     try:
         tokens.verify(tokens.sign("", 0))
     except InvalidAuthToken:
         raise StartError(
             f"--auth-token: the priv-key {options['priv-key']} and the pub-key {options.get('pub-key')} are not a pair",
-            "Make the public key from the private one: openssl pkey -in PRIVATE -pubout -out PUBLIC",
+            "Derive the public key from the private one: openssl pkey -in PRIVATE -pubout -out PUBLIC",
         ) from None
 
 
@@ -177,7 +177,7 @@ def _load_secret(path: str, method: str) -> bytes:
     size = _SECRET_HASHES[method]().digest_size
     if len(secret) < size:
         _log.warning(
-            "the secret that signs tokens is short and could be guessed",
+            "JWT signing secret is short and could be guessed",
             extra={"kv": {"priv_key": path, "bytes": len(secret), "recommended_bytes": size}},
         )
     return secret
@@ -189,7 +189,7 @@ def _read_file(option: str, path: str) -> bytes:
     except OSError as failure:
         raise StartError(
             f"--auth-token: the {option} {path} cannot be read: {failure.strerror}",
-            "Name a file that this user may read",
+            "Specify a file that this user can read",
         ) from failure
 
 
@@ -197,13 +197,13 @@ def _load_key(option: str, path: str, method: str, parse: Callable[[bytes], Any]
     raw = _read_file(option, path)
     try:
         key = parse(raw)
-    except (ValueError, TypeError, UnsupportedAlgorithm) as why:
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         kind = "private key without a passphrase" if parse is _parse_private else "public key or certificate"
         raise StartError(
-            f"--auth-token: the {option} {path} cannot be used: {str(why).partition('.')[0]}",
-            f"It must hold a {kind} in PEM form, as openssl writes it",
-        ) from why
-    problem = _why_unfit(key, method)
+            f"--auth-token: the {option} {path} cannot be used: {str(error).partition('.')[0]}",
+            f"It must contain a {kind} in PEM format",
+        ) from error
+    problem = _key_problem(key, method)
     if problem:
         raise StartError(f"--auth-token: the {option} {path} {problem}", _HINTS[method[:2]])
     return key
@@ -219,26 +219,26 @@ def _parse_public(raw: bytes) -> Any:
     return load_pem_public_key(raw)
 
 
-def _why_unfit(key: Any, method: str) -> str:
+def _key_problem(key: Any, method: str) -> str:
     """Completes "the key …"; empty when the method can use it."""
     if method[:2] in ("RS", "PS"):
         if not isinstance(key, rsa.RSAPrivateKey | rsa.RSAPublicKey):
-            return f"is no RSA key, which {method} needs"
+            return f"is not an RSA key, which {method} needs"
         return "" if key.key_size >= MIN_RSA_BITS else f"has {key.key_size} bits, which is too short to be safe"
     if method in _CURVES:
         if not isinstance(key, ec.EllipticCurvePrivateKey | ec.EllipticCurvePublicKey):
-            return f"is no elliptic-curve key, which {method} needs"
-        on, wanted = key.curve.name, _CURVES[method]
-        return "" if on == wanted else f"is on the curve {on}, and {method} needs {wanted}"
+            return f"is not an elliptic-curve key, which {method} needs"
+        curve, wanted = key.curve.name, _CURVES[method]
+        return "" if curve == wanted else f"is on the curve {curve}, and {method} needs {wanted}"
     if isinstance(key, ed25519.Ed25519PrivateKey | ed25519.Ed25519PublicKey):
         return ""
-    return f"is no Ed25519 key, which {method} needs"
+    return f"is not an Ed25519 key, which {method} needs"
 
 
 _HINTS: Final[Mapping[str, str]] = {
-    "RS": "Make one with: openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:3072 -out PRIVATE",
-    "PS": "Make one with: openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:3072 -out PRIVATE",
-    "ES": "Make one with: openssl ecparam -name prime256v1 -genkey -noout -out PRIVATE (for ES384 secp384r1, for ES512 "
-    "secp521r1)",
-    "Ed": "Make one with: openssl genpkey -algorithm ed25519 -out PRIVATE",
+    "RS": "Generate one with: openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:3072 -out PRIVATE",
+    "PS": "Generate one with: openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:3072 -out PRIVATE",
+    "ES": "Generate one with: openssl ecparam -name prime256v1 -genkey -noout -out PRIVATE (secp384r1 for ES384, "
+    "secp521r1 for ES512)",
+    "Ed": "Generate one with: openssl genpkey -algorithm ed25519 -out PRIVATE",
 }

@@ -55,7 +55,7 @@ def _for_clients(config: Config, urls: Sequence[Url]) -> Tls:
     settings = _settings(config, files, pair, FileNames())._replace(
         wants_client_cert=files.wants_client_cert, alpn=(ALPN_HTTP2, ALPN_HTTP1), usages=("serverAuth",)
     )
-    return _made(lambda: server_tls(settings))
+    return _load(lambda: server_tls(settings))
 
 
 def _for_peers(config: Config) -> Tls:
@@ -69,14 +69,14 @@ def _for_peers(config: Config) -> Tls:
         checks_address=not files.skip_client_san_verification,
         usages=("serverAuth",),
     )
-    return _made(lambda: server_tls(settings))
+    return _load(lambda: server_tls(settings))
 
 
 def _to_peers(config: Config) -> Tls | None:
     files = config.peer_tls
     listens = _any_tls(config.listen_peer_urls)
-    certain = listens or any(_any_tls(urls) for urls in config.initial_cluster.values())
-    if not certain and not (files.cert_file or files.trusted_ca_file):
+    required = listens or any(_any_tls(urls) for urls in config.initial_cluster.values())
+    if not required and not (files.cert_file or files.trusted_ca_file):
         return None
     from raftkv.rpc.tls.contexts import client_tls
 
@@ -92,11 +92,11 @@ def _to_peers(config: Config) -> Tls | None:
         usages=("clientAuth",),
     )
     try:
-        return _made(lambda: client_tls(settings))
+        return _load(lambda: client_tls(settings))
     except StartError as failure:
-        if certain:
+        if required:
             raise
-        _log.warning("TLS settings for other members cannot be used", extra={"kv": {"problem": failure.text}})
+        _log.warning("ignoring unusable peer TLS settings", extra={"kv": {"problem": failure.text}})
         return None
 
 
@@ -112,7 +112,7 @@ def to_discovery(discovery: Discovery) -> Tls:
         usages=("clientAuth",),
         names=FileNames("--discovery-cert", "--discovery-key", "--discovery-cacert", ""),
     )
-    return _made(lambda: client_tls(settings))
+    return _load(lambda: client_tls(settings))
 
 
 def _peer_names(which: str) -> FileNames:
@@ -137,7 +137,7 @@ def _settings(config: Config, files: TlsFiles, pair: tuple[str, str], names: Fil
     )
 
 
-def _made(make: Callable[[], Tls]) -> Tls:
+def _load(make: Callable[[], Tls]) -> Tls:
     from raftkv.rpc.tls.contexts import TlsFilesError
 
     try:
@@ -166,5 +166,5 @@ def _own_pair(config: Config, files: TlsFiles, side: str, urls: Sequence[Url]) -
         flag = "--peer-auto-tls" if side == "peer" else "--auto-tls"
         raise StartError(
             f"{flag}: cannot store a certificate in {directory}: {failure.strerror}",
-            "Make the data directory writable for this user, or give certificate files",
+            "Make the data directory writable for this user, or provide certificate files",
         ) from failure

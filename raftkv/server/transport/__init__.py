@@ -11,28 +11,28 @@ from raftkv.server.transport.protocol import (
     TEXT_NOT_LEADER,
     Identity,
     PeerCallError,
-    Refused,
+    Rejected,
     RejectedAsRemoved,
     RejectedByCluster,
     RejectedWithOtherData,
 )
 from raftkv.server.transport.service import PeerService
-from raftkv.server.transport.snapshot_fetch import CopyFacts, fetch_copy
+from raftkv.server.transport.snapshot_fetch import SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.snapshot_server import SnapshotServer
 
 __all__ = [
     "TEXT_NOT_LEADER",
-    "CopyFacts",
     "Identity",
     "KnownDirectories",
     "Link",
     "Links",
     "PeerCallError",
     "PeerService",
-    "Refused",
+    "Rejected",
     "RejectedAsRemoved",
     "RejectedByCluster",
     "RejectedWithOtherData",
+    "SnapshotInfo",
     "SnapshotServer",
-    "fetch_copy",
+    "fetch_snapshot",
 ]

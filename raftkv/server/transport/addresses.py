@@ -16,13 +16,13 @@ MAX_OTHERS: Final = 4
 
 
 class Addresses:
-    __slots__ = ("_others", "_turn", "listed")
+    __slots__ = ("_others", "_position", "listed")
 
     def __init__(self, listed: Iterable[str]) -> None:
         self.listed = tuple(listed)
         """The URLs in the member list. At least one."""
         self._others: tuple[str, ...] = ()
-        self._turn = 0
+        self._position = 0
 
     @property
     def all(self) -> tuple[str, ...]:
@@ -30,12 +30,12 @@ class Addresses:
 
     @property
     def current(self) -> str:
-        return self.all[self._turn % len(self.all)]
+        return self.all[self._position % len(self.all)]
 
     def try_next(self, failed: str) -> None:
         """The member does not answer at this URL. Ignored if the list has changed since: then its first URL is next."""
         if self.current == failed:
-            self._turn += 1
+            self._position += 1
 
     def relist(self, listed: Iterable[str]) -> bool:
         """The member list has changed; new URLs are tried first. False: they are the same for this member."""
@@ -43,7 +43,7 @@ class Addresses:
         if listed == self.listed:
             return False
         before = (*self._others, *self.listed)
-        self.listed, self._others, self._turn = listed, (), 0
+        self.listed, self._others, self._position = listed, (), 0
         self.add(before)
         return True
 
@@ -55,5 +55,5 @@ class Addresses:
     def found(self, url: str) -> None:
         """The member answers at this URL. If that is a listed one, the others are not needed any more."""
         if url in self.listed:
-            self._turn = self.listed.index(url)
+            self._position = self.listed.index(url)
             self._others = ()

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-_NOTE: Final = re.compile("met-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
+_MARKER: Final = re.compile("met-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
 """Member id and data id."""
 
 
@@ -34,12 +34,12 @@ class KnownDirectories:
         """`directory`: for the notes. `members`: as they were loaded from the store at this start. Raises OSError."""
         self._directory = directory
         self._members = members
-        self._met: dict[int, int] = {}
+        self._first_seen: dict[int, int] = {}
         """Member -> the id that it had at the first meeting. Only members that had not published theirs are in here."""
         for name in sorted(os.listdir(directory)):
-            note = _NOTE.fullmatch(name)
-            if note is not None:
-                self._load(name, int(note[1], 16), int(note[2], 16))
+            marker = _MARKER.fullmatch(name)
+            if marker is not None:
+                self._load(name, int(marker[1], 16), int(marker[2], 16))
 
     def _load(self, name: str, member_id: int, data_id: int) -> None:
         # A member that is not listed may come back when the log is replayed.
@@ -48,7 +48,7 @@ class KnownDirectories:
             with suppress(OSError):  # it does no harm
                 os.unlink(self._directory / name)
         else:
-            self._met[member_id] = data_id
+            self._first_seen[member_id] = data_id
 
     def recognises(self, member_id: int, data_id: int) -> bool:
         """False if the member had another data directory before. A member that is met for the first time is noted, and
@@ -57,22 +57,22 @@ class KnownDirectories:
             return True
         known = self.known(member_id)
         if known is None:
-            self._note(member_id, data_id)
+            self._record(member_id, data_id)
             return True
         return data_id in (known, 0)
 
     def known(self, member_id: int) -> int | None:
         """The id of its data directory. None: the member has neither published it nor been met."""
         member = self._members.get(member_id)
-        return (0 if member is None else member.data_id) or self._met.get(member_id)
+        return (0 if member is None else member.data_id) or self._first_seen.get(member_id)
 
-    def _note(self, member_id: int, data_id: int) -> None:
-        self._met[member_id] = data_id
-        note = self._directory / f"met-{member_id:x}-{data_id:x}"
+    def _record(self, member_id: int, data_id: int) -> None:
+        self._first_seen[member_id] = data_id
+        marker = self._directory / f"met-{member_id:x}-{data_id:x}"
         try:
-            os.close(os.open(note, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+            os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
             sync_directory(self._directory)
         except OSError as failure:
             # The member is usually known from the log before this one starts again.
             fields = {"peer": f"{member_id:x}", "reason": str(failure)}
-            _log.warning("could not note on disk which data directory a member has", extra={"kv": fields})
+            _log.warning("failed to record data directory ID of peer", extra={"kv": fields})

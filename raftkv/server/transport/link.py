@@ -21,7 +21,7 @@ from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
-from raftkv.server.transport.protocol import MESSAGES, PROBE, WELCOME, PeerCallError, Refused, error_of, seal
+from raftkv.server.transport.protocol import HANDSHAKE, MESSAGES, PROBE, PeerCallError, Rejected, error_of, seal
 from raftkv.version import FIRST_CLUSTER_VERSION
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ PROBE_INTERVAL_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 3.0
 """After this long without an answer the connection is replaced. TCP would wait for its next retransmission, up to two
 minutes after a network outage."""
-RECENT_TRIPS: Final = 16
+RTT_SAMPLES: Final = 16
 REPORT_EVERY_S: Final = 30.0
 """How often a peer that cannot be reached is logged."""
 REJECTED_RETRY_S: Final = 1.0
@@ -97,7 +97,7 @@ class LinkOwner(Protocol):
     def on_link_down(self, peer_id: int) -> None:
         """Messages may have been lost."""
 
-    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
+    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
         """The other member refuses this one."""
 
 
@@ -123,7 +123,7 @@ class Link:
         """The last round trip; None before the first."""
         self.mean_rtt_s = 0.0
         self.round_trips = new_histogram("etcd_network_peer_round_trip_time_seconds")
-        self._recent_rtt_s: deque[float] = deque(maxlen=RECENT_TRIPS)
+        self._recent_rtt_s: deque[float] = deque(maxlen=RTT_SAMPLES)
         self.version = ""
         """The peer's version, as it says."""
         self.cluster_version: str | None = None
@@ -151,7 +151,7 @@ class Link:
         self._next_probe_s = 0.0
         self._next_report_s = 0.0
         self._next_try_s = 0.0
-        self._began_s = loop.time()
+        self._down_since_s = loop.time()
 
     @property
     def up(self) -> bool:
@@ -192,11 +192,11 @@ class Link:
         else:
             self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
 
-    async def ask(self, path: bytes, request: bytes, timeout_s: float) -> bytes:
+    async def request(self, path: bytes, message: bytes, timeout_s: float) -> bytes:
         """The same as a coroutine. Raises PeerCallError."""
-        answer: asyncio.Future[bytes] = self._loop.create_future()
-        self.call(path, request, _settle, answer, timeout_s)
-        return await answer
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        self.call(path, message, _settle, future, timeout_s)
+        return await future
 
     # --- the connection -----------------------------------------------------------------------------------------------
 
@@ -266,11 +266,11 @@ class Link:
         if now < self._next_report_s:
             return
         self._next_report_s = now + REPORT_EVERY_S
-        since_s = round(now - self._began_s)
+        since_s = round(now - self._down_since_s)
         fields = {"peer": f"{self.peer_id:x}", "urls": list(self._addresses.all), "for_s": since_s}
         if self._channel is not None:
             fields["reason"] = self._channel.failure
-        _log.warning("a member cannot be reached", extra={"kv": fields})
+        _log.warning("peer is unreachable", extra={"kv": fields})
 
     def _drop_connection(self) -> None:
         channel, self._channel = self._channel, None
@@ -280,13 +280,13 @@ class Link:
 
     # --- events of the stream -----------------------------------------------------------------------------------------
 
-    def on_message(self, welcome: bytes) -> None:
+    def on_message(self, handshake: bytes) -> None:
         """The other member accepts messages. It sends nothing else on this stream."""
         if self.up_since_s is None:
-            if len(welcome) != WELCOME.size:
+            if len(handshake) != HANDSHAKE.size:
                 self._reject()
                 return
-            (self._data_id,) = WELCOME.unpack(welcome)
+            (self._data_id,) = HANDSHAKE.unpack(handshake)
             if not self._owner.accepts(self.peer_id, self._data_id):
                 self._reject()
                 return
@@ -312,13 +312,13 @@ class Link:
             return
         if was_up:
             self.disconnects += 1
-            self._began_s = self._loop.time()
-            self._next_report_s = self._began_s + REPORT_EVERY_S
+            self._down_since_s = self._loop.time()
+            self._next_report_s = self._down_since_s + REPORT_EVERY_S
             fields = {"peer": f"{self.peer_id:x}", "reason": text}
-            _log.warning("lost the connection to a member", extra={"kv": fields})
+            _log.warning("lost connection to peer", extra={"kv": fields})
             self._owner.on_link_down(self.peer_id)
         rejection = error_of(code, text)
-        if isinstance(rejection, Refused):
+        if isinstance(rejection, Rejected):
             self._next_try_s = self._loop.time() + REJECTED_RETRY_S
             self._try_another()  # another member may listen at this URL now
             self._owner.on_rejected(self.peer_id, rejection)
@@ -334,27 +334,27 @@ class Link:
     def _on_probed(self, sent_s: float, code: Code, text: str, response: bytes) -> None:
         self._probing = False
         if code is Code.OK:
-            answer = peer_pb2.ProbeResponse.FromString(response)
-            self.version = answer.version
+            probe = peer_pb2.ProbeResponse.FromString(response)
+            self.version = probe.version
             if self.up:
-                self.cluster_version = answer.cluster_version or FIRST_CLUSTER_VERSION
+                self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
             self.rtt_s = perf_counter() - sent_s
-            if answer.clock_ms:
-                self.clock_ahead_s = answer.clock_ms / 1000 + self.rtt_s / 2 - time.time()
+            if probe.clock_ms:
+                self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()
             self._recent_rtt_s.append(self.rtt_s)
             self.round_trips.observe(self.rtt_s)
             self.mean_rtt_s += (self.rtt_s - self.mean_rtt_s) * (RTT_WEIGHT if self.mean_rtt_s else 1.0)
         elif code is Code.DEADLINE_EXCEEDED and self._stream is not None:
             fields = {"peer": f"{self.peer_id:x}", "after_s": PROBE_TIMEOUT_S}
-            _log.warning("a member does not answer; reconnecting", extra={"kv": fields})
+            _log.warning("peer is not responding, reconnecting", extra={"kv": fields})
             self._drop_connection()
 
 
-def _settle(answer: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
-    if answer.done():
+def _settle(future: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
+    if future.done():
         return
     if code is Code.OK:
-        answer.set_result(response)
+        future.set_result(response)
     else:
         failure: PeerCallError = error_of(code, text)
-        answer.set_exception(failure)
+        future.set_exception(failure)

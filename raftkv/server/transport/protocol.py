@@ -58,7 +58,7 @@ TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
 TEXT_PROTOCOL: Final = "incompatible peer protocol"
 TEXT_NOT_LEADER: Final = "not the leader"
 
-WELCOME: Final = Struct(">Q")
+HANDSHAKE: Final = Struct(">Q")
 """The only message that a receiver of Raft messages sends back: the id of its data directory."""
 
 _CRC: Final = Struct(">I")
@@ -93,19 +93,19 @@ class PeerCallError(Exception):
         self.text = text
 
 
-class Refused(PeerCallError):
+class Rejected(PeerCallError):
     """Another member refuses this one. Subclasses are the reasons that need a reaction."""
 
 
-class RejectedByCluster(Refused):
+class RejectedByCluster(Rejected):
     """The other member belongs to another cluster."""
 
 
-class RejectedAsRemoved(Refused):
+class RejectedAsRemoved(Rejected):
     """This member was removed from the cluster."""
 
 
-class RejectedWithOtherData(Refused):
+class RejectedWithOtherData(Rejected):
     """This member's data directory is not the one with which it joined."""
 
 
@@ -113,8 +113,8 @@ _REJECTIONS: Final = {
     TEXT_OTHER_CLUSTER: RejectedByCluster,
     TEXT_REMOVED: RejectedAsRemoved,
     TEXT_OTHER_DATA: RejectedWithOtherData,
-    TEXT_WRONG_MEMBER: Refused,
-    TEXT_PROTOCOL: Refused,
+    TEXT_WRONG_MEMBER: Rejected,
+    TEXT_PROTOCOL: Rejected,
 }
 
 
@@ -135,5 +135,5 @@ def unseal(data: bytes) -> Message:
     """Inverse of `seal`. Raises WireError for damaged bytes."""
     body = data[_CRC.size :]
     if len(data) < _CRC.size or google_crc32c.value(body) != _CRC.unpack_from(data)[0]:
-        raise WireError(f"a message of {len(data)} bytes whose checksum does not match")
+        raise WireError(f"checksum mismatch in a message of {len(data)} bytes")
     return decode_message(body)

@@ -80,10 +80,10 @@ class Inbox(Protocol):
 
 
 class PeerService:
-    def __init__(self, host: Host, inbox: Inbox, copies: SnapshotServer) -> None:
+    def __init__(self, host: Host, inbox: Inbox, snapshots: SnapshotServer) -> None:
         self._host = host
         self._inbox = inbox
-        self._copies = copies
+        self._snapshots = snapshots
         self._streams: dict[MessageReceiver, None] = {}
         self.received_bytes = 0
         self.received_from: dict[int, int] = {}
@@ -93,7 +93,7 @@ class PeerService:
 
     def service(self, inspect: Callable[[Call, peer_pb2.InspectRequest], None]) -> Service:
         """`inspect` responds to what an operator asks of this member through another one."""
-        copies = self._copies
+        snapshots = self._snapshots
         open_copy = peer_pb2.OpenCopyRequest.FromString
         return (
             Service(protocol.SERVICE)
@@ -101,9 +101,12 @@ class PeerService:
             .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
             .unary("Members", self._members)
             .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
-            .unary("OpenCopy", self._checked(open_copy, lambda call, ask: copies.open(call, caller_of(call), ask)))
-            .unary("ReadCopy", self._checked(peer_pb2.ReadCopyRequest.FromString, copies.read))
-            .unary("CloseCopy", self._checked(peer_pb2.CloseCopyRequest.FromString, copies.close))
+            .unary(
+                "OpenCopy",
+                self._checked(open_copy, lambda call, request: snapshots.open(call, caller_of(call), request)),
+            )
+            .unary("ReadCopy", self._checked(peer_pb2.ReadCopyRequest.FromString, snapshots.read))
+            .unary("CloseCopy", self._checked(peer_pb2.CloseCopyRequest.FromString, snapshots.close))
             .unary("StateHashes", self._checked(peer_pb2.StateHashesRequest.FromString, self._state_hashes))
             .unary("Diverged", self._checked(peer_pb2.DivergedRequest.FromString, self._diverged))
             .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, inspect))
@@ -154,8 +157,8 @@ class PeerService:
                 return
             try:
                 request = parse(message)
-            except Exception as damage:
-                call.fail(Code.INVALID_ARGUMENT, f"not a request of a member: {damage}")
+            except Exception as error:
+                call.fail(Code.INVALID_ARGUMENT, f"malformed peer request: {error}")
                 return
             handle(call, request)
 
@@ -176,7 +179,7 @@ class PeerService:
             self._host.on_member_connected(stream.sender, urls)
         else:
             self._host.on_unknown_member(stream.sender, urls)
-        call.send(protocol.WELCOME.pack(self._host.identity.data_id))
+        call.send(protocol.HANDSHAKE.pack(self._host.identity.data_id))
         return stream
 
     def closed(self, stream: MessageReceiver) -> None:
@@ -191,7 +194,7 @@ class PeerService:
         _add(self.received_from, sender, len(data))
         message = protocol.unseal(data)
         if message.sender != sender:
-            raise BadMessage(f"member {sender:x} sent a message of {message.sender:x}")
+            raise BadMessage(f"member {sender:x} sent a message that claims to be from {message.sender:x}")
         members = self._host.members
         if (
             message.type in FROM_UNKNOWN_MEMBERS
@@ -229,20 +232,20 @@ class MessageReceiver:
     def on_message(self, data: bytes) -> None:
         try:
             self._service.deliver(self.sender, data)
-        except (WireError, BadMessage) as damage:
+        except (WireError, BadMessage) as error:
             _add(self._service.malformed_from, self.sender, 1)
             # The rest of the stream may be damaged too. A new stream begins between two messages.
-            fields = {"peer": f"{self.sender:x}", "error": str(damage)}
-            _log.warning("closed a member's stream after a malformed message", extra={"kv": fields})
-            self._call.fail(Code.INVALID_ARGUMENT, str(damage))
+            fields = {"peer": f"{self.sender:x}", "error": str(error)}
+            _log.warning("closed peer stream after malformed message", extra={"kv": fields})
+            self._call.fail(Code.INVALID_ARGUMENT, str(error))
 
     def check(self) -> None:
         """A removed member is refused later, when it has heard of its removal."""
         if self._service.rejection(self._call) == protocol.TEXT_OTHER_DATA:
             self.reject(protocol.TEXT_OTHER_DATA)
 
-    def reject(self, why: str) -> None:
-        self._call.fail(Code.FAILED_PRECONDITION, why)
+    def reject(self, reason: str) -> None:
+        self._call.fail(Code.FAILED_PRECONDITION, reason)
 
     def end(self) -> None:
         self._call.fail(Code.UNAVAILABLE, "this member is stopping")
@@ -274,6 +277,6 @@ def _hex(text: str | None) -> int:
         return 0
 
 
-def _log_rejection(call: Call, why: str) -> None:
-    fields = {"caller": f"{caller_of(call):x}", "address": call.peer, "reason": why}
-    _log.warning("refused a call from another member", extra={"kv": fields})
+def _log_rejection(call: Call, reason: str) -> None:
+    fields = {"caller": f"{caller_of(call):x}", "address": call.peer, "reason": reason}
+    _log.warning("rejected connection from peer", extra={"kv": fields})

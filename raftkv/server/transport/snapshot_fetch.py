@@ -1,4 +1,4 @@
-"""Fetches a copy of another member's store. The serving side is `copies`.
+"""Fetches a copy of another member's store. The serving side is `snapshots`.
 
 The copy is requested piece by piece, with a few requests on the way at a time. Each piece is checked and passed to a
 receiver that writes it. After a broken connection the transfer continues where it was. Used by a running follower and
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport.protocol import Identity
 
-Answer = TypeVar("Answer", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
-PIECE_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = 256 << 10
 """Small enough not to delay the event loop on either side."""
-PIECES_IN_FLIGHT: Final = 8
+CHUNKS_IN_FLIGHT: Final = 8
 CALL_TIMEOUT_S: Final = 10.0
 CLOSE_TIMEOUT_S: Final = 1.0
-GIVE_UP_S: Final = 30.0
+STALL_TIMEOUT_S: Final = 30.0
 """The transfer fails after this long without a piece."""
 RETRY_S: Final = 0.2
 
 
-class CopyFacts(NamedTuple):
+class SnapshotInfo(NamedTuple):
     """What the serving member says about its copy."""
 
     size_bytes: int
@@ -56,13 +56,13 @@ class Receiver(Protocol):
         """Called in a thread. The same piece may come again. Raises OSError."""
 
 
-Begin = Callable[[CopyFacts], Receiver]
+Begin = Callable[[SnapshotInfo], Receiver]
 """Called in a thread, because it may have to free disk space."""
 Progress = Callable[[int, int], None]
 """progress(bytes written, bytes in all)"""
 
 
-async def fetch_copy(
+async def fetch_snapshot(
     identity: Identity,
     peer_id: int,
     url: str,
@@ -71,12 +71,12 @@ async def fetch_copy(
     progress: Progress | None = None,
     tls: Tls | None = None,
     *,
-    patience_s: float = 0.0,
-) -> CopyFacts:
+    retry_for_s: float = 0.0,
+) -> SnapshotInfo:
     """Fetch a whole copy from the member at `url` (`tls`: if it is https); returns once the last piece was written.
 
-    `patience_s`: how long a member that cannot be reached, or cannot give a copy now, is asked again. The other member
-    keeps its copy open until `fetch_copy` returns, and is told whether all of it arrived. Raises PeerCallError if the
+    `retry_for_s`: how long a member that cannot be reached, or cannot give a copy now, is asked again. The other member
+    keeps its copy open until `fetch_snapshot` returns, and is told whether all of it arrived. Raises PeerCallError if the
     transfer fails, and whatever `begin` and `write` raise.
     """
     connect = partial(peer_channel, asyncio.get_running_loop(), url, tls=tls)  # so that heartbeats do not wait
@@ -85,7 +85,7 @@ async def fetch_copy(
     except ValueError as unknown:
         raise PeerCallError(Code.UNAVAILABLE, str(unknown)) from unknown
     try:
-        return await fetch.run(min_index, begin, patience_s)
+        return await fetch.run(min_index, begin, retry_for_s)
     finally:
         await fetch.close()
 
@@ -100,56 +100,56 @@ class _Fetch:
         self._copy_id = 0
         self._written_bytes = 0
         self._size_bytes = 0
-        self._moved_s = self._loop.time()
+        self._progress_s = self._loop.time()
         """When the last piece arrived."""
 
-    async def run(self, min_index: int, begin: Begin, patience_s: float) -> CopyFacts:
-        opened = await self._open(min_index, self._loop.time() + patience_s)
-        facts = CopyFacts(opened.size_bytes, opened.index, opened.term, opened.conf_state)
-        self._copy_id, self._size_bytes = opened.copy_id, facts.size_bytes
-        receiver = await self._loop.run_in_executor(None, begin, facts)
-        self._moved_s = self._loop.time()
-        offsets = iter(range(0, facts.size_bytes, PIECE_BYTES))
+    async def run(self, min_index: int, begin: Begin, retry_for_s: float) -> SnapshotInfo:
+        opened = await self._open(min_index, self._loop.time() + retry_for_s)
+        info = SnapshotInfo(opened.size_bytes, opened.index, opened.term, opened.conf_state)
+        self._copy_id, self._size_bytes = opened.copy_id, info.size_bytes
+        receiver = await self._loop.run_in_executor(None, begin, info)
+        self._progress_s = self._loop.time()
+        offsets = iter(range(0, info.size_bytes, CHUNK_BYTES))
         # Each worker takes the next offset after it has written its piece, so this disk sets the pace.
-        workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(PIECES_IN_FLIGHT)]
+        workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(CHUNKS_IN_FLIGHT)]
         try:
             await asyncio.gather(*workers)
         finally:
             for worker in workers:
                 worker.cancel()
             await asyncio.gather(*workers, return_exceptions=True)
-        return facts
+        return info
 
     async def _open(self, min_index: int, until_s: float) -> peer_pb2.OpenCopyResponse:
-        ask = peer_pb2.OpenCopyRequest(min_index=min_index, schema_version=SCHEMA_VERSION).SerializeToString()
+        request = peer_pb2.OpenCopyRequest(min_index=min_index, schema_version=SCHEMA_VERSION).SerializeToString()
         while True:
             try:
-                return _parsed(peer_pb2.OpenCopyResponse, await self._call(OPEN_COPY, ask))
+                return _parsed(peer_pb2.OpenCopyResponse, await self._call(OPEN_COPY, request))
             except PeerCallError as failure:
-                if failure.code not in (Code.RESOURCE_EXHAUSTED, *_WORTH_A_RETRY) or self._loop.time() >= until_s:
+                if failure.code not in (Code.RESOURCE_EXHAUSTED, *_RETRYABLE) or self._loop.time() >= until_s:
                     raise
             await asyncio.sleep(RETRY_S)
 
     async def _work(self, offsets: Any, receiver: Receiver) -> None:
         for offset in offsets:
-            data = await self._piece(offset, min(PIECE_BYTES, self._size_bytes - offset))
+            data = await self._fetch_chunk(offset, min(CHUNK_BYTES, self._size_bytes - offset))
             await self._loop.run_in_executor(None, receiver.write, offset, data)
             self._written_bytes += len(data)
             if self._progress is not None:
                 self._progress(self._written_bytes, self._size_bytes)
 
-    async def _piece(self, offset: int, size: int) -> bytes:
-        """Request a piece until it arrives, or no piece has arrived for GIVE_UP_S."""
-        ask = peer_pb2.ReadCopyRequest(copy_id=self._copy_id, offset=offset, size_bytes=size).SerializeToString()
+    async def _fetch_chunk(self, offset: int, size: int) -> bytes:
+        """Request a piece until it arrives, or no piece has arrived for STALL_TIMEOUT_S."""
+        request = peer_pb2.ReadCopyRequest(copy_id=self._copy_id, offset=offset, size_bytes=size).SerializeToString()
         while True:
             try:
-                response = _parsed(peer_pb2.ReadCopyResponse, await self._call(READ_COPY, ask))
+                response = _parsed(peer_pb2.ReadCopyResponse, await self._call(READ_COPY, request))
                 if len(response.data) == size and google_crc32c.value(response.data) == response.crc32c:
-                    self._moved_s = self._loop.time()
+                    self._progress_s = self._loop.time()
                     return response.data
-                raise PeerCallError(Code.DATA_LOSS, f"the piece at {offset} does not arrive whole")
+                raise PeerCallError(Code.DATA_LOSS, f"the snapshot chunk at offset {offset} is corrupt")
             except PeerCallError as failure:
-                if failure.code not in _WORTH_A_RETRY or self._loop.time() - self._moved_s >= GIVE_UP_S:
+                if failure.code not in _RETRYABLE or self._loop.time() - self._progress_s >= STALL_TIMEOUT_S:
                     raise
             await asyncio.sleep(RETRY_S)
 
@@ -181,11 +181,11 @@ class _Fetch:
                 return  # the other member closes a copy that is not read any more
 
 
-def _parsed(kind: type[Answer], response: bytes) -> Answer:
+def _parsed(kind: type[Response], response: bytes) -> Response:
     try:
         return kind.FromString(response)
-    except DecodeError as damage:
-        raise PeerCallError(Code.DATA_LOSS, f"an answer does not arrive whole: {damage}") from damage
+    except DecodeError as error:
+        raise PeerCallError(Code.DATA_LOSS, f"malformed response: {error}") from error
 
 
-_WORTH_A_RETRY: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL, Code.DATA_LOSS)
+_RETRYABLE: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL, Code.DATA_LOSS)

@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-MAX_COPIES: Final = 16
+MAX_SNAPSHOTS: Final = 16
 """Open at a time. Further members are told to try again: RESOURCE_EXHAUSTED."""
-MAX_PIECE_BYTES: Final = 1 << 20
+MAX_CHUNK_BYTES: Final = 1 << 20
 IDLE_S: Final = 30.0
 """A copy that was not read for so long is closed."""
-READ_ON_S: Final = 2.0
+RESUME_TIMEOUT_S: Final = 2.0
 """A member that connects again while it has a copy, or was told to fetch one, reads within this time. Otherwise it was
 restarted, or needs none."""
 TOO_OLD_S: Final = 300.0
@@ -41,13 +41,13 @@ KEEP_LOG_S: Final = 30.0
 """After a copy was received, the log entries since it are kept for this long: the receiver needs them next."""
 
 
-class _OpenCopy:
-    __slots__ = ("began_s", "copy", "ended", "reader", "reading", "received", "used_s")
+class _OpenSnapshot:
+    __slots__ = ("copy", "ended", "reader", "reading", "received", "started_s", "used_s")
 
     def __init__(self, copy: SnapshotReader, reader: int, now: float) -> None:
         self.copy = copy
         self.reader = reader
-        self.began_s = self.used_s = now
+        self.started_s = self.used_s = now
         self.reading = 0
         """Reads under way in threads. Until they end, the copy must stay open."""
         self.ended = False
@@ -73,7 +73,7 @@ class SnapshotServer:
         self._conf_state = conf_state
         self._on_ended = on_ended
         self._durations = durations
-        self._open: dict[int, _OpenCopy] = {}
+        self._open: dict[int, _OpenSnapshot] = {}
         self._expected: dict[int, float] = {}
         """Members that were told to fetch a copy, or may have forgotten theirs -> when they should have read from one
         (loop time)."""
@@ -107,7 +107,7 @@ class SnapshotServer:
         if member_id in self._too_old:
             self._give_up_waiting(member_id)
         elif member_id in self._expected or any(each.reader == member_id for each in self._open.values()):
-            soon_s = self._loop.time() + READ_ON_S
+            soon_s = self._loop.time() + RESUME_TIMEOUT_S
             self._expected[member_id] = min(self._expected.get(member_id, soon_s), soon_s)
 
     def on_member_lost(self, member_id: int) -> None:
@@ -124,26 +124,26 @@ class SnapshotServer:
             return
         for copy_id in [key for key, each in self._open.items() if each.reader == reader]:
             self._end_when_read(copy_id, received=None)
-        if len(self._open) >= MAX_COPIES:
-            call.fail(Code.RESOURCE_EXHAUSTED, "too many copies of the store are being read; try again")
+        if len(self._open) >= MAX_SNAPSHOTS:
+            call.fail(Code.RESOURCE_EXHAUSTED, "too many snapshot transfers in progress; retry later")
             return
         try:
             copy = self._backend.begin_snapshot()
         except (BackendError, OSError) as failure:
-            call.fail(Code.UNAVAILABLE, f"the store cannot be copied: {failure}")
+            call.fail(Code.UNAVAILABLE, f"cannot create a snapshot: {failure}")
             return
         if copy.consistent_index < request.min_index:
-            behind = f"this member has applied entry {copy.consistent_index}, {request.min_index} is wanted"
+            behind = f"this member has applied entry {copy.consistent_index}, but entry {request.min_index} is required"
             copy.close()
             call.fail(Code.OUT_OF_RANGE, behind)
             return
         self._expected.pop(reader, None)
         self._too_old.discard(reader)
         copy_id = secrets.randbits(64) or 1
-        self._open[copy_id] = _OpenCopy(copy, reader, self._loop.time())
+        self._open[copy_id] = _OpenSnapshot(copy, reader, self._loop.time())
         self.transfers.of(reader).in_flight += 1
         fields = {"for": f"{reader:x}", "size_bytes": copy.size_bytes, "index": copy.consistent_index}
-        _log.info("another member reads a copy of the store", extra={"kv": fields})
+        _log.info("sending snapshot to peer", extra={"kv": fields})
         response = peer_pb2.OpenCopyResponse(
             copy_id=copy_id,
             size_bytes=copy.size_bytes,
@@ -160,27 +160,27 @@ class SnapshotServer:
             self._too_old.add(reader)
         fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": SCHEMA_VERSION}
         _log.warning(
-            "a member that lags cannot read the format of this store: upgrade it, and it will catch up",
+            "lagging peer does not support this store format: upgrade it so that it can catch up",
             extra={"kv": fields},
         )
         # The other member logs this text.
         call.fail(
             Code.FAILED_PRECONDITION,
-            f"upgrade this member first: it reads stores of format {reads}, and the copy would have format "
+            f"upgrade this member first: it reads stores of format {reads}, and the snapshot would have format "
             f"{SCHEMA_VERSION}",
         )
 
     def read(self, call: Call, request: peer_pb2.ReadCopyRequest) -> None:
         opened = self._open.get(request.copy_id)
         if opened is None or opened.ended:
-            call.fail(Code.NOT_FOUND, "this copy is closed")
+            call.fail(Code.NOT_FOUND, "this snapshot is closed")
             return
         self._expected.pop(opened.reader, None)
         self._too_old.discard(opened.reader)
         opened.used_s = self._loop.time()
         opened.reading += 1
-        size = min(request.size_bytes, MAX_PIECE_BYTES)
-        reading = self._loop.run_in_executor(None, _read_piece, opened.copy, request.offset, size)
+        size = min(request.size_bytes, MAX_CHUNK_BYTES)
+        reading = self._loop.run_in_executor(None, _read_chunk, opened.copy, request.offset, size)
         reading.add_done_callback(lambda done: self._on_read(call, request.copy_id, done))
 
     def _on_read(self, call: Call, copy_id: int, reading: asyncio.Future[tuple[bytes, int]]) -> None:
@@ -190,7 +190,7 @@ class SnapshotServer:
             self._end(copy_id, received=opened.received)
         failure = reading.exception()
         if failure is not None:
-            call.fail(Code.INTERNAL, f"the store cannot be read: {failure}")
+            call.fail(Code.INTERNAL, f"cannot read the snapshot: {failure}")
             return
         data, crc = reading.result()
         call.reply(peer_pb2.ReadCopyResponse(data=data, crc32c=crc).SerializeToString())
@@ -233,9 +233,9 @@ class SnapshotServer:
         if received:
             self.sent += 1
             transfers.succeeded += 1
-            transfers.durations.observe(self._loop.time() - opened.began_s)
+            transfers.durations.observe(self._loop.time() - opened.started_s)
             if self._durations is not None:
-                self._durations.observe(self._loop.time() - opened.began_s)
+                self._durations.observe(self._loop.time() - opened.started_s)
             self._kept.append((self._loop.time() + KEEP_LOG_S, opened.copy.consistent_index))
         else:
             self.failed += 1
@@ -253,7 +253,7 @@ class SnapshotServer:
         self._open.clear()
 
 
-def _read_piece(copy: SnapshotReader, offset: int, size: int) -> tuple[bytes, int]:
+def _read_chunk(copy: SnapshotReader, offset: int, size: int) -> tuple[bytes, int]:
     """In a thread. One read may return less than requested. A piece is only shorter at the end of the copy."""
     parts = []
     while size and (part := copy.read(offset, size)):

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.errors import StartError
 from raftkv.server.bootstrap.data_dir import GENESIS, Ids
 from raftkv.server.bootstrap.etcd_data import STAGING, is_conversion_committed
-from raftkv.server.bootstrap.initial_cluster import Founding
+from raftkv.server.bootstrap.initial_cluster import InitialCluster
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.membership import read_membership
 from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, STORE, has_log, is_etcd_directory, is_etcd_log
@@ -105,7 +105,7 @@ def _check(config: Config, snap_dir: Path) -> None:
         )
 
 
-def _founding(config: Config, directory: EtcdDirectory) -> Founding:
+def _initial_cluster(config: Config, directory: EtcdDirectory) -> InitialCluster:
     """The identity that etcd had. Raises StartError unless this member is the whole cluster."""
     member_id = directory.log.member_id
     members, removed = read_membership(directory)
@@ -119,7 +119,7 @@ def _founding(config: Config, directory: EtcdDirectory) -> Founding:
     own = members[0]
     peer_urls = own.peer_urls or tuple(sorted(map(str, config.initial_advertise_peer_urls)))
     own = replace(own, peer_urls=peer_urls, is_learner=False)
-    return Founding(member_id, directory.log.cluster_id, (own,), removed, joins=False)
+    return InitialCluster(member_id, directory.log.cluster_id, (own,), removed, joins=False)
 
 
 def _several_members(config: Config, member_id: int, members: tuple[Member, ...]) -> StartError:
@@ -139,12 +139,12 @@ def _several_members(config: Config, member_id: int, members: tuple[Member, ...]
 
 def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
     """Steps 1 and 2."""
-    founding = _founding(config, directory)
+    initial = _initial_cluster(config, directory)
     directory.last = directory.log.last  # a member that is alone commits all that its log has
     fields = {
         "data_dir": str(config.data_dir),
-        "member_id": f"{founding.member_id:x}",
-        "cluster_id": f"{founding.cluster_id:x}",
+        "member_id": f"{initial.member_id:x}",
+        "cluster_id": f"{initial.cluster_id:x}",
         "size_bytes": directory.database.size_bytes,
     }
     _log.info("converting etcd's data directory", extra={"kv": fields})
@@ -157,9 +157,9 @@ def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
         # First, because not every file system has hard links.
         os.link(config.data_dir / DATABASE, new_store / KEPT / DATABASE.name)
         sync_directory(new_store / KEPT)
-        EtcdSource(directory.database, directory).fill(new_store, founding.member_id, _ProgressLog())
-        own_store(new_store, founding, bump=0)
-        ids = Ids(founding.member_id, founding.cluster_id, secrets.randbits(64) or 1)
+        EtcdSource(directory.database, directory).fill(new_store, initial.member_id, _ProgressLog())
+        own_store(new_store, initial, bump=0)
+        ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
         Wal.create(new_log, ids.encode(), base=GENESIS).close()
         _commit(new_store, config.data_dir / DATABASE)
     except BaseException:

@@ -25,8 +25,8 @@ from raftkv.raft import NOBODY, HardState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
-from raftkv.server.bootstrap.initial_cluster import ask_members
-from raftkv.server.transport import CopyFacts, Identity, PeerCallError, Refused, fetch_copy
+from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.server.transport import Identity, PeerCallError, Rejected, SnapshotInfo, fetch_snapshot
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot, install, resolve_received
 from raftkv.storage.wal import LogPosition, Wal, WalContents, WalCorruptError, WalError, WalMissingError
 from raftkv.system.remedies import remedy_for
@@ -147,19 +147,19 @@ class _Rebuild:
 
     async def _ask(self, url: str) -> peer_pb2.MembersResponse:
         try:
-            return await ask_members(url, tls=self._tls)
+            return await fetch_members(url, tls=self._tls)
         except RpcError as failure:
             raise StartError(
                 f"no member answers at {url}: {failure.text}",
                 "Is it a peer URL (port 2380 by default) of a running member?",
             ) from failure
 
-    async def _fetch(self, peer_id: int, url: str, progress: Progress | None) -> tuple[ReceivedSnapshot, CopyFacts]:
+    async def _fetch(self, peer_id: int, url: str, progress: Progress | None) -> tuple[ReceivedSnapshot, SnapshotInfo]:
         """Fetch a complete copy, checked and durable, beside the store. After a failure nothing of it is left."""
         member_id, cluster_id, data_id = self._ids
         begun: list[ReceivedSnapshot] = []
 
-        def begin(facts: CopyFacts) -> ReceivedSnapshot:
+        def begin(facts: SnapshotInfo) -> ReceivedSnapshot:
             must_restart(self._contents, LogPosition(facts.applied, facts.term))
             begun.append(ReceivedSnapshot(self._store_dir, facts.size_bytes))
             return begun[0]
@@ -167,7 +167,7 @@ class _Rebuild:
         try:
             identity = Identity(cluster_id, member_id, data_id)
             index = self._contents.base.index
-            facts = await fetch_copy(identity, peer_id, url, index, begin, progress, self._tls)
+            facts = await fetch_snapshot(identity, peer_id, url, index, begin, progress, self._tls)
             begun[0].finish(Expected(facts.applied, facts.term, cluster_id, facts.conf_state, member_id))
         except BaseException:
             for received in begun:
@@ -210,7 +210,7 @@ def _explained(data_dir: Path, url: str) -> Iterator[None]:
         raise StartError(str(failure), "Check --wal-dir") from failure
     except WalCorruptError as damage:
         raise StartError(str(damage), _REPLACE) from damage
-    except Refused as rejection:
+    except Rejected as rejection:
         raise StartError(f"the member at {url} refuses: {rejection}", _REPLACE) from rejection
     except PeerCallError as failure:
         behind = failure.code is Code.OUT_OF_RANGE

@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
 from raftkv.raft.codec import encode_conf_state
-from raftkv.server.bootstrap.data_dir import GENESIS, DirectoryLock, Ids, write_founding
-from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.server.bootstrap.data_dir import GENESIS, DirectoryLock, Ids, write_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.state.apply import Response
 from raftkv.state.apply.state_hash import NO_EVENTS, mix
 from raftkv.state.mvcc import Store
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.config import Config
-    from raftkv.server.bootstrap.initial_cluster import Founding
+    from raftkv.server.bootstrap.initial_cluster import InitialCluster
     from raftkv.state.membership import Member
     from raftkv.storage.backend import StoreInfo, WriteTxn
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
@@ -103,15 +103,15 @@ def restore(
     if not is_of_etcd(path):
         saved = _open_saved(path, skip_hash_check)
 
-        def fill(store_dir: Path, founding: Founding) -> _Filled:
-            facts = copy_store(saved, store_dir, founding.member_id, verify=not skip_hash_check, progress=progress)
-            return _Filled(same_cluster=facts.cluster_id == founding.cluster_id)
+        def fill(store_dir: Path, initial: InitialCluster) -> _Filled:
+            facts = copy_store(saved, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
+            return _Filled(same_cluster=facts.cluster_id == initial.cluster_id)
 
         return _restore(config, fill, bump)
     with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check, progress=progress) as source:
 
-        def fill_from_etcd(store_dir: Path, founding: Founding) -> _Filled:
-            return _Filled(replayed=source.fill(store_dir, founding.member_id, progress))
+        def fill_from_etcd(store_dir: Path, initial: InitialCluster) -> _Filled:
+            return _Filled(replayed=source.fill(store_dir, initial.member_id, progress))
 
         return _restore(config, fill_from_etcd, bump)
 
@@ -140,15 +140,15 @@ def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
     return saved
 
 
-def _restore(config: Config, fill: Callable[[Path, Founding], _Filled], bump: int) -> Restored:
+def _restore(config: Config, fill: Callable[[Path, InitialCluster], _Filled], bump: int) -> Restored:
     """`fill` replaces the empty store in a directory."""
     directory = _Directory(config)
     try:
         directory.claim()
-        founding = found_cluster(config)
-        filled = fill(directory.store_dir, founding)
-        revision, compacted = own_store(directory.store_dir, founding, bump)
-        ids = Ids(founding.member_id, founding.cluster_id, secrets.randbits(64) or 1)
+        initial = static_initial_cluster(config)
+        filled = fill(directory.store_dir, initial)
+        revision, compacted = own_store(directory.store_dir, initial, bump)
+        ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
         directory.make_wal_dir()
         # From now on the member exists.
         Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
@@ -157,7 +157,7 @@ def _restore(config: Config, fill: Callable[[Path, Founding], _Filled], bump: in
         directory.take_back()
         raise
     directory.release()
-    return Restored(founding.member_id, founding.cluster_id, founding.members, revision, compacted, *filled)
+    return Restored(initial.member_id, initial.cluster_id, initial.members, revision, compacted, *filled)
 
 
 def check_new(config: Config) -> None:
@@ -275,7 +275,7 @@ def copy_store(
     return facts
 
 
-def own_store(store_dir: Path, founding: Founding, bump: int) -> tuple[int, int]:
+def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int, int]:
     """Give the store its new identity, durably; (current revision, compact revision)."""
     backend = Backend.open(store_dir)
     try:
@@ -287,7 +287,7 @@ def own_store(store_dir: Path, founding: Founding, bump: int) -> tuple[int, int]
         if bump:
             store.current_revision += bump
             store.schedule_compaction(txn, store.current_revision)
-        _replace_members(txn, backend, founding, store.current_revision)
+        _replace_members(txn, backend, initial, store.current_revision)
         backend.commit()
     finally:
         backend.close()
@@ -304,14 +304,14 @@ def _check_bump(store: Store, bump: int) -> None:
         )
 
 
-def _replace_members(txn: WriteTxn, backend: Backend, founding: Founding, revision: int) -> None:
+def _replace_members(txn: WriteTxn, backend: Backend, initial: InitialCluster, revision: int) -> None:
     """Write the new members, as of the beginning of an empty log (see GENESIS)."""
     tables = backend.tables
     for table in (tables.members, tables.members_removed):
         txn.drop(table, delete=False)
     old_index = txn.get(Meta.CONSISTENT_INDEX, bytes(16), tables.meta)
     old_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), tables.meta))
-    conf_state = encode_conf_state(write_founding(txn, tables, founding, GENESIS))
+    conf_state = encode_conf_state(write_initial_cluster(txn, tables, initial, GENESIS))
     # Not zero as in a new cluster: members that were restored from different snapshots must detect the difference.
     results = (Response(revision, old_index + conf_state),)
     state_hash = mix(old_hash, GENESIS.index, GENESIS.term, revision, NO_EVENTS, results)

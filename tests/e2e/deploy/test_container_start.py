@@ -145,7 +145,7 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
         wait_until("both names are in the log", lambda: container.log().count("raftkv.invalid:2380: ") >= 2)
         for name in ("b", "c"):
             (line,) = (line for line in container.log().splitlines() if f"connecting to {name}.raftkv.invalid" in line)
-            assert "a member cannot be reached" in line
+            assert "peer is unreachable" in line
         assert process.poll() is None
         assert "Traceback" not in container.log()
     finally:
@@ -158,5 +158,5 @@ def test_a_member_that_joins_and_finds_no_other_ends(container: Container) -> No
     line = container.rejection(
         ETCD_INITIAL_CLUSTER=f"{own},b=http://b.raftkv.invalid:2380", ETCD_INITIAL_CLUSTER_STATE="existing"
     )
-    assert line == "none of the members b answers, so the cluster cannot be joined"
+    assert line == "cannot join the cluster: none of the members b responded"
     assert container.is_empty()

@@ -175,7 +175,7 @@ def test_a_committed_conversion_is_finished_without_the_flag(files: EtcdFiles, t
     try:
         server.spawn()
         assert server.wait_exit(60) == -signal.SIGKILL
-        with pytest.raises(StartError, match="Start the member once, which finishes it"):
+        with pytest.raises(StartError, match="Start the member to finish the conversion"):
             boot(settings(server.data_dir))
         rejected(settings(server.data_dir, f"--wal-dir={tmp_path / 'other'}"), "Start with the same --wal-dir")
         server.program = RAFTKV

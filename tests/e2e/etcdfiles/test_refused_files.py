@@ -164,7 +164,7 @@ def test_a_database_without_the_log_lacks_what_came_later(files: EtcdFiles, tmp_
 def test_no_command_writes_into_a_directory_of_etcd(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
-    told = "is the data directory of an etcd.*convert .*: raftkv snapshot restore .* --data-dir=NEW"
+    told = "is an etcd data directory.*convert .*: raftkv snapshot restore .* --data-dir=NEW"
     with pytest.raises(StartError, match=told):
         boot(settings(data_dir))
     with pytest.raises(StartError, match=told):
@@ -172,7 +172,7 @@ def test_no_command_writes_into_a_directory_of_etcd(files: EtcdFiles, tmp_path: 
     restore(settings(tmp_path / "new"), data_dir)
     assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
     shutil.rmtree(data_dir / "member" / "snap")
-    with pytest.raises(StartError, match="has the log of an etcd"):
+    with pytest.raises(StartError, match="contains an etcd WAL"):
         boot(settings(tmp_path / "other", f"--wal-dir={data_dir / 'member' / 'wal'}"))
     assert not (tmp_path / "other").exists()
 

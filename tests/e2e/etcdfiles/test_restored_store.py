@@ -60,5 +60,5 @@ def test_an_unfinished_restore_is_not_started_as_an_empty_member(
     monkeypatch.setattr(restore_module._Directory, "take_back", restore_module._Directory.release)
     with pytest.raises(KeyboardInterrupt):
         restore(config, files.snapshot)
-    with pytest.raises(StartError, match="but no log in"):
+    with pytest.raises(StartError, match="but no WAL in"):
         boot(config)

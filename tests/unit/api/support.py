@@ -159,7 +159,8 @@ class FakeNode:
         self.config = SimpleNamespace(max_request_bytes=1000, max_txn_ops=4)
         self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0)
         self.has_room_to_delete = True
-        self.space = SimpleNamespace(has_space_for=self._has_space_for, raise_alarm=self._raise_alarm)
+        self.space = SimpleNamespace(raise_alarm=self._raise_alarm)
+        self.store_space = SimpleNamespace(fits_request=self._has_space_for)
         self.no_space_alarms = 0
         self.proposed: list[tuple[int, bytes]] = []
         self.scheduler = ManualScheduler()
@@ -217,6 +218,7 @@ class FakeNode:
             self.propose,
             Late(self, "linearizable"),
             self.space,
+            self.store_space,
             self.list_budget,
             new_registry_counts(),
             self.config.max_request_bytes,

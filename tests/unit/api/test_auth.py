@@ -172,7 +172,7 @@ def test_what_goes_on_the_log_says_whose_it_is(guarded: Guarded, kind: Kind) -> 
     """AU-49: the user, and the authRevision at which that was established. Nothing else of the request changes."""
     path, request = ON_THE_LOG[kind]
     revision = guarded.node.auth.revision
-    guarded.node.space.has_space_for = lambda *_: True
+    guarded.node.store_space.fits_request = lambda *_: True
     guarded.call(path, request, "root")
     (proposed,) = guarded.node.proposed
     assert proposed[0] == Kind.AS_USER

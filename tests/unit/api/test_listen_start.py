@@ -110,7 +110,7 @@ def test_history_is_compacted_automatically(tmp_path: Path) -> None:
                 time.sleep(0.05)
             assert not readable(kv, first)
             assert kv.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=20).count == 1
-        assert "compacted automatically" in server.log_text()
+        assert "completed automatic compaction" in server.log_text()
     finally:
         server.stop()
 

@@ -150,7 +150,7 @@ def test_a_full_line_is_rejected(node: FakeNode, kv: Any, monkeypatch: pytest.Mo
     node.list_budget.limit_bytes = 250_000
     calls = [ask(kv) for _ in range(3)]
     assert [call.failure for call in calls] == [None, None, TOO_MANY]
-    assert node.list_budget.refused == 1
+    assert node.list_budget.rejected == 1
     stream = stream_of(node)
     assert stream.failure == TOO_MANY
 

@@ -9,7 +9,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
 from raftkv.server.transport import Identity, PeerService
-from raftkv.server.transport.protocol import WELCOME
+from raftkv.server.transport.protocol import HANDSHAKE
 from raftkv.state.membership import Member
 
 CLUSTER, ME, PEER, GONE, STRANGER = 0xC1, 0xA, 0xB, 0xD, 0xE
@@ -131,5 +131,5 @@ class FakeHost:
         self.diverged.append((reporter, request.member_id, request.index))
 
 
-def welcome(data_id: int = PEER_DATA) -> bytes:
-    return WELCOME.pack(data_id)
+def handshake(data_id: int = PEER_DATA) -> bytes:
+    return HANDSHAKE.pack(data_id)

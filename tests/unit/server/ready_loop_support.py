@@ -79,26 +79,26 @@ class Scene:
         raft = self.raft = raft_node(self.loop, self.core, stop_writing=self._stop_writing)
         self.proposals = raft.proposals
         this: Any = self
-        self.log = LogWriter(this.loop, this, storage, raft.life.fail)
-        self.scheduler = Scheduler(this.loop, raft.life.fail)
-        self.applies = ApplyQueue(raft, this, this, self.scheduler)
-        self.batcher = Batcher(raft, self.log, self.applies, self, lambda: None)
-        self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.applies, self.install)
+        self.log = LogWriter(this.loop, this, storage, raft.lifecycle.fail)
+        self.scheduler = Scheduler(this.loop, raft.lifecycle.fail)
+        self.apply_queue = ApplyQueue(raft, this, this, self.scheduler)
+        self.batcher = Batcher(raft, self.log, self.apply_queue, self, lambda: None)
+        self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.apply_queue, self.install)
         self.syncer: Any = self.log._syncer
 
     def _stop_writing(self) -> None:
         self.ready_loop.stop()
         self.scheduler.stop()
-        self.applies.stop()
+        self.apply_queue.stop()
 
     def stop(self) -> None:
         """As `Node.stop` does."""
         self._stop_writing()
-        self.log.stop(flush=not self.raft.life.failed)
+        self.log.stop(flush=not self.raft.lifecycle.failed)
 
     @property
     def fatal(self) -> list[Exception | None]:
-        stopped = self.raft.life.stopped
+        stopped = self.raft.lifecycle.stopped
         return [stopped.result()] if stopped.done() else []
 
     @property

@@ -218,7 +218,7 @@ def test_a_hash_that_takes_too_long_to_compare_fits_nothing(
 
     asyncio.run(run())
     assert asked == ([kept] if compared else [])
-    assert ("too expensive" in caplog.text) is not compared
+    assert ("too high" in caplog.text) is not compared
     assert kept.decode()[7:] not in caplog.text
 
 

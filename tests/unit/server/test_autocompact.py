@@ -25,7 +25,7 @@ class Member:
         self.now = 5000.0
         """Not zero: a monotonic clock begins anywhere."""
         self.store = SimpleNamespace(current_revision=1)
-        self.leads = True
+        self.is_leader = True
         self.answer: Any = DONE
         self.waiting: list[Any] = []
         self.asked: list[tuple[float, int]] = []
@@ -33,7 +33,7 @@ class Member:
         self._start = self.now
         plan = make_plan(AutoCompaction(**settings))
         store: Any = self.store
-        self._compactor = AutoCompactor(plan, store, lambda: self.leads, self._propose)
+        self._compactor = AutoCompactor(plan, store, lambda: self.is_leader, self._propose)
         self._compactor.on_tick(self.now)
 
     def _propose(self, kind: int, message: bytes, finish: Any, context: Any) -> None:
@@ -127,10 +127,10 @@ def test_one_at_a_time() -> None:
 def test_a_follower_waits_and_remembers() -> None:
     """A new leader knows what was an hour ago, though it did not lead then."""
     member = Member(period_s=HOUR)
-    member.leads = False
+    member.is_leader = False
     member.run(5 * HOUR, step=MINUTE)
     assert member.asked == []
-    member.leads = True
+    member.is_leader = True
     member.run(6 * MINUTE, step=MINUTE)
     assert member.asked == [(5 * HOUR + 6 * MINUTE, 246)]
 
@@ -181,5 +181,5 @@ def test_success_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     member = Member(period_s=HOUR)
     member.run(HOUR, step=MINUTE)
     record = caplog.records[-1]
-    assert (record.levelname, record.getMessage()) == ("INFO", "compacted automatically")
+    assert (record.levelname, record.getMessage()) == ("INFO", "completed automatic compaction")
     assert record.__dict__["kv"] == {"mode": "periodic", "revision": 1}

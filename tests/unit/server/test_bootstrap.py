@@ -216,7 +216,7 @@ def test_a_corrupt_log_does_not_lead_to_an_old_copy_of_the_directory(tmp_path: P
     with pytest.raises(StartError, match="log is corrupt") as refused:
         boot(config(tmp_path))
     assert "raftkv member replace" in refused.value.hint
-    assert "Never bring back an old copy" in refused.value.hint
+    assert "Never restore an old copy" in refused.value.hint
     assert "backup" not in refused.value.text
 
 
@@ -227,7 +227,7 @@ def test_a_log_of_another_format_is_rejected(tmp_path: Path) -> None:
     Wal.create(settings.wal_dir, b"somebody else's", unsafe_no_fsync=True).close()
     text = rejection(settings)
     assert str(settings.wal_dir) in text
-    assert "not written by this raftkv" in text
+    assert "not written by this version of raftkv" in text
 
 
 def test_a_log_of_another_member_is_rejected(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, HardState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.server.bootstrap.data_dir import GENESIS, Booted, Ids, boot
-from raftkv.server.bootstrap.initial_cluster import Founding, found_cluster
+from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Expected, ReceivedSnapshot
@@ -124,7 +124,7 @@ def test_a_lone_member_counts_from_the_first_entry(tmp_path: Path) -> None:
 def test_a_member_that_joins_begins_with_nothing(tmp_path: Path) -> None:
     """F-72, CL-06: it knows the members, and its Raft configuration is empty."""
     members = (Member(5, ("http://m5:1",), "five", data_id=55), Member(9, ("http://m9:1",), is_learner=True))
-    booted = boot(config(tmp_path), Founding(9, 0xC1, members, (3, 4), joins=True))
+    booted = boot(config(tmp_path), InitialCluster(9, 0xC1, members, (3, 4), joins=True))
     assert (booted.member_id, booted.cluster_id) == (9, 0xC1)
     assert booted.conf_state == ConfState()
     assert tuple(booted.members) == members
@@ -144,7 +144,7 @@ def test_what_a_member_began_with_does_not_matter_when_it_has_data(tmp_path: Pat
     """F-70."""
     first = boot(config(tmp_path))
     close(first)
-    other = found_cluster(config(tmp_path, "a", "--initial-cluster-token=other"))
+    other = static_initial_cluster(config(tmp_path, "a", "--initial-cluster-token=other"))
     again = boot(config(tmp_path), other)
     assert again.member_id == first.member_id != other.member_id
     close(again)

@@ -159,7 +159,7 @@ def test_a_failure_that_lost_nothing_is_tried_again(caplog: pytest.LogCaptureFix
         assert scene.released == [100 - CATCH_UP]
 
     play(story)
-    assert "checkpoint failed; trying again" in caplog.text
+    assert "checkpoint failed, retrying" in caplog.text
 
 
 def test_pages_that_the_kernel_lost_stop_the_member() -> None:

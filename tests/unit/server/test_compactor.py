@@ -87,7 +87,7 @@ def test_each_compaction_is_logged(scene: Scene, caplog: pytest.LogCaptureFixtur
         scene.compactor.wake()
         scene.loop.run()
         scene.loop.advance(PAUSE_S)
-    assert [record.getMessage() for record in caplog.records] == ["compacted the store"] * 2
+    assert [record.getMessage() for record in caplog.records] == ["finished compaction"] * 2
     assert [record.__dict__["kv"]["revision"] for record in caplog.records] == [9, 12]
 
 
@@ -175,7 +175,7 @@ def test_a_full_disk_is_waited_for(scene: Scene, caplog: pytest.LogCaptureFixtur
     scene.slices, scene.no_space = 1, True
     scene.compactor.wake()
     scene.loop.run()
-    assert "compaction waits for disk space" in caplog.text
+    assert "compaction is waiting for disk space" in caplog.text
     scene.no_space = False
     scene.loop.run()
     assert scene.done == 0

@@ -169,7 +169,7 @@ def test_while_another_members_store_is_put_in_place_it_is_rejected(tmp_path: Pa
 
     async def story(scene: Scene) -> None:
         async with scene.exchange:
-            with pytest.raises(DefragmentRejected, match="another member's"):
+            with pytest.raises(DefragmentRejected, match="snapshot is being installed"):
                 await scene.defragmenter.run()
             assert (scene.log, scene.fatal, scene.exchange.locked()) == ([], [], True)
         await scene.defragmenter.run()
@@ -221,7 +221,9 @@ def test_a_member_that_stops_does_not_wait_for_it(
             await asyncio.sleep(0)
         scene.defragmenter.halt()
         await asyncio.wait_for(scene.defragmenter.settled(), 3)
-        with pytest.raises((DefragmentRejected, BackendError), match="this member stops" if copied else "given up"):
+        with pytest.raises(
+            (DefragmentRejected, BackendError), match="this member is stopping" if copied else "given up"
+        ):
             await running
         assert "resume" not in scene.log
         pin.close()

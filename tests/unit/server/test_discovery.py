@@ -124,7 +124,7 @@ def test_a_size_that_is_none(text: bytes) -> None:
     keys.values[SIZE] = text
     with pytest.raises(StartError, match="discovery: size key is bad") as refused:
         run(join(keys, "a"))
-    assert f"etcdctl put {SIZE.decode()} 3" in str(refused.value.hint)
+    assert f"raftkv put {SIZE.decode()} 3" in str(refused.value.hint)
 
 
 def test_no_size() -> None:
@@ -238,9 +238,7 @@ def test_what_passes_is_waited_for(caplog: pytest.LogCaptureFixture) -> None:
     service = RegistryServer()
     service.answers = [(Code.UNAVAILABLE, "etcdserver: no leader"), (Code.DEADLINE_EXCEEDED, "too late")] * 2
     assert set(discover(service).initial_cluster) == {"a", "b"}
-    assert [each.getMessage() for each in caplog.records].count(
-        "the discovery service does not answer; trying again"
-    ) == 4
+    assert [each.getMessage() for each in caplog.records].count("discovery service unavailable, retrying") == 4
 
 
 @pytest.mark.parametrize(
@@ -249,7 +247,7 @@ def test_what_passes_is_waited_for(caplog: pytest.LogCaptureFixture) -> None:
         ((Code.PERMISSION_DENIED, "etcdserver: permission denied"), "refuses: etcdserver: permission denied"),
         ((Code.INVALID_ARGUMENT, "etcdserver: user name is empty"), "refuses: etcdserver: user name is empty"),
         ((Code.UNIMPLEMENTED, "unknown service"), "refuses: unknown service"),
-        (b"\xff\xff\xff", "is no etcd"),
+        (b"\xff\xff\xff", "is not an etcd server"),
     ],
 )
 def test_what_will_not_pass_ends_the_start(answer: Any, problem: str) -> None:

@@ -35,7 +35,7 @@ class Peer:
         self.told: list[tuple[int, int]] = []
 
     async def ask(self, path: bytes, request: bytes, timeout_s: float) -> bytes:
-        assert timeout_s == module.ASK_TIMEOUT_S
+        assert timeout_s == module.REQUEST_TIMEOUT_S
         if self.right_to is None:
             raise PeerCallError(Code.UNAVAILABLE, "away")
         if path == DIVERGED:
@@ -77,7 +77,7 @@ class Scene:
 
     @property
     def ended(self) -> list[Diverged]:
-        stopped = self.raft.life.stopped
+        stopped = self.raft.lifecycle.stopped
         if not stopped.done():
             return []
         reason = stopped.result()
@@ -266,7 +266,7 @@ def test_the_one_in_the_minority_names_the_first_entry_that_differs_and_tells_al
         await scene.settle()
         [reason] = scene.ended
         assert "member, 1, differs" in str(reason)
-        assert "from entry 41 on" in str(reason)
+        assert "at entry 41," in str(reason)
         assert "raftkv rebuild" in str(reason)
         assert scene.told == [[(ME, 41)], [(ME, 41)]]
 
@@ -289,10 +289,10 @@ def test_an_accusation_that_lies_too_far_back_accuses_nobody() -> None:
 
     async def story() -> None:
         scene = Scene(Peer(2), Peer(3))
-        scene.divergence.inquire(2, 5)
+        scene.divergence.investigate(2, 5)
         await scene.settle()
         assert (scene.ended, scene.told) == ([], [[], []])
-        scene.divergence.inquire(2, 5)
+        scene.divergence.investigate(2, 5)
         assert len(scene.tasks) == 2, "and it may be asked again"
         await scene.settle()
 
@@ -321,7 +321,7 @@ def test_a_member_that_is_accused_looks_at_itself() -> None:
     async def story() -> None:
         accused_rightly, accused_wrongly = Scene(Peer(2), Peer(3), right_to=40), Scene(Peer(2, right_to=40), Peer(3))
         for scene in (accused_rightly, accused_wrongly):
-            scene.divergence.inquire(2, 45)
+            scene.divergence.investigate(2, 45)
             await scene.settle()
         assert len(accused_rightly.ended) == 1
         assert accused_wrongly.ended == []
@@ -340,7 +340,7 @@ def test_the_first_entry_that_differs_is_looked_for_as_far_back_as_is_remembered
         scene = Scene(Peer(2), Peer(3), right_to=right_to)
         scene.hear(3, 45, right=True)
         await scene.settle()
-        assert f"from entry {first} on" in str(scene.ended[0])
+        assert f"at entry {first}," in str(scene.ended[0])
 
     play(story)
 
@@ -352,7 +352,7 @@ def test_members_that_cannot_be_asked_leave_the_entry_where_it_was_noticed() -> 
         scene = Scene(Peer(2, right_to=None), Peer(3, right_to=None), right_to=40)
         scene.hear(2, 45, right=True)
         await scene.settle()
-        assert "from entry 45 on" in str(scene.ended[0])
+        assert "at entry 45," in str(scene.ended[0])
 
     play(story)
 
@@ -381,6 +381,6 @@ def test_an_inquiry_that_fails_is_no_reason_to_go_on() -> None:
         other.ask = ask
         scene.hear(2, 45, right=True)
         await scene.settle()
-        assert "from entry 45 on" in str(scene.ended[0])
+        assert "at entry 45," in str(scene.ended[0])
 
     play(story)

@@ -13,7 +13,7 @@ from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change
 from raftkv.server.bootstrap.data_dir import GENESIS, Booted, boot
-from raftkv.server.bootstrap.force_new_cluster import settle_flag
+from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.state.apply import Kind, MemberChange, encode_batch, encode_member_change
 from raftkv.state.membership import Members
 from raftkv.storage.backend import Backend, install
@@ -158,12 +158,12 @@ def test_a_flag_that_was_left_does_not_remove_new_members(tmp_path: Path) -> Non
     first.wal.stage(HardState(TERM, 0, first.applier.index), log)
     first.wal.sync()
     close(first)
-    settle_flag(config(tmp_path, "--force-new-cluster"))
+    clear_marker_if_unset(config(tmp_path, "--force-new-cluster"))
     close(boot(config(tmp_path)))  # as `snapshot save` opens it
     second = forced(tmp_path)
     assert len(second.members) == 2
     close(second)
-    settle_flag(config(tmp_path))
+    clear_marker_if_unset(config(tmp_path))
     third = forced(tmp_path)
     assert len(third.members) == 1
     close(third)

@@ -9,7 +9,13 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState
-from raftkv.server.maintenance.full_members import GONE_S, HAND_OVER_S, HEARD_ALL_S, REPORT_HOLDS_S, FullMembers
+from raftkv.server.maintenance.full_members import (
+    COLLECT_REPORTS_S,
+    REPORT_TTL_S,
+    TRANSFER_TIMEOUT_S,
+    UNREACHABLE_S,
+    FullMembers,
+)
 
 ME = 1
 
@@ -88,7 +94,7 @@ def test_a_member_that_reports_no_more_has_room() -> None:
     cluster = Cluster()
     cluster.full.on_report(2)
     cluster.full.on_report(3)
-    cluster.now_s += REPORT_HOLDS_S
+    cluster.now_s += REPORT_TTL_S
     assert cluster.looks(1, is_full=False) == [True]
 
 
@@ -96,7 +102,7 @@ def test_a_leader_without_room_lets_one_lead_that_has_some() -> None:
     """Not before the others have had the time to say that they have none."""
     cluster = Cluster(1, 2, 3, 4, 5)
     cluster.full.on_report(2)
-    new = int(HEARD_ALL_S)
+    new = int(COLLECT_REPORTS_S)
     assert cluster.looks(new, is_full=True) == [True] * new
     assert cluster.targets == []
     assert cluster.looks(3, is_full=True) == [True] * 3
@@ -105,7 +111,7 @@ def test_a_leader_without_room_lets_one_lead_that_has_some() -> None:
 
 def test_a_full_leader_without_a_successor_is_needed() -> None:
     cluster = Cluster()
-    patient = int(HEARD_ALL_S + HAND_OVER_S)
+    patient = int(COLLECT_REPORTS_S + TRANSFER_TIMEOUT_S)
     assert cluster.looks(patient + 1, is_full=True) == [True] * patient + [False]
 
 
@@ -113,7 +119,7 @@ def test_a_full_leader_without_a_successor_is_needed() -> None:
 def test_a_lone_member_needs_its_disk(is_leader: bool) -> None:
     cluster = Cluster(ME)
     cluster.is_leader = is_leader
-    assert cluster.full.is_alone
+    assert cluster.full.is_sole_voter
     assert cluster.looks(1, is_full=True) == [False]
 
 
@@ -148,7 +154,7 @@ def test_whose_alarm_the_leader_may_end() -> None:
     cluster.full.on_report(3)
     cluster.unreachable = {2}
     assert [cluster.full.is_dispensable(each) for each in (2, 3, 4, 12, 20)] == [False, True, False, False, True]
-    cluster.now_s += GONE_S
+    cluster.now_s += UNREACHABLE_S
     assert cluster.full.is_dispensable(2), "gone for so long"
     cluster.unreachable = set()
     assert not cluster.full.is_dispensable(2)

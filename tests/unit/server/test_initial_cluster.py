@@ -20,8 +20,8 @@ from raftkv.rpc.service import Service, build_routes
 from raftkv.server.bootstrap import initial_cluster as module
 from raftkv.server.bootstrap import peer_check
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.initial_cluster import Founding, find_founding, found_cluster
-from raftkv.server.bootstrap.peer_check import reject_unless_alone
+from raftkv.server.bootstrap.initial_cluster import InitialCluster, find_initial_cluster, static_initial_cluster
+from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.state.membership import Member
 from raftkv.storage.wal import Wal, WalIoError
 from tests.support.stopped_member import close
@@ -87,11 +87,11 @@ def config(directory: Path, members: str, *argv: str, state: str = "new", name: 
     return load([*named, f"--initial-cluster={members}", f"--initial-cluster-state={state}", *argv], {})
 
 
-def find(settings: Config, *places: Place) -> Founding:
-    async def scenario() -> Founding:
+def find(settings: Config, *places: Place) -> InitialCluster:
+    async def scenario() -> InitialCluster:
         for each in places:
             await each.open()
-        return await asyncio.wait_for(find_founding(settings), 20)
+        return await asyncio.wait_for(find_initial_cluster(settings), 20)
 
     return asyncio.run(scenario())
 
@@ -117,7 +117,7 @@ def test_all_members_of_a_new_cluster_make_the_same_of_the_same_settings(tmp_pat
     for name, url in (("a", "1"), ("b", "2"), ("c", "3,http://127.0.0.1:4")):
         pairs.append(pairs.pop(0))
         argv = (f"--name={name}", f"--initial-advertise-peer-urls=http://127.0.0.1:{url}")
-        made[name] = found_cluster(load([*argv, f"--initial-cluster={','.join(pairs)}"], {}))
+        made[name] = static_initial_cluster(load([*argv, f"--initial-cluster={','.join(pairs)}"], {}))
     foundings = list(made.values())
     assert len({each.cluster_id for each in foundings}) == 1
     assert all(each.members == foundings[0].members for each in foundings)
@@ -133,14 +133,16 @@ def test_all_members_of_a_new_cluster_make_the_same_of_the_same_settings(tmp_pat
 def test_another_token_makes_another_cluster(tmp_path: Path) -> None:
     """CL-04."""
     members = f"a={OWN},b=http://127.0.0.1:2"
-    one, other = (found_cluster(config(tmp_path, members, f"--initial-cluster-token={token}")) for token in "xy")
+    one, other = (
+        static_initial_cluster(config(tmp_path, members, f"--initial-cluster-token={token}")) for token in "xy"
+    )
     assert one.cluster_id != other.cluster_id
     assert {each.id for each in one.members}.isdisjoint(each.id for each in other.members)
 
 
 def test_a_lone_member_asks_nobody(tmp_path: Path) -> None:
-    founding = find(config(tmp_path, f"a={OWN}"))
-    assert [each.id for each in founding.members] == [founding.member_id]
+    initial = find(config(tmp_path, f"a={OWN}"))
+    assert [each.id for each in initial.members] == [initial.member_id]
 
 
 def test_others_that_are_not_there_yet_are_not_waited_for(tmp_path: Path, b: Place, c: Place) -> None:
@@ -148,28 +150,28 @@ def test_others_that_are_not_there_yet_are_not_waited_for(tmp_path: Path, b: Pla
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
     b.close()
     c.answer = Code.UNAVAILABLE
-    assert find(settings, c) == found_cluster(settings)
+    assert find(settings, c) == static_initial_cluster(settings)
     assert c.asked == 1
 
 
 def test_a_member_that_hangs_is_not_waited_for(tmp_path: Path, b: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module.ask_members, "__defaults__", (0.1,))
+    monkeypatch.setattr(module.fetch_members, "__defaults__", (0.1,))
     settings = config(tmp_path, f"a={OWN},b={b.url}")
-    assert find(settings, b) == found_cluster(settings)
+    assert find(settings, b) == static_initial_cluster(settings)
     assert b.asked == 1
 
 
 def known(settings: Config, *, name: str = "", removed: bool = False, cluster_id: int = 0) -> peer_pb2.MembersResponse:
     """What another member of the same cluster says; of this one, that its name is `name`."""
-    founding = found_cluster(settings)
-    records = [each.to_record() for each in founding.members]
+    initial = static_initial_cluster(settings)
+    records = [each.to_record() for each in initial.members]
     for each in records:
-        if founding.member_id == each.ID:
+        if initial.member_id == each.ID:
             each.name = name
     return peer_pb2.MembersResponse(
-        cluster_id=cluster_id or founding.cluster_id,
+        cluster_id=cluster_id or initial.cluster_id,
         members=[] if removed else records,
-        removed=[founding.member_id] if removed else [],
+        removed=[initial.member_id] if removed else [],
         committed=9,
     )
 
@@ -178,7 +180,7 @@ def test_others_that_have_just_begun_are_no_reason_not_to(tmp_path: Path, b: Pla
     """They know this member from their settings, and not from itself."""
     settings = config(tmp_path, f"a={OWN},b={b.url}")
     b.answer = known(settings)
-    assert find(settings, b) == found_cluster(settings)
+    assert find(settings, b) == static_initial_cluster(settings)
 
 
 def test_a_member_that_has_lost_its_data_does_not_begin_anew(tmp_path: Path, b: Place, c: Place) -> None:
@@ -186,10 +188,10 @@ def test_a_member_that_has_lost_its_data_does_not_begin_anew(tmp_path: Path, b: 
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
     b.answer, c.answer = known(settings), known(settings, name="a")
     refused = rejection(settings, b, c)
-    own = found_cluster(settings).member_id
-    assert refused.text == f"member {own:x} has already been bootstrapped, but {settings.data_dir} has no data of it"
+    own = static_initial_cluster(settings).member_id
+    assert refused.text == f"member {own:x} has already been bootstrapped, but {settings.data_dir} has no data for it"
     assert "correct --data-dir" in refused.hint
-    assert f"etcdctl member remove {own:x}; etcdctl member add a --peer-urls={OWN}" in refused.hint
+    assert f"raftkv member remove {own:x}; raftkv member add a --peer-urls={OWN}" in refused.hint
     assert "--initial-cluster-state=existing" in refused.hint
 
 
@@ -199,9 +201,9 @@ def test_a_member_that_was_removed_does_not_begin_anew(tmp_path: Path, b: Place)
     b.answer = known(settings, removed=True)
     refused = rejection(settings, b)
     assert refused.text == (
-        f"member {found_cluster(settings).member_id:x} has been permanently removed from the cluster"
+        f"member {static_initial_cluster(settings).member_id:x} has been permanently removed from the cluster"
     )
-    assert "etcdctl member add" in refused.hint
+    assert "raftkv member add" in refused.hint
     b.answer.members.append(member(7, OWN))
     assert "A new member was added in its place" in rejection(settings, b).hint
 
@@ -212,8 +214,8 @@ def test_a_member_of_another_cluster_behind_that_url(tmp_path: Path, b: Place) -
     b.answer = known(settings, name="a", cluster_id=0xABC)
     refused = rejection(settings, b)
     assert refused.text == (
-        f"the member at {b.url} belongs to cluster abc, but these settings make cluster "
-        f"{found_cluster(settings).cluster_id:x}"
+        f"the member at {b.url} belongs to cluster abc, but these settings yield cluster ID "
+        f"{static_initial_cluster(settings).cluster_id:x}"
     )
     assert "--initial-cluster-token" in refused.hint
 
@@ -234,8 +236,8 @@ def test_a_member_that_joins_takes_ids_and_members_from_the_cluster(tmp_path: Pa
         committed=20,
     )
     members = f"x=http://127.0.0.1:7,b={b.url},a={OWN}"
-    founding = find(config(tmp_path, members, state="existing"), b)
-    assert founding == Founding(
+    initial = find(config(tmp_path, members, state="existing"), b)
+    assert initial == InitialCluster(
         9,
         0xC1,
         (
@@ -254,8 +256,8 @@ def test_the_member_that_knows_most_is_believed(tmp_path: Path, b: Place, c: Pla
     c.answer = peer_pb2.MembersResponse(
         cluster_id=1, members=[member(5, b.url), member(6, c.url), member(9, OWN)], committed=11
     )
-    founding = find(config(tmp_path, f"a={OWN},b={b.url},c={c.url}", state="existing"), b, c)
-    assert founding.member_id == 9
+    initial = find(config(tmp_path, f"a={OWN},b={b.url},c={c.url}", state="existing"), b, c)
+    assert initial.member_id == 9
 
 
 def test_members_that_are_starting_themselves_are_asked_again(tmp_path: Path, b: Place) -> None:
@@ -263,9 +265,9 @@ def test_members_that_are_starting_themselves_are_asked_again(tmp_path: Path, b:
     answer = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url), member(9, OWN)], committed=3)
     b.answer = Code.UNAVAILABLE
 
-    async def scenario() -> Founding:
+    async def scenario() -> InitialCluster:
         await b.open()
-        finding = asyncio.ensure_future(find_founding(settings))
+        finding = asyncio.ensure_future(find_initial_cluster(settings))
         while b.asked < 2:
             await asyncio.sleep(0.002)
         b.answer = answer
@@ -283,9 +285,9 @@ def test_members_that_do_not_know_the_new_one_yet_are_asked_again(tmp_path: Path
     b.answer = peer_pb2.MembersResponse(cluster_id=1, members=known, committed=3, leader=5 if is_cut_off else 0)
     answer = peer_pb2.MembersResponse(cluster_id=1, members=[*known, member(9, OWN)], committed=4, leader=5)
 
-    async def scenario() -> Founding:
+    async def scenario() -> InitialCluster:
         await b.open()
-        finding = asyncio.ensure_future(find_founding(settings))
+        finding = asyncio.ensure_future(find_initial_cluster(settings))
         while b.asked < 2:
             await asyncio.sleep(0.002)
         b.answer = answer
@@ -296,7 +298,7 @@ def test_members_that_do_not_know_the_new_one_yet_are_asked_again(tmp_path: Path
 
 def test_a_wrong_setting_is_rejected_at_once_if_the_cluster_works(tmp_path: Path, b: Place) -> None:
     b.answer = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url)], committed=3, leader=5)
-    assert "not the same" in rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b).text
+    assert "does not match the cluster" in rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b).text
     assert b.asked == 1
 
 
@@ -304,15 +306,15 @@ def test_the_second_url_of_a_member_is_asked_when_the_first_is_silent(tmp_path: 
     with socket.create_server(("127.0.0.1", 0)) as sock:
         silent = f"http://127.0.0.1:{sock.getsockname()[1]}"
     b.answer = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, silent, b.url), member(9, OWN)], committed=3)
-    founding = find(config(tmp_path, f"b={silent},a={OWN},b={b.url}", state="existing"), b)
-    assert founding.member_id == 9
+    initial = find(config(tmp_path, f"b={silent},a={OWN},b={b.url}", state="existing"), b)
+    assert initial.member_id == 9
 
 
 def test_no_member_to_join(tmp_path: Path, b: Place) -> None:
     """F-72: asked several times, then given up."""
     b.answer = Code.UNAVAILABLE
     refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert refused.text == "none of the members b answers, so the cluster cannot be joined"
+    assert refused.text == "cannot join the cluster: none of the members b responded"
     assert "peer URLs" in refused.hint
     assert refused.hint.endswith(f" {b.url}: not now"), "and why"
     assert b.asked == module.TRIES
@@ -321,14 +323,14 @@ def test_no_member_to_join(tmp_path: Path, b: Place) -> None:
 def test_another_server_at_the_url_is_no_member_to_join(tmp_path: Path, b: Place) -> None:
     b.answer = b"\xff no protobuf"
     refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert refused.text == "none of the members b answers, so the cluster cannot be joined"
-    assert refused.hint.endswith(f" {b.url}: the server there is no member of a raftkv cluster")
+    assert refused.text == "cannot join the cluster: none of the members b responded"
+    assert refused.hint.endswith(f" {b.url}: the server at this URL is not a raftkv member")
 
 
 def test_to_join_oneself_is_a_mistake(tmp_path: Path) -> None:
     refused = rejection(config(tmp_path, f"a={OWN}", state="existing"))
-    assert "names no other member" in refused.text
-    assert "etcdctl member add" in refused.hint
+    assert "lists no other member" in refused.text
+    assert "raftkv member add" in refused.hint
 
 
 @pytest.mark.parametrize(
@@ -349,7 +351,7 @@ def test_the_settings_must_name_the_clusters_members(
     refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert refused.text.startswith("--initial-cluster names 2 members, and the cluster has ")
     assert f"their b={b.url}" in refused.text
-    assert "etcdctl member add" in refused.hint
+    assert "raftkv member add" in refused.hint
 
 
 def test_a_member_that_has_joined_before_does_not_join_again(tmp_path: Path, b: Place) -> None:
@@ -358,8 +360,8 @@ def test_a_member_that_has_joined_before_does_not_join_again(tmp_path: Path, b: 
         cluster_id=1, members=[member(5, b.url, name="b", data_id=1), member(9, OWN, name="a", data_id=77)], committed=3
     )
     refused = rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert refused.text == "member 9 has joined before, with another data directory"
-    assert f"etcdctl member remove 9; etcdctl member add a --peer-urls={OWN}" in refused.hint
+    assert refused.text == "member 9 has already joined with a different data directory"
+    assert f"raftkv member remove 9; raftkv member add a --peer-urls={OWN}" in refused.hint
 
 
 def test_a_host_name_and_its_address_are_the_same_member(tmp_path: Path, b: Place) -> None:
@@ -376,7 +378,7 @@ def force(settings: Config, *places: Place) -> None:
     async def scenario() -> None:
         for each in places:
             await each.open()
-        await asyncio.wait_for(reject_unless_alone(settings, None), 20)
+        await asyncio.wait_for(reject_if_peers_running(settings, None), 20)
 
     asyncio.run(scenario())
 
@@ -404,9 +406,9 @@ def test_a_disk_that_fails_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_members_that_run_are_not_given_up(tmp_path: Path, b: Place, c: Place) -> None:
     """They would stop with all that was written without this one."""
     settings = with_data(tmp_path, f"a={OWN},b={b.url},c={c.url}")
-    b.answer = peer_pb2.MembersResponse(cluster_id=found_cluster(settings).cluster_id)
+    b.answer = peer_pb2.MembersResponse(cluster_id=static_initial_cluster(settings).cluster_id)
     c.answer = peer_pb2.MembersResponse(cluster_id=1)
-    with pytest.raises(StartError, match="would remove members that still run") as refused:
+    with pytest.raises(StartError, match="would remove members that are still running") as refused:
         force(settings, b, c)
     assert b.url in refused.value.text
     assert c.url not in refused.value.text
@@ -432,7 +434,7 @@ def test_members_whose_certificates_are_rejected_are_not_given_up(
     async def ask(url: str, **_: Any) -> Any:
         raise RpcError(Code.UNAVAILABLE, f"connecting to {url}: TLS: {why}")
 
-    monkeypatch.setattr(peer_check, "ask_members", ask)
+    monkeypatch.setattr(peer_check, "fetch_members", ask)
     with pytest.raises(StartError, match=why):
         force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 

@@ -273,7 +273,7 @@ def test_a_signature_is_looked_at_once(keys: Keys, verifier: JwtTokens, monkeypa
         return decode(token, *rest)
 
     monkeypatch.setattr(verifier._jws, "decode", counting)
-    monkeypatch.setattr(module, "REMEMBERED", 3)
+    monkeypatch.setattr(module, "MAX_CACHED_TOKENS", 3)
     good = _forged(keys, GOOD)
     for _ in range(5):
         assert verifier.verify(good) == Identity("alice", 7)
@@ -300,19 +300,19 @@ def _refused(method: str, **options: object) -> StartError:
 def test_keys_of_the_wrong_sort(keys: Keys) -> None:
     """AU-45: said at start, with what to do."""
     for method, name, problem in (
-        ("RS256", "p256", "is no RSA key, which RS256 needs"),
-        ("PS512", "ed25519", "is no RSA key, which PS512 needs"),
-        ("ES256", "rsa", "is no elliptic-curve key, which ES256 needs"),
+        ("RS256", "p256", "is not an RSA key, which RS256 needs"),
+        ("PS512", "ed25519", "is not an RSA key, which PS512 needs"),
+        ("ES256", "rsa", "is not an elliptic-curve key, which ES256 needs"),
         ("ES256", "p384", "is on the curve secp384r1, and ES256 needs secp256r1"),
         ("ES512", "p256", "is on the curve secp256r1, and ES512 needs secp521r1"),
-        ("EdDSA", "rsa", "is no Ed25519 key, which EdDSA needs"),
-        ("EdDSA", "ed448", "is no Ed25519 key, which EdDSA needs"),
+        ("EdDSA", "rsa", "is not an Ed25519 key, which EdDSA needs"),
+        ("EdDSA", "ed448", "is not an Ed25519 key, which EdDSA needs"),
         ("RS256", "short", "has 1024 bits, which is too short to be safe"),
     ):
         for option, path in (("priv_key", keys.private(name)), ("pub_key", keys.public(name))):
             error = _refused(method, **{option: path})
             assert error.text == f"--auth-token: the {option.replace('_', '-')} {path} {problem}"
-            assert error.hint.startswith("Make one with: openssl ")
+            assert error.hint.startswith("Generate one with: openssl ")
 
 
 def test_keys_that_are_no_pair(keys: Keys) -> None:

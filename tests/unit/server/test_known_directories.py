@@ -73,4 +73,4 @@ def test_a_disk_that_takes_no_note_ends_nothing(tmp_path: Path, caplog: pytest.L
     directories = known(directory, NEW)
     directory.rmdir()
     assert [directories.recognises(PEER, data_id) for data_id in (0x5, 0x6)] == [True, False]
-    assert "could not note" in caplog.text
+    assert "failed to record" in caplog.text

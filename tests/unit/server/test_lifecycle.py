@@ -30,9 +30,9 @@ def play(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
 def test_the_first_failure_ends_the_member() -> None:
     async def story(scene: Scene) -> None:
         first = OSError("disk")
-        scene.life.fail(first)
-        scene.life.fail(OSError("disk again"))
-        assert scene.life.stopped.result() is first
+        scene.lifecycle.fail(first)
+        scene.lifecycle.fail(OSError("disk again"))
+        assert scene.lifecycle.stopped.result() is first
         assert scene.done == ["stop writing", "fail waiting"]
 
     play(story)
@@ -43,9 +43,9 @@ def test_a_removed_member_may_still_write() -> None:
 
     async def story(scene: Scene) -> None:
         reason = Removed("by the test")
-        scene.life.end(reason)
-        scene.life.end(Removed("again"))
-        assert (scene.life.stopped.result(), scene.life.failed) == (reason, False)
+        scene.lifecycle.end(reason)
+        scene.lifecycle.end(Removed("again"))
+        assert (scene.lifecycle.stopped.result(), scene.lifecycle.failed) == (reason, False)
         assert scene.done == ["fail waiting"]
 
     play(story)
@@ -58,18 +58,18 @@ def test_an_unexpected_error_in_the_background_ends_the_member() -> None:
         async def work() -> None:
             raise failure
 
-        scene.life.spawn(work())
-        assert await scene.life.stopped is failure
+        scene.lifecycle.spawn(work())
+        assert await scene.lifecycle.stopped is failure
 
     play(story)
 
 
 def test_a_cancelled_task_ends_nothing() -> None:
     async def story(scene: Scene) -> None:
-        task = scene.life.spawn(asyncio.sleep(10))
+        task = scene.lifecycle.spawn(asyncio.sleep(10))
         task.cancel()
         await asyncio.wait((task,))
         await asyncio.sleep(0)
-        assert not scene.life.stopped.done()
+        assert not scene.lifecycle.stopped.done()
 
     play(story)

@@ -115,7 +115,7 @@ def test_files_of_peers_that_may_never_be_needed_do_not_stop_a_start(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert load_tls(settings(tmp_path, "--peer-trusted-ca-file=/no/such")).to_peers is None
-    assert [record.getMessage() for record in caplog.records] == ["TLS settings for other members cannot be used"]
+    assert [record.getMessage() for record in caplog.records] == ["ignoring unusable peer TLS settings"]
 
 
 @pytest.mark.parametrize(

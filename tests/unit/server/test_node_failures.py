@@ -226,8 +226,8 @@ def test_many_entries_need_room_only_for_the_next_part(tmp_path: Path, monkeypat
         node = await _start(tmp_path)
         monkeypatch.setattr(type(node.backend), "check_batch", full)
         data = encode_batch(1, 1, [(Kind.PUT, b"")] * (MAX_WORK // 5))
-        node.applies.add(Ready(committed_entries=[Entry(1, index, data=data) for index in range(1, 101)]))
-        assert not node.applies.apply_next()
+        node.apply_queue.add(Ready(committed_entries=[Entry(1, index, data=data) for index in range(1, 101)]))
+        assert not node.apply_queue.apply_next()
         assert asked == [PAGES_PER_REQUEST * MAX_WORK]
         await node.stop()
 
@@ -252,15 +252,15 @@ def test_what_a_defragmentation_has_paused_does_not_go_on_in_a_member_that_ends(
         while not copying.is_set():
             await asyncio.sleep(0.001)
         slices: list[Compactor] = []
-        monkeypatch.setattr(Compactor, "_delete_slice", lambda compactor: slices.append(compactor))
+        monkeypatch.setattr(Compactor, "_delete_batch", lambda compactor: slices.append(compactor))
         node.store.compaction.finished = 0  # as if a compaction had begun just now
         node.compactor.wake()
         await asyncio.sleep(0)
         if fails:
-            node.life.fail(RuntimeError("a mistake of ours"))
+            node.lifecycle.fail(RuntimeError("a mistake of ours"))
         asyncio.get_running_loop().call_later(0.01, ended.set)
         await node.stop()
-        with pytest.raises(DefragmentRejected, match="this member stops"):
+        with pytest.raises(DefragmentRejected, match="this member is stopping"):
             await defragmenting
         await asyncio.sleep(0.05)
         assert slices == []

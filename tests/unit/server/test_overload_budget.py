@@ -19,12 +19,12 @@ class Told:
         self.cuts: list[str] = []
 
     def ask(self, budget: ListBudget, name: str, size_bytes: int) -> BudgetShare:
-        share = budget.ask(size_bytes)
-        share.on_room = lambda: self.rooms.append(name)
+        share = budget.acquire(size_bytes)
+        share.on_granted = lambda: self.rooms.append(name)
         return share
 
     def send(self, share: BudgetShare, name: str, size_bytes: int) -> None:
-        share.sends(size_bytes, lambda: self.cuts.append(name))
+        share.start_sending(size_bytes, lambda: self.cuts.append(name))
 
 
 @pytest.fixture
@@ -115,13 +115,13 @@ def test_without_a_limit_no_reply_waits(told: Told) -> None:
 
 def test_a_full_line_rejects() -> None:
     budget = ListBudget(100)
-    first = budget.ask(100)
-    waiting = [budget.ask(100) for _ in range(MAX_WAITING)]
+    first = budget.acquire(100)
+    waiting = [budget.acquire(100) for _ in range(MAX_WAITING)]
     with pytest.raises(TooManyRequests):
-        budget.ask(100)
-    assert (budget.refused, budget.waiting) == (1, MAX_WAITING)
+        budget.acquire(100)
+    assert (budget.rejected, budget.waiting) == (1, MAX_WAITING)
     waiting[500].close()
-    assert not budget.ask(1).granted, "there is a place in the line again"
+    assert not budget.acquire(1).granted, "there is a place in the line again"
     for share in [first, *waiting]:
         share.close()
     assert budget.in_flight_bytes == 1
@@ -156,7 +156,7 @@ def test_a_client_that_takes_nothing_is_given_up_while_others_wait(told: Told) -
     assert told.cuts == ["stuck"]
     budget.on_tick(2 * STALLED_S + 1)
     assert sorted(told.cuts) == ["slow", "stuck", "stuck"]
-    assert budget.cut_off == 3
+    assert budget.aborted == 3
 
 
 class Model(RuleBasedStateMachine):
@@ -176,14 +176,14 @@ class Model(RuleBasedStateMachine):
 
     @rule(target=shares, size=st.integers(1, 150))
     def ask(self, size: int) -> BudgetShare:
-        share = self.budget.ask(size)
-        share.on_room = lambda: self.on_room(share)
+        share = self.budget.acquire(size)
+        share.on_granted = lambda: self.on_granted(share)
         if not share.granted:
             self.line.append(share)
         self.open.append(share)
         return share
 
-    def on_room(self, share: BudgetShare) -> None:
+    def on_granted(self, share: BudgetShare) -> None:
         if share in self.line:
             assert self.line[0] is share, "not first in the line"
             self.line.remove(share)
@@ -203,7 +203,7 @@ class Model(RuleBasedStateMachine):
     @rule(share=shares, less=st.integers(0, 30))
     def send(self, share: BudgetShare, less: int) -> None:
         if share.granted and share.cut_off is None and share.held_bytes > less and not share.wanted_bytes:
-            share.sends(share.held_bytes - less, lambda: None)
+            share.start_sending(share.held_bytes - less, lambda: None)
 
     @rule(share=shares, size=st.integers(1, 80))
     def release(self, share: BudgetShare, size: int) -> None:

@@ -124,8 +124,8 @@ def test_at_its_stop_the_client_gets_the_answer_too() -> None:
     answers: list[Any] = []
     room.own_removal.begin(0.0)
     room.own_removal.answer(lambda *answer: answers.append(answer), "call", "done")
-    room.own_removal.answer_all()
-    room.own_removal.answer_all()
+    room.own_removal.respond_all()
+    room.own_removal.respond_all()
     assert answers == [("call", "done")]
 
 

@@ -9,11 +9,11 @@ import pytest
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import Link, Refused, RejectedAsRemoved
+from raftkv.server.transport import Link, Rejected, RejectedAsRemoved
 from raftkv.server.transport import link as module
 from raftkv.server.transport import protocol as p
 from raftkv.version import FIRST_CLUSTER_VERSION
-from tests.unit.server.peers_support import ME, MINE, PEER, PEER_DATA, FakeHost, welcome
+from tests.unit.server.peers_support import ME, MINE, PEER, PEER_DATA, FakeHost, handshake
 from tests.unit.server.support import FakeLoop
 
 HEARTBEAT = Message(MessageType.HEARTBEAT, PEER, sender=ME, term=2)
@@ -106,7 +106,7 @@ class Scene:
     def on_link_down(self, peer_id: int) -> None:
         self.story.append(("down", peer_id))
 
-    def on_rejected(self, peer_id: int, rejection: Refused) -> None:
+    def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
         self.story.append(("refused", type(rejection)))
 
     # --- the test's hand
@@ -127,7 +127,7 @@ class Scene:
 
     def connect(self) -> None:
         self.tick()
-        self.stream.client.on_message(welcome())
+        self.stream.client.on_message(handshake())
 
 
 @pytest.fixture(autouse=True)
@@ -146,7 +146,7 @@ def test_it_is_up_when_the_other_side_has_said_that_it_takes_messages() -> None:
     assert (scene.channel.address, dict(scene.stream.metadata)) == (("b", 2380), dict(MINE.metadata(PEER, OWN_URLS)))
     assert not scene.link.send(HEARTBEAT)
     assert (scene.link.up, scene.link.lost, scene.stream.sent) == (False, 2, [])
-    scene.stream.client.on_message(welcome())
+    scene.stream.client.on_message(handshake())
     assert scene.story == [("data", PEER, PEER_DATA), ("up", PEER)]
     assert scene.link.up_since_s == scene.loop.time()
     assert scene.link.send(HEARTBEAT)
@@ -193,7 +193,7 @@ def test_a_member_with_another_data_directory_is_not_talked_to() -> None:
     assert scene.story == [("data", PEER, PEER_DATA)]
     assert_tries_again_after(scene, module.REJECTED_RETRY_S)
     scene.accepted = True
-    scene.stream.client.on_message(welcome())
+    scene.stream.client.on_message(handshake())
     assert scene.link.up
 
 
@@ -228,7 +228,7 @@ def test_a_second_welcome_changes_nothing() -> None:
     scene.connect()
     since_s = scene.link.up_since_s
     scene.loop.advance(1.0)
-    scene.stream.client.on_message(welcome())
+    scene.stream.client.on_message(handshake())
     assert (scene.link.up_since_s, scene.story.count(("up", PEER))) == (since_s, 1)
 
 
@@ -269,7 +269,7 @@ def test_a_member_that_is_heard_of_is_not_waited_for() -> None:
     assert len(scene.channel.streams) == 1
     scene.link.connect_now()
     assert (len(FakeChannel.made), len(scene.channel.streams)) == (2, 1), "one try at a time"
-    scene.stream.client.on_message(welcome())
+    scene.stream.client.on_message(handshake())
     scene.link.connect_now()
     assert (scene.link.up, len(FakeChannel.made)) == (True, 2)
     scene.link.close()
@@ -315,7 +315,7 @@ def test_a_single_url_is_tried_again_at_the_channels_pace(caplog: pytest.LogCapt
     scene.channel.state = ChannelState.BACKING_OFF
     scene.tick(2 * module.REPORT_EVERY_S - 1.0)
     assert (len(FakeChannel.made), len(scene.channel.streams)) == (1, 1)
-    assert [record.getMessage() for record in caplog.records] == ["a member cannot be reached"] * 2
+    assert [record.getMessage() for record in caplog.records] == ["peer is unreachable"] * 2
     assert [record.__dict__["kv"]["reason"] for record in caplog.records] == ["connection refused"] * 2
     scene.channel.state = ChannelState.IDLE
     scene.connect()
@@ -346,7 +346,7 @@ def test_a_url_that_this_version_does_not_know_is_reported_and_not_dialled(
     scene = Scene(url)
     scene.tick(2 * module.REPORT_EVERY_S - 1.0)
     assert FakeChannel.made == []
-    assert [record.getMessage() for record in caplog.records] == ["a member cannot be reached"] * 2
+    assert [record.getMessage() for record in caplog.records] == ["peer is unreachable"] * 2
     assert [record.__dict__["kv"]["urls"] for record in caplog.records] == [[url]] * 2
     assert (scene.link.up, scene.link.send(HEARTBEAT), scene.story) == (False, False, [])
     scene.link.set_urls(["http://b:2380"])

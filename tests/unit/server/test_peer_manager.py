@@ -20,8 +20,8 @@ from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snap
 from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
 from raftkv.server.cluster import divergence
-from raftkv.server.errors import DataForgotten, Removed, TimedOutByLeaderFailure
-from raftkv.server.transport import Refused, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
+from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
+from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.state.membership import Member
 
@@ -132,7 +132,7 @@ def test_a_message_that_contradicts_itself_is_rejected(play: Play) -> None:
 
 def test_a_member_that_has_ended_hears_nothing_any_more(play: Play) -> None:
     async def story(scene: Scene) -> None:
-        scene.node.life.end(Removed("by the test"))
+        scene.node.lifecycle.end(Removed("by the test"))
         scene.hear(Message(MessageType.HEARTBEAT, scene.node.member_id, sender=scene.peer, term=TERM))
         scene.hear(scene.offer())
         assert (scene.offers, scene.node.raft_status().lead) == ([], 0)
@@ -214,7 +214,7 @@ def test_a_leader_takes_a_proposal_that_has_waited_as_it_takes_a_new_one(play: P
         if state == "its disk is full":
             node.log_writer.accepts = lambda _entries: False
         elif state == "it has ended":
-            node.life.end(Removed("by the test"))
+            node.lifecycle.end(Removed("by the test"))
         last_index = node.rawnode.last_index
         await asyncio.sleep(0.05)
         assert (node.rawnode.last_index > last_index) == (state == "sound")
@@ -264,12 +264,12 @@ def test_an_offer_of_an_unknown_member_without_urls_is_rejected(play: Play) -> N
 @pytest.mark.parametrize(
     ("rejection", "reason", "text"),
     [
-        (RejectedAsRemoved, Removed, "etcdctl member add"),
-        (RejectedWithOtherData, DataForgotten, "etcdctl member remove"),
+        (RejectedAsRemoved, Removed, "raftkv member add"),
+        (RejectedWithOtherData, DataDirectoryMismatch, "raftkv member remove"),
     ],
 )
 def test_a_rejection_that_is_for_good_ends_the_member(
-    play: Play, rejection: type[Refused], reason: type[Exception], text: str
+    play: Play, rejection: type[Rejected], reason: type[Exception], text: str
 ) -> None:
     """CL-34, RF-72: the text says how to come back."""
 
@@ -294,10 +294,10 @@ def test_other_rejections_are_mentioned_now_and_then(play: Play, caplog: pytest.
             scene.peer_manager.on_rejected(
                 scene.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch")
             )
-        scene.peer_manager.on_rejected(scene.other, Refused(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
+        scene.peer_manager.on_rejected(scene.other, Rejected(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
         now += 31.0
         scene.peer_manager.on_rejected(scene.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
-        told = [record.__dict__["kv"] for record in caplog.records if "refuses to talk" in record.getMessage()]
+        told = [record.__dict__["kv"] for record in caplog.records if "rejected by peer" in record.getMessage()]
         assert [each["peer"] for each in told] == [f"{scene.peer:x}", f"{scene.other:x}", f"{scene.peer:x}"]
         assert "--initial-cluster" in told[0]["hint"]
         assert not scene.node.stopped.done()
@@ -370,7 +370,7 @@ def test_the_alarm_is_raised_though_the_first_try_went_with_the_leader(
     play: Play, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """AL-11: the leader may be the one that is wrong, and end with the request in its log."""
-    monkeypatch.setattr(divergence, "RAISE_AGAIN_S", 0.0)
+    monkeypatch.setattr(divergence, "ALARM_RETRY_S", 0.0)
 
     async def story(scene: Scene) -> None:
         scene.inbox.on_diverged(scene.peer, diverged(scene.peer))
@@ -393,7 +393,7 @@ def test_what_one_says_of_another_is_for_that_one_to_look_at(play: Play) -> None
     async def story(scene: Scene) -> None:
         asked: list[tuple[int, int]] = []
         node: Any = scene.node
-        node.divergence.inquire = lambda *about: asked.append(about)
+        node.divergence.investigate = lambda *about: asked.append(about)
         scene.inbox.on_diverged(scene.other, diverged(scene.peer))
         assert (scene.proposed(), asked) == ([], [])
         scene.inbox.on_diverged(scene.other, diverged(scene.node.member_id))

@@ -202,7 +202,7 @@ def test_a_request_that_is_none_is_rejected(scene: Scene) -> None:
 def test_a_stream_begins_with_a_welcome_that_names_the_data_directory(scene: Scene) -> None:
     """RF-72: so that the sender, too, can tell a member that has lost its data."""
     call, receiver = scene.stream()
-    assert call.sent == [p.WELCOME.pack(MY_DATA)]
+    assert call.sent == [p.HANDSHAKE.pack(MY_DATA)]
     sent = [message(), message(MessageType.APP, entries=[Entry(4, 1, data=b"x")])]
     for each in sent:
         receiver.on_message(seal(each))
@@ -382,8 +382,8 @@ def test_stopping_ends_the_open_streams_and_no_closed_one(scene: Scene) -> None:
         (p.TEXT_OTHER_CLUSTER, p.RejectedByCluster),
         (p.TEXT_REMOVED, p.RejectedAsRemoved),
         (p.TEXT_OTHER_DATA, p.RejectedWithOtherData),
-        (p.TEXT_WRONG_MEMBER, p.Refused),
-        (p.TEXT_PROTOCOL, p.Refused),
+        (p.TEXT_WRONG_MEMBER, p.Rejected),
+        (p.TEXT_PROTOCOL, p.Rejected),
         (p.TEXT_NOT_LEADER, p.PeerCallError),
     ],
 )

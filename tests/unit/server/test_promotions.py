@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.server.cluster import promotions as module
-from raftkv.server.cluster.promotions import ANSWER_S, LOOK_EVERY_S, TRY_AGAIN_S, Promotions
+from raftkv.server.cluster.promotions import CHECK_INTERVAL_S, DEADLINE_MARGIN_S, RETRY_S, Promotions
 from raftkv.server.errors import NotLeader, Stopped, TooManyRequests
 from raftkv.state.apply import Response
 from raftkv.state.membership import LearnerNotReady, Member, MemberNotFound
@@ -24,7 +24,7 @@ class Scene:
 
     def __init__(self, *, automatic: bool = False) -> None:
         self.now = 100.0
-        self.leads = True
+        self.is_leader = True
         self.verdict: Any = LearnerNotReady()
         self.tried: list[int] = []
         self.answers: list[Any] = []
@@ -34,7 +34,7 @@ class Scene:
             Member(UNSTARTED, ("http://u:1",), is_learner=True),
         ]
         this: Any = self
-        self.promotions = Promotions(members, this, lambda: self.leads, lambda: self.now, automatic=automatic)
+        self.promotions = Promotions(members, this, lambda: self.is_leader, lambda: self.now, automatic=automatic)
 
     def promote(self, member_id: int, finish: Callable[[Any, Any], None], context: Any) -> None:
         """Of `Reconfiguration`."""
@@ -67,9 +67,9 @@ def test_a_promotion_waits_until_the_learner_has_caught_up() -> None:
 def test_the_rejection_comes_before_the_time_is_up_and_counts_once() -> None:
     scene = Scene()
     scene.ask()
-    scene.tick(105.0 - ANSWER_S - 0.01)
+    scene.tick(105.0 - DEADLINE_MARGIN_S - 0.01)
     assert scene.answers == []
-    scene.tick(105.0 - ANSWER_S)
+    scene.tick(105.0 - DEADLINE_MARGIN_S)
     assert scene.answers == [scene.verdict]
     assert scene.promotions.failed == {LearnerNotReady: (scene.verdict, 1)}
     scene.ask(105.0)
@@ -101,15 +101,15 @@ def test_a_started_learner_is_promoted_by_itself_if_that_is_wanted() -> None:
     scene.tick(101.0)
     assert scene.tried == []
     scene = Scene(automatic=True)
-    scene.leads = False
+    scene.is_leader = False
     scene.tick(101.0)
     assert scene.tried == [], "the leader does it"
-    scene.leads = True
+    scene.is_leader = True
     scene.tick(101.0)
-    scene.tick(101.0 + LOOK_EVERY_S / 2)
+    scene.tick(101.0 + CHECK_INTERVAL_S / 2)
     assert (scene.tried, scene.promotions.failed) == ([LEARNER], {}), "it is not ready, and that is no failure"
     scene.verdict = DONE
-    scene.tick(101.0 + LOOK_EVERY_S)
+    scene.tick(101.0 + CHECK_INTERVAL_S)
     assert (scene.tried, scene.promotions.promoted) == ([LEARNER] * 2, 1)
 
 
@@ -118,10 +118,10 @@ def test_a_promotion_under_way_is_not_begun_again() -> None:
     scene = Scene(automatic=True)
     scene.verdict = None
     scene.tick(101.0)
-    scene.tick(101.0 + LOOK_EVERY_S)
+    scene.tick(101.0 + CHECK_INTERVAL_S)
     assert scene.tried == [LEARNER]
     scene.finish(LearnerNotReady())
-    scene.tick(101.0 + 2 * LOOK_EVERY_S)
+    scene.tick(101.0 + 2 * CHECK_INTERVAL_S)
     assert scene.tried == [LEARNER] * 2
 
 
@@ -129,7 +129,7 @@ def test_a_promotion_that_is_rejected_is_tried_again_later(caplog: pytest.LogCap
     scene = Scene(automatic=True)
     scene.verdict = MemberNotFound()
     scene.tick(101.0)
-    scene.tick(101.0 + TRY_AGAIN_S - 0.1)
+    scene.tick(101.0 + RETRY_S - 0.1)
     assert (len(scene.tried), len(caplog.records)) == (1, 1)
-    scene.tick(101.0 + TRY_AGAIN_S)
+    scene.tick(101.0 + RETRY_S)
     assert len(scene.tried) == 2

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.server.cluster.publish import Publisher
-from raftkv.server.errors import DataForgotten, ProposalLost, Removed, RequestTimedOut, Stopped
+from raftkv.server.errors import DataDirectoryMismatch, ProposalLost, Removed, RequestTimedOut, Stopped
 from raftkv.state.apply import Kind, Response
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.version import PROTOCOL_VERSION
@@ -170,7 +170,7 @@ def test_a_member_with_other_data_than_it_joined_with_ends() -> None:
 
     async def story() -> None:
         node = FakeNode(DataDirectoryChanged("told apart"))
-        with pytest.raises(DataForgotten):
+        with pytest.raises(DataDirectoryMismatch):
             await publish(node)
 
     play(story)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.server.maintenance.quota import AHEAD_BYTES, RELIEF_BYTES, Quota
+from raftkv.server.maintenance.quota import AHEAD_BYTES, DISARM_FREE_BYTES, Quota
 from raftkv.storage.backend import NoSpaceError
 
 
@@ -95,17 +95,17 @@ def test_the_alarm_may_end_when_there_is_room_for_more_than_what_was_rejected(di
     made = quota(disk, 10_000)
     disk.size_bytes = 9500
     made.update()
-    assert not made.is_relieved
+    assert not made.has_enough_headroom
     disk.free_bytes = 1000
     made.update()
-    assert made.is_relieved
+    assert made.has_enough_headroom
     assert not made.allows(3000)
-    assert not made.is_relieved
+    assert not made.has_enough_headroom
     disk.free_bytes = 6000
     made.update()
-    assert made.is_relieved
+    assert made.has_enough_headroom
     assert not made.allows(50_000)
-    assert made.is_relieved, "what can never fit is no reason to refuse the rest"
+    assert made.has_enough_headroom, "what can never fit is no reason to refuse the rest"
 
 
 def test_a_rejection_is_measured_once_and_not_for_every_request(disk: Disk) -> None:
@@ -149,7 +149,7 @@ def test_a_little_room_is_none(disk: Disk) -> None:
     disk.is_full, disk.disk_free_bytes = False, AHEAD_BYTES
     made.retry(wal_is_full=False)
     assert (made.has_full_disk, made.headroom_bytes) == (True, 0)
-    disk.disk_free_bytes = RELIEF_BYTES
+    disk.disk_free_bytes = DISARM_FREE_BYTES
     made.retry(wal_is_full=False)
     assert (made.has_full_disk, made.headroom_bytes) == (False, 1000)
 

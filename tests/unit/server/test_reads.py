@@ -108,7 +108,7 @@ def test_a_question_whether_this_leader_leads_does_not_wait_for_applying(asked: 
     error = LeaderChanged()
 
     def ask(name: str) -> None:
-        asked.reads.add_question(lambda *result: asked.done.append(result), name)
+        asked.reads.add_leader_check(lambda *result: asked.done.append(result), name)
         asked.reads.maybe_start(0.0)
 
     ask("first")

@@ -87,12 +87,12 @@ def test_a_log_with_a_backlog_is_given_nothing_more(scene: Scene) -> None:
 def test_paused_nothing_is_applied_and_proposals_gather(scene: Scene) -> None:
     """Defragment: also when a flush ends in the pause."""
     scene.propose(b"a")
-    scene.applies.pause()
+    scene.apply_queue.pause()
     scene.flushed()
     scene.propose(b"b")
     scene.propose(b"c")
     assert scene.story == [("stage", [[b"a"]])]
-    scene.applies.resume()
+    scene.apply_queue.resume()
     scene.loop.run()
     scene.flushed()
     assert [requests for what, requests in scene.story if what == "apply"] == [[[b"a"]], [[b"b", b"c"]]]
@@ -138,13 +138,13 @@ def test_after_the_stop_nothing_is_done_any_more(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("room_was_made", "has_room", "full"), [(False, True, True), (True, True, False), (True, False, True)]
+    ("space_was_freed", "has_room", "full"), [(False, True, True), (True, True, False), (True, False, True)]
 )
-def test_a_log_without_room_is_tried_again(scene: Scene, room_was_made: bool, has_room: bool, full: bool) -> None:
+def test_a_log_without_room_is_tried_again(scene: Scene, space_was_freed: bool, has_room: bool, full: bool) -> None:
     """AL-27. Until that is done the answer is that of the last try, or what the file system says."""
-    assert not scene.log.is_full(room_was_made=room_was_made)
+    assert not scene.log.is_full(space_was_freed=space_was_freed)
     scene.preallocate_failed, scene.has_room = True, has_room
-    assert scene.log.is_full(room_was_made=room_was_made) is full
+    assert scene.log.is_full(space_was_freed=space_was_freed) is full
     assert (scene.preallocate_failed, scene.syncer.looks) == (False, 2)
 
 
@@ -156,12 +156,12 @@ def test_what_the_store_has_no_room_for_waits(scene: Scene) -> None:
     scene.propose(b"b")
     scene.flushed()
     assert scene.story == [("stage", [[b"a"]]), ("stage", [[b"b"]])]
-    assert scene.applies.lags
+    assert scene.apply_queue.lags
     scene.store_has_room = True
     scene.raft.wake()
     scene.loop.run()
     assert scene.applied == [b"a", b"b"]
-    assert not scene.applies.lags
+    assert not scene.apply_queue.lags
     assert not scene.fatal
 
 
@@ -223,8 +223,8 @@ def test_a_pause_is_complete_when_the_long_entry_is_done_or_abandoned(three_entr
     scene = three_entries
 
     async def pause() -> None:
-        scene.applies.pause()
-        settled = asyncio.ensure_future(scene.applies.settled())
+        scene.apply_queue.pause()
+        settled = asyncio.ensure_future(scene.apply_queue.settled())
         await asyncio.sleep(0)
         assert not settled.done()
         if stops:
@@ -234,6 +234,6 @@ def test_a_pause_is_complete_when_the_long_entry_is_done_or_abandoned(three_entr
 
     asyncio.run(pause())
     assert b"c" not in scene.applied
-    scene.applies.resume()
+    scene.apply_queue.resume()
     scene.loop.run()
     assert scene.applied == ([b"a"] if stops else [b"a", b"b", b"c"])

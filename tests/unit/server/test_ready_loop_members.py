@@ -267,7 +267,7 @@ def test_a_snapshot_overtakes_what_waits_behind_a_long_entry(follower: Scene) ->
 def test_paused_the_members_go_on_talking(follower: Scene) -> None:
     """A store that is exchanged must not cost the leadership: acknowledgements leave, the log grows, nothing is
     applied; then all of it, in order."""
-    follower.applies.pause()
+    follower.apply_queue.pause()
     follower.hear(append(1, b"a", b"b", commit=1))
     follower.flushed()
     follower.hear(append(3, b"c", commit=3))
@@ -278,7 +278,7 @@ def test_paused_the_members_go_on_talking(follower: Scene) -> None:
     assert [what for what, *_ in follower.story if what == "apply"] == []
     follower.propose(b"mine")
     assert (follower.proposals.queued, follower.said(MessageType.PROP)) == (1, [])
-    follower.applies.resume()
+    follower.apply_queue.resume()
     follower.loop.run()
     assert follower.applied == [b"a", b"b", b"c"]
     assert follower.core.applied == 3
@@ -289,12 +289,12 @@ def test_what_was_held_back_in_a_pause_is_applied_in_several_turns(
     follower: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may be minutes of writes, and heartbeats must not wait for all of them."""
-    follower.applies.pause()
+    follower.apply_queue.pause()
     for index in (1, 2, 3):
         follower.hear(append(index, b"%d" % index, commit=index))
         follower.flushed()
     monkeypatch.setattr(apply_queue, "MAX_WORK", 1)
-    follower.applies.resume()
+    follower.apply_queue.resume()
     for index in (1, 2, 3):
         follower.loop.turn()
         assert follower.core.applied == index
@@ -305,7 +305,7 @@ def test_a_leader_proposes_while_it_applies_what_was_held_back_in_a_pause(
     leader: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others have applied it long ago. They wait for the end of a lease, or for an alarm."""
-    leader.applies.pause()
+    leader.apply_queue.pause()
     for index in (2, 3, 4):
         forwarded = Entry(0, 0, data=encode_batch(OTHER, index, [(Kind.PUT, b"%d" % index)]))
         leader.hear(Message(MessageType.PROP, ME, sender=OTHER, entries=[forwarded]))
@@ -313,7 +313,7 @@ def test_a_leader_proposes_while_it_applies_what_was_held_back_in_a_pause(
         leader.hear(acknowledgement(index))
     monkeypatch.setattr(apply_queue, "MAX_WORK", 1)
     assert leader.proposals.add(Kind.LEASE_EXPIRE, b"", lambda _context, _result: None, None)
-    leader.applies.resume()
+    leader.apply_queue.resume()
     leader.loop.turn()
     assert (leader.core.applied, leader.core.committed) == (2, 4)
     assert leader.proposals.queued == 0
@@ -321,14 +321,14 @@ def test_a_leader_proposes_while_it_applies_what_was_held_back_in_a_pause(
 
 def test_what_was_held_back_in_a_pause_is_part_of_a_snapshot_that_comes(follower: Scene) -> None:
     """It must not be applied to the new store a second time."""
-    follower.applies.pause()
+    follower.apply_queue.pause()
     follower.hear(append(1, b"a", b"b", commit=2))
     follower.flushed()
     follower.hear(offer(40))
     follower.flushed()
     assert follower.installed is not None
     follower.installed()
-    follower.applies.resume()
+    follower.apply_queue.resume()
     follower.loop.run()
     follower.hear(append(41, b"c", commit=41))
     follower.flushed()
@@ -351,7 +351,7 @@ def test_a_member_that_has_failed_writes_nothing_any_more(follower: Scene) -> No
     """RF-53, RF-73."""
     follower.hear(append(1, b"a"))
     follower.hear(append(2, b"b"))
-    follower.raft.life.fail(OSError("disk"))
+    follower.raft.lifecycle.fail(OSError("disk"))
     follower.flushed()
     follower.hear(append(3, b"c", commit=3))
     follower.propose(b"mine")

@@ -71,7 +71,7 @@ class Scene:
         self.proposals = self.raft.proposals
         links: Any = SimpleNamespace(reaches=lambda member_id: self.since.get(member_id) is not None)
         waiting: Any = SimpleNamespace(connected_for=lambda _seconds, _now: self.steady, proposal_error=gave_up_queued)
-        leadership: Any = SimpleNamespace(begin_hand_over=self._hand_over)
+        leadership: Any = SimpleNamespace(start_transfer=self._transfer_leadership)
         own_removal: Any = SimpleNamespace(answer=self._answer_remover)
         config: Any = SimpleNamespace(
             request_timeout_s=TIMEOUT_S, strict_reconfig_check=strict, max_learners=max_learners
@@ -95,7 +95,7 @@ class Scene:
     def _answer_remover(self, finish: Any, context: object, result: object) -> None:
         finish(context, ("when the others know", result))
 
-    def _hand_over(self) -> None:
+    def _transfer_leadership(self) -> None:
         self.handed_over += 1
         self.lead_transferee = ONE
 

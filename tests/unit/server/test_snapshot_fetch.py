@@ -16,13 +16,13 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Routes, build_routes
 from raftkv.server.transport import (
-    CopyFacts,
     Identity,
     PeerCallError,
     PeerService,
     RejectedByCluster,
+    SnapshotInfo,
     SnapshotServer,
-    fetch_copy,
+    fetch_snapshot,
     snapshot_server,
 )
 from raftkv.server.transport import protocol as p
@@ -96,7 +96,7 @@ class Giver:
 class Receiver:
     """Where the bytes go; from several threads."""
 
-    def __init__(self, facts: CopyFacts) -> None:
+    def __init__(self, facts: SnapshotInfo) -> None:
         self.content = bytearray(facts.size_bytes)
         self.pieces: list[tuple[int, int]] = []
         self._lock = threading.Lock()
@@ -114,23 +114,23 @@ class Receiver:
 class Taker:
     def __init__(self, giver: Giver) -> None:
         self._giver = giver
-        self.facts: list[CopyFacts] = []
+        self.facts: list[SnapshotInfo] = []
         self.receivers: list[Receiver] = []
         self.write_error: OSError | None = None
         self.progress: list[tuple[int, int]] = []
 
-    def begin(self, facts: CopyFacts) -> Receiver:
+    def begin(self, facts: SnapshotInfo) -> Receiver:
         self.facts.append(facts)
         self.receivers.append(Receiver(facts))
         self.receivers[-1].failure = self.write_error
         return self.receivers[-1]
 
-    async def fetch(self, min_index: int = INDEX, identity: Identity = PEERS, patience_s: float = 0.0) -> CopyFacts:
+    async def fetch(self, min_index: int = INDEX, identity: Identity = PEERS, retry_for_s: float = 0.0) -> SnapshotInfo:
         def progress(*done: int) -> None:
             self.progress.append(done)  # type: ignore[arg-type]  # two numbers
 
-        return await fetch_copy(
-            identity, MINE.member_id, self._giver.url, min_index, self.begin, progress, patience_s=patience_s
+        return await fetch_snapshot(
+            identity, MINE.member_id, self._giver.url, min_index, self.begin, progress, retry_for_s=retry_for_s
         )
 
     @property
@@ -144,7 +144,7 @@ Story = Callable[[Giver, Taker], Awaitable[None]]
 @pytest.fixture
 def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Story], None]:
     """With pieces so small that there are many, and no long waits."""
-    monkeypatch.setattr(module, "PIECE_BYTES", 64 << 10)
+    monkeypatch.setattr(module, "CHUNK_BYTES", 64 << 10)
     monkeypatch.setattr(module, "RETRY_S", 0.01)
 
     def run(story: Story) -> None:
@@ -166,13 +166,13 @@ def test_a_whole_copy_arrives(play: Callable[[Story], None]) -> None:
 
     async def story(giver: Giver, taker: Taker) -> None:
         expected = await giver.whole()
-        assert len(expected) > 20 * module.PIECE_BYTES
+        assert len(expected) > 20 * module.CHUNK_BYTES
         facts = await taker.fetch()
-        assert facts == CopyFacts(len(expected), INDEX, TERM, b"conf")
+        assert facts == SnapshotInfo(len(expected), INDEX, TERM, b"conf")
         assert taker.facts == [facts]
         assert taker.content == expected
         offsets = sorted(offset for offset, _ in taker.receivers[0].pieces)
-        assert offsets == list(range(0, len(expected), module.PIECE_BYTES))
+        assert offsets == list(range(0, len(expected), module.CHUNK_BYTES))
         assert taker.progress[-1] == (len(expected), len(expected))
         assert [done for done, _ in taker.progress] == sorted(done for done, _ in taker.progress)
         assert giver.ended == [(PEERS.member_id, True)]
@@ -218,7 +218,7 @@ def test_what_is_written_meanwhile_is_not_in_it(play: Callable[[Story], None]) -
 def test_a_broken_connection_costs_the_pieces_under_way(play: Callable[[Story], None], at: int) -> None:
     async def story(giver: Giver, taker: Taker) -> None:
         expected = await giver.whole()
-        pieces = -(-len(expected) // module.PIECE_BYTES)
+        pieces = -(-len(expected) // module.CHUNK_BYTES)
 
         def break_once(number: int, _call: Any, _message: bytes) -> bool:
             if number == at:
@@ -229,7 +229,7 @@ def test_a_broken_connection_costs_the_pieces_under_way(play: Callable[[Story], 
         await taker.fetch()
         assert taker.content == expected
         assert len(taker.facts) == 1, "the same copy goes on"
-        assert pieces < giver.reads <= pieces + module.PIECES_IN_FLIGHT
+        assert pieces < giver.reads <= pieces + module.CHUNKS_IN_FLIGHT
         assert giver.ended == [(PEERS.member_id, True)]
 
     play(story)
@@ -239,7 +239,7 @@ def test_a_connection_that_has_gone_silent_is_replaced(
     play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a network outage, of which TCP may not know for minutes."""
-    monkeypatch.setattr(module, "GIVE_UP_S", 2.0)
+    monkeypatch.setattr(module, "STALL_TIMEOUT_S", 2.0)
     monkeypatch.setattr(module._Fetch._call, "__defaults__", (0.1,))  # instead of CALL_TIMEOUT_S
 
     async def story(giver: Giver, taker: Taker) -> None:
@@ -291,7 +291,7 @@ def test_a_piece_that_is_not_whole_is_asked_for_again(play: Callable[[Story], No
 
 
 def test_a_giver_that_is_gone_is_given_up(play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "GIVE_UP_S", 0.2)
+    monkeypatch.setattr(module, "STALL_TIMEOUT_S", 0.2)
 
     async def story(giver: Giver, taker: Taker) -> None:
         def die(number: int, _call: Any, _message: bytes) -> bool:
@@ -311,7 +311,7 @@ def test_a_giver_that_is_gone_is_given_up(play: Callable[[Story], None], monkeyp
 def test_a_piece_that_never_arrives_whole_is_given_up(
     play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "GIVE_UP_S", 0.1)
+    monkeypatch.setattr(module, "STALL_TIMEOUT_S", 0.1)
 
     async def story(giver: Giver, taker: Taker) -> None:
         def spoil(_number: int, call: Any, _message: bytes) -> bool:
@@ -339,7 +339,7 @@ def test_a_copy_that_the_giver_has_closed_is_not_waited_for(play: Callable[[Stor
             return number >= 5
 
         giver.before_read = forget
-        with pytest.raises(PeerCallError, match="this copy is closed"):
+        with pytest.raises(PeerCallError, match="this snapshot is closed"):
             await taker.fetch()
 
     play(story)
@@ -357,11 +357,11 @@ def test_a_disk_that_fails_ends_the_transfer_and_the_giver_is_told(play: Callabl
 
 def test_no_room_for_a_copy_ends_it_before_the_first_piece(play: Callable[[Story], None]) -> None:
     async def story(giver: Giver, taker: Taker) -> None:
-        def begin(_facts: CopyFacts) -> Receiver:
+        def begin(_facts: SnapshotInfo) -> Receiver:
             raise OSError(28, "no space")
 
         with pytest.raises(OSError, match="no space"):
-            await fetch_copy(PEERS, MINE.member_id, giver.url, INDEX, begin)
+            await fetch_snapshot(PEERS, MINE.member_id, giver.url, INDEX, begin)
         assert (giver.reads, giver.ended) == (0, [(PEERS.member_id, False)])
 
     play(story)
@@ -370,15 +370,15 @@ def test_no_room_for_a_copy_ends_it_before_the_first_piece(play: Callable[[Story
 def test_a_member_that_cannot_give_a_copy_now_is_asked_again_for_so_long(
     play: Callable[[Story], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot_server, "MAX_COPIES", 0)
+    monkeypatch.setattr(snapshot_server, "MAX_SNAPSHOTS", 0)
 
     async def story(giver: Giver, taker: Taker) -> None:
-        for patience_s in (0.0, 0.05):
+        for retry_for_s in (0.0, 0.05):
             with pytest.raises(PeerCallError) as full:
-                await taker.fetch(patience_s=patience_s)
+                await taker.fetch(retry_for_s=retry_for_s)
             assert full.value.code is Code.RESOURCE_EXHAUSTED
-        asyncio.get_running_loop().call_later(0.05, monkeypatch.setattr, snapshot_server, "MAX_COPIES", 1)
-        await taker.fetch(patience_s=10.0)
+        asyncio.get_running_loop().call_later(0.05, monkeypatch.setattr, snapshot_server, "MAX_SNAPSHOTS", 1)
+        await taker.fetch(retry_for_s=10.0)
         assert taker.content == await giver.whole()
 
     play(story)
@@ -387,7 +387,7 @@ def test_a_member_that_cannot_give_a_copy_now_is_asked_again_for_so_long(
 def test_a_url_of_a_later_version_is_not_dialled(play: Callable[[Story], None]) -> None:
     async def story(_giver: Giver, taker: Taker) -> None:
         with pytest.raises(PeerCallError, match="quic"):
-            await fetch_copy(PEERS, MINE.member_id, "quic://b:2380", INDEX, taker.begin)
+            await fetch_snapshot(PEERS, MINE.member_id, "quic://b:2380", INDEX, taker.begin)
 
     play(story)
 

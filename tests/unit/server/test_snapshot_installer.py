@@ -15,12 +15,12 @@ from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code
 from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer
-from raftkv.server.transport import CopyFacts, PeerCallError
+from raftkv.server.transport import PeerCallError, SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
 from tests.unit.server.peers_support import ME, PEER, PEERS
 
 CONF = ConfState(voters=(ME, PEER))
-FACTS = CopyFacts(4096, 45, 3, encode_conf_state(CONF))
+FACTS = SnapshotInfo(4096, 45, 3, encode_conf_state(CONF))
 URL = "http://b:2380"
 NEXT, THIRD = 0x71, 0x72
 """Leaders after PEER."""
@@ -60,7 +60,7 @@ class Scene:
         self.offered: list[Message] = []
         self.fetched: list[tuple[int, str]] = []
         """(member, URL) of each transfer that has begun."""
-        self.arrives: asyncio.Future[CopyFacts] = asyncio.get_running_loop().create_future()
+        self.arrives: asyncio.Future[SnapshotInfo] = asyncio.get_running_loop().create_future()
         self.whole = asyncio.Event()
         """Set unless the test says that the pieces do not come."""
         self.whole.set()
@@ -77,7 +77,7 @@ class Scene:
         self.install_error: Exception | None = None
         self.blocking_pin_count = 0
         self.reject_pins = False
-        monkeypatch.setattr(module, "fetch_copy", self._fetch_copy)
+        monkeypatch.setattr(module, "fetch_snapshot", self._fetch_copy)
         monkeypatch.setattr(module, "ReceivedSnapshot", lambda _directory, size_bytes: FakeReceived(self, size_bytes))
         this: Any = self
         identity = PEERS._replace(member_id=ME)
@@ -92,7 +92,7 @@ class Scene:
 
     async def _fetch_copy(
         self, _identity: Any, peer_id: int, url: str, min_index: int, begin: Any, _progress: Any, _tls: Any, **_: Any
-    ) -> CopyFacts:
+    ) -> SnapshotInfo:
         self.fetched.append((peer_id, url))
         assert min_index in (40, 60)
         try:
@@ -174,7 +174,7 @@ async def turns(count: int = 10) -> None:
 def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[Scene], Any]], None]:
     monkeypatch.setattr(module, "RETRY_S", 0.0)
     monkeypatch.setattr(module, "NO_SPACE_S", 0.01)
-    monkeypatch.setattr(module, "GO_ON_S", 0.01)
+    monkeypatch.setattr(module, "NEXT_ENTRIES_S", 0.01)
 
     def run(story: Callable[[Scene], Any]) -> None:
         async def scenario() -> None:
@@ -258,7 +258,7 @@ def test_the_next_leaders_offer_counts_after_a_full_disk_too(play: Play) -> None
     async def story(scene: Scene) -> None:
         scene.finish_error = NoSpaceError("full")
         await scene.fetch()
-        assert scene.installer.lacks_room
+        assert scene.installer.lacks_space
         scene.arrives = asyncio.get_running_loop().create_future()
         scene.offer()
         await turns()
@@ -366,9 +366,9 @@ def test_a_member_that_gets_entries_again_lacks_no_room(play: Play) -> None:
     async def story(scene: Scene) -> None:
         scene.finish_error = NoSpaceError("full")
         await scene.fetch()
-        assert scene.installer.lacks_room
+        assert scene.installer.lacks_space
         scene.last_index += 1
-        assert not scene.installer.lacks_room
+        assert not scene.installer.lacks_space
 
     play(story)
 
@@ -520,7 +520,7 @@ def test_reads_under_way_are_waited_for_and_in_the_end_no_new_ones_begin(
             await asyncio.sleep(0)
         refused = scene.reject_pins
         assert not refused
-        ahead = module.PATIENT_S
+        ahead = module.DRAIN_READS_S
         for _ in range(10):
             await asyncio.sleep(0)
         assert scene.reject_pins

@@ -160,7 +160,7 @@ def test_pieces_come_whole_and_with_their_sum(scene: Scene, monkeypatch: pytest.
     assert scene.piece(copy_id, 10_000, 1000) == CONTENT[10_000:]
     assert scene.piece(copy_id, len(CONTENT), 10) == b""
     assert scene.piece(copy_id, 0, 1000) == CONTENT[:1000], "asked for again"
-    monkeypatch.setattr(module, "MAX_PIECE_BYTES", 500)
+    monkeypatch.setattr(module, "MAX_CHUNK_BYTES", 500)
     assert scene.piece(copy_id, 0, 1000) == CONTENT[:500]
 
 
@@ -176,7 +176,7 @@ def test_a_copy_must_reach_as_far_as_it_is_needed(scene: Scene) -> None:
 
 def test_only_so_many_are_read_at_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """RF-44. Each pins pages of the store."""
-    monkeypatch.setattr(module, "MAX_COPIES", 2)
+    monkeypatch.setattr(module, "MAX_SNAPSHOTS", 2)
     first = scene.opened(1)
     scene.opened(2)
     full = scene.open(3)
@@ -191,7 +191,7 @@ def test_only_so_many_are_read_at_once(scene: Scene, monkeypatch: pytest.MonkeyP
 def test_a_store_that_cannot_be_copied_now_says_so(scene: Scene, failure: Exception) -> None:
     scene.failure = failure
     refused = scene.open()
-    assert refused.ended == (Code.UNAVAILABLE, f"the store cannot be copied: {failure}")
+    assert refused.ended == (Code.UNAVAILABLE, f"cannot create a snapshot: {failure}")
 
 
 def test_a_copy_that_cannot_be_read_says_so(scene: Scene) -> None:
@@ -199,14 +199,14 @@ def test_a_copy_that_cannot_be_read_says_so(scene: Scene) -> None:
     scene.made[0].failure = OSError("bad disk")
     call = scene.read(copy_id)
     scene.loop.reads.pop().end()
-    assert call.ended == (Code.INTERNAL, "the store cannot be read: bad disk")
+    assert call.ended == (Code.INTERNAL, "cannot read the snapshot: bad disk")
 
 
 def test_a_copy_that_is_not_open_is_not_found(scene: Scene) -> None:
     copy_id = scene.opened().copy_id
     scene.close(copy_id, received=True)
     for unknown in (copy_id, copy_id ^ 1):
-        assert scene.read(unknown).ended == (Code.NOT_FOUND, "this copy is closed")
+        assert scene.read(unknown).ended == (Code.NOT_FOUND, "this snapshot is closed")
 
 
 # --- the end of a copy ------------------------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ def test_a_copy_that_has_ended_under_a_read_is_ended_once(scene: Scene, received
     scene.read(first.copy_id)
     scene.close(first.copy_id, received=received)
     scene.close(first.copy_id, received=not received)
-    assert scene.read(first.copy_id).ended == (Code.NOT_FOUND, "this copy is closed")
+    assert scene.read(first.copy_id).ended == (Code.NOT_FOUND, "this snapshot is closed")
     scene.opened()
     scene.loop.reads.pop().end()
     assert (scene.ended, len(scene.copies)) == ([(READER, received)], 1)
@@ -365,7 +365,7 @@ def test_a_member_that_connects_again_fetches_soon_or_needs_no_copy(scene: Scene
     """RF-45: its answer that it needs none may have been lost with the last connection."""
     scene.copies.expect(READER)
     scene.copies.on_member_connected(READER)
-    scene.tick(module.READ_ON_S - 0.5)
+    scene.tick(module.RESUME_TIMEOUT_S - 0.5)
     scene.copies.on_member_connected(READER)
     assert scene.ended == []
     if fetches:
@@ -395,7 +395,7 @@ def test_a_member_that_connects_again_reads_on_or_is_offered_another(scene: Scen
     copy_id = scene.opened().copy_id
     scene.piece(copy_id, 0, 10)
     scene.copies.on_member_connected(READER)
-    scene.tick(module.READ_ON_S - 0.5)
+    scene.tick(module.RESUME_TIMEOUT_S - 0.5)
     assert scene.ended == []
     if reads_on:
         scene.piece(copy_id, 10, 10)

@@ -23,12 +23,12 @@ class Disk:
         self.has_full_disk = False
         self.headroom_bytes = 1 << 30
         self.in_use_bytes = 0
-        self.is_relieved = False
+        self.has_enough_headroom = False
         self.alarms: list[tuple[int, int]] = []
         self.has_cause_known = True
         self.proposed: list[Any] = []
         self.proposed_for: list[int] = []
-        self.is_alone = True
+        self.is_sole_voter = True
         self.majority_has_room = True
         """Of several members."""
         self.reported: list[int] = []
@@ -48,8 +48,8 @@ class Disk:
             auto_disarm=auto_disarm,
         )
 
-    def _is_log_full(self, *, room_was_made: bool) -> bool:
-        return self.full if room_was_made else self.log_is_full
+    def _is_log_full(self, *, space_was_freed: bool) -> bool:
+        return self.full if space_was_freed else self.log_is_full
 
     def retry(self, *, wal_is_full: bool) -> None:
         self.has_full_disk = self.full or wal_is_full
@@ -60,13 +60,13 @@ class Disk:
         self.headroom_bytes = 0 if self.has_full_disk and heeds else 1 << 30
 
     def has_majority_with_space(self, *, is_full: bool) -> bool:
-        return not is_full if self.is_alone else self.majority_has_room
+        return not is_full if self.is_sole_voter else self.majority_has_room
 
     def is_dispensable(self, member_id: int) -> bool:
         return member_id in self.reported
 
     def measure(self) -> None:
-        self.is_relieved = not (self.full or self.log_is_full)
+        self.has_enough_headroom = not (self.full or self.log_is_full)
 
     def active(self, _alarm_type: int = 0) -> list[tuple[int, int]]:
         return self.alarms
@@ -193,7 +193,7 @@ def test_an_alarm_that_is_active_is_looked_at_no_more_than_once_a_second(disk: D
 @pytest.fixture
 def one_of_three() -> Disk:
     disk = Disk()
-    disk.is_alone = False
+    disk.is_sole_voter = False
     disk.watch.on_tick(100.0)
     return disk
 

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.config import Config, load
 from raftkv.errors import StartError
-from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.server.bootstrap.srv_records import NoRecordsError, Record, look_up, members_by_srv
 
 PLAIN, SECURE = "_etcd-server._tcp.example.test", "_etcd-server-ssl._tcp.example.test"
@@ -43,7 +43,7 @@ def test_each_member_finds_itself_and_the_others() -> None:
     for number, records in ((1, THREE), (2, THREE[::-1]), (3, THREE[1:] + THREE[:1])):
         members = ",".join(f"{name}={urls[0]}" for name, urls in found(settings(number), plain=records).items())
         argv = [f"--name=m{number}", f"--initial-cluster={members}"]
-        foundings.append(found_cluster(load([*argv, f"--initial-advertise-peer-urls=http://n{number}:1"], {})))
+        foundings.append(static_initial_cluster(load([*argv, f"--initial-advertise-peer-urls=http://n{number}:1"], {})))
     assert len({each.cluster_id for each in foundings}) == 1
     assert len({each.member_id for each in foundings}) == 3
 

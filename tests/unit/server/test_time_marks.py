@@ -11,7 +11,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import ProposalDropped
 from raftkv.server.consensus import time_marks as module
 from raftkv.server.consensus.proposals import Proposals
-from raftkv.server.consensus.time_marks import PATIENCE_S, TimeMarks
+from raftkv.server.consensus.time_marks import MAX_CLOCK_BEHIND_S, TimeMarks
 from raftkv.state.apply import Kind, decode_batch
 
 NOON_S = 1_800_000_000
@@ -131,9 +131,9 @@ def test_stored_times_that_stay_ahead_are_replaced(leader: Leader) -> None:
     leader.newest_s = NOON_S + 7200
     for _ in range(3):
         assert leader.put() == UNMARKED
-        leader.wait(PATIENCE_S / 4)
+        leader.wait(MAX_CLOCK_BEHIND_S / 4)
     leader.term += 1
     assert leader.put() == UNMARKED, "this leader has its own clock"
-    leader.wait(PATIENCE_S)
+    leader.wait(MAX_CLOCK_BEHIND_S)
     assert leader.put() == MARKED
     assert leader.newest_s == int(leader.clock_s)

@@ -38,9 +38,9 @@ def test_a_follower_that_differs_ends_and_the_cluster_is_told(tmp_path: Path, th
         reason = await trio.ended(altered)
         assert isinstance(reason, Diverged)
         assert f"member, {altered.id:x}, differs" in str(reason)
-        assert f"from entry {first} on" in str(reason)
+        assert f"at entry {first}," in str(reason)
         assert "raftkv rebuild" in str(reason)
-        assert "etcdctl alarm disarm" in str(reason)
+        assert "raftkv alarm disarm" in str(reason)
         for seat in (leader, other):
             await until(lambda seat=seat: seat.node.alarms.active(CORRUPT) == [(altered.id, CORRUPT)])  # type: ignore[misc]
             assert not seat.node.stopped.done()
@@ -62,7 +62,7 @@ def test_a_leader_that_differs_ends_and_the_cluster_is_told(tmp_path: Path) -> N
         await one.put(b"shows it")
         reason = await trio.ended(altered)
         assert isinstance(reason, Diverged)
-        assert f"from entry {first} on" in str(reason)
+        assert f"at entry {first}," in str(reason)
         await altered.end(cut=True)
         for seat in (one, other):
             await until(lambda seat=seat: seat.node.alarms.active(CORRUPT) == [(altered.id, CORRUPT)])  # type: ignore[misc]

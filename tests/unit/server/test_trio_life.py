@@ -117,7 +117,7 @@ def test_a_leader_that_stops_hands_over_first(tmp_path: Path) -> None:
     async def story(trio: Trio) -> None:
         old = await trio.leader()
         term = old.node.raft_status().term
-        await old.node.hand_over()
+        await old.node.transfer_leadership()
         leader = await trio.leader()
         assert leader is not old
         assert leader.node.raft_status().term == term + 1
@@ -135,7 +135,7 @@ def test_moving_the_leadership_ends_when_the_target_leads(tmp_path: Path) -> Non
         move = leader.node.leadership.move
         await leader.change(lambda done: move(target.id, leader.node.now(), done, None))
         assert leader.node.leader_id == target.id
-        await until(lambda: target.node.leads)
+        await until(lambda: target.node.is_leader)
         with pytest.raises(NotLeader):
             await other.change(lambda done: other.node.leadership.move(leader.id, other.node.now(), done, None))
 
@@ -208,7 +208,7 @@ def test_an_order_to_take_over_is_not_followed_after_the_move_was_given_up(tmp_p
         target.resume_apply()
         await trio.same()
         await asyncio.sleep(0.02)
-        assert (leader.node.leads, leader.node.rawnode.term) == (True, term)
+        assert (leader.node.is_leader, leader.node.rawnode.term) == (True, term)
 
     play(tmp_path, story)
 

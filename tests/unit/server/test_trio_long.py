@@ -41,8 +41,8 @@ class Gate:
         """Heartbeats sent or answered since the last slice."""
         self.steps = 0
         self._opens = opens
-        self._send, self._finish = node.peer_manager.links.send, node.applies._finish
-        node.peer_manager.links.send, node.applies._finish = self.send, self.finish
+        self._send, self._finish = node.peer_manager.links.send, node.apply_queue._finish
+        node.peer_manager.links.send, node.apply_queue._finish = self.send, self.finish
 
     def send(self, messages: Sequence[Message]) -> None:
         self.beats += sum(each.type in (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP) for each in messages)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import NOBODY
-from raftkv.server.errors import DataForgotten
+from raftkv.server.errors import DataDirectoryMismatch
 from tests.unit.server.trio_support import PATIENCE_S, Seat, Trio, until
 
 
@@ -46,7 +46,7 @@ def test_a_member_that_was_cut_off_from_the_start_does_not_elect_with_one_that_l
         await until(lambda: not cut_off.node.peer_service._streams, "no heartbeat of the old leader is in flight")
         shutil.rmtree(lost.directory)
         await comes_back(cut_off)
-        with pytest.raises(DataForgotten):
+        with pytest.raises(DataDirectoryMismatch):
             await asyncio.wait_for(await lost.begin(), PATIENCE_S)
         assert cut_off.node.leader_id == NOBODY
 

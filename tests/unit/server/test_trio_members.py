@@ -19,7 +19,7 @@ from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal
-from raftkv.server.errors import DataForgotten, Forwarded, Removed
+from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.transport import links as links_module
 from raftkv.state.apply import Kind
@@ -71,7 +71,7 @@ def test_a_member_that_lags_behind_the_log_is_given_a_copy_of_the_store(tmp_path
         assert 7 in lagging.node.lessor
         assert await trio.same() == lagging.node.applier.index
         assert (installer.installed, installer.failed, installer.busy) == (1, 0, False)
-        assert (leader.node.peer_manager.copies.sent, leader.node.peer_manager.copies.failed) == (1, 0)
+        assert (leader.node.peer_manager.snapshots.sent, leader.node.peer_manager.snapshots.failed) == (1, 0)
         await lagging.end(cut=True)
         await trio.restart(lagging)
         await trio.same()
@@ -103,12 +103,12 @@ def test_a_member_that_has_failed_does_not_replace_its_store(tmp_path: Path) -> 
         await _leave_behind(trio, lagging)
         pin = node.backend.pin()
         lagging.reconnect()
-        await until(lambda: node.applies.is_paused, "the install waits for the reader")
-        node.life.fail(OSError("the disk fails"))
+        await until(lambda: node.apply_queue.is_paused, "the install waits for the reader")
+        node.lifecycle.fail(OSError("the disk fails"))
         pin.close()
         await until(lambda: not node._exchange.locked(), "the install has ended")
         assert node.installer.installed == 0
-        assert node.applies.is_paused
+        assert node.apply_queue.is_paused
         assert node.rawnode.pending_snapshot is not None
 
     play(tmp_path, story, SHORT_LOG)
@@ -128,7 +128,7 @@ def test_a_member_serves_while_its_store_is_replaced(tmp_path: Path) -> None:
         await _leave_behind(trio, lagging)
         pin, before = backend.pin(), lagging.node.applier.index
         lagging.reconnect()
-        await until(lambda: lagging.node.applies.is_paused, "the copy is there, and its turn has come")
+        await until(lambda: lagging.node.apply_queue.is_paused, "the copy is there, and its turn has come")
         write = asyncio.ensure_future(lagging.put(b"k", b"through it"))
         await until(lambda: lagging.node.proposals.queued)
         assert (lagging.look(b"k"), lagging.node.applier.index, installer.installed) == (b"old", before, 0)
@@ -157,13 +157,13 @@ def test_a_store_is_defragmented_and_replaced_one_after_the_other(tmp_path: Path
         pin = node.backend.pin()
         if first == "install":
             lagging.reconnect()
-            await until(lambda: node.applies.is_paused)
-            with pytest.raises(DefragmentRejected, match="another member's"):
+            await until(lambda: node.apply_queue.is_paused)
+            with pytest.raises(DefragmentRejected, match="snapshot is being installed"):
                 await node.defragment()
             pin.close()
         else:
             defragmenting = asyncio.ensure_future(node.defragment())
-            await until(lambda: node.applies.is_paused)
+            await until(lambda: node.apply_queue.is_paused)
             lagging.reconnect()
             await until(lambda: node.installer._received is not None)
             loop.call_later(0.1, pin.close)
@@ -183,7 +183,7 @@ async def _let_lead(trio: Trio, newcomer: Seat) -> None:
     leader = await trio.leader()
     move = leader.node.leadership.move
     await leader.change(lambda done: move(newcomer.id, leader.node.now(), done, None))
-    await until(lambda: newcomer.node.leads)
+    await until(lambda: newcomer.node.is_leader)
     for number in range(30):
         await newcomer.put(b"k%d" % number)
 
@@ -244,7 +244,7 @@ def test_a_member_that_has_not_heard_that_its_leader_is_one_goes_on_from_its_log
 
 def _give_no_more_pieces(seat: Seat) -> None:
     """A member that reads a copy of its store waits for ever."""
-    copies: Any = seat.node.peer_manager.copies
+    copies: Any = seat.node.peer_manager.snapshots
     on_read, silence = copies._on_read, SimpleNamespace(reply=lambda _: None, fail=lambda *_: None)
     copies._on_read = lambda _call, *read: on_read(silence, *read)
 
@@ -259,12 +259,12 @@ def test_a_fetch_from_a_leader_that_has_gone_silent_is_taken_over_by_the_next(tm
         _give_no_more_pieces(leader)
         lagging.reconnect()
         installer = lagging.node.installer
-        await until(lambda: len(leader.node.peer_manager.copies))
+        await until(lambda: len(leader.node.peer_manager.snapshots))
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         await until(lambda: installer.installed)
         assert (installer.installed, installer.failed) == (1, 0)
-        assert (other.node.peer_manager.copies.sent, leader.node.peer_manager.copies.sent) == (1, 0)
+        assert (other.node.peer_manager.snapshots.sent, leader.node.peer_manager.snapshots.sent) == (1, 0)
         await lagging.put(b"k")
         await trio.same()
 
@@ -278,7 +278,7 @@ def test_a_member_that_was_killed_while_it_fetched_is_soon_given_another_copy(tm
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peer_manager.copies
+        copies: Any = leader.node.peer_manager.snapshots
         _give_no_more_pieces(leader)
         copies._end_when_read = lambda _copy_id, received: None  # a killed member says nothing
         lagging.reconnect()
@@ -305,12 +305,12 @@ def test_a_copy_that_the_next_leaders_log_does_not_continue_is_followed_by_anoth
         await _leave_behind(trio, lagging)
         pin = lagging.node.backend.pin()
         lagging.reconnect()
-        await until(lambda: lagging.node.applies.is_paused, "the copy is there, and its turn has come")
+        await until(lambda: lagging.node.apply_queue.is_paused, "the copy is there, and its turn has come")
         move = leader.node.leadership.move
         await leader.change(lambda done: move(other.id, leader.node.now(), done, None))
         for number in range(30):
             await other.put(b"k%d" % number)
-        await until(lambda: other.node.peer_manager.copies._expected, "another copy is offered")
+        await until(lambda: other.node.peer_manager.snapshots._expected, "another copy is offered")
         pin.close()
         await trio.same()
         assert installer.installed == 2
@@ -325,7 +325,7 @@ def test_a_member_whose_answer_was_lost_with_its_connection_soon_goes_on(tmp_pat
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        peer_manager, copies = lagging.node.peer_manager, leader.node.peer_manager.copies
+        peer_manager, copies = lagging.node.peer_manager, leader.node.peer_manager.snapshots
         installer: Any = lagging.node.installer
         finish, gate = installer._finish, threading.Event()
         installer._finish = lambda *copy: (gate.wait(PATIENCE_S), finish(*copy))
@@ -369,7 +369,7 @@ def test_a_leader_that_cannot_give_a_copy_at_once_is_asked_again(tmp_path: Path)
         lagging, leader = (await trio.followers())[0], await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peer_manager.copies
+        copies: Any = leader.node.peer_manager.snapshots
         busy = BusyStore(copies._backend)
         copies._backend = busy
         lagging.reconnect()
@@ -389,7 +389,7 @@ def test_a_copy_may_have_entries_of_a_leader_that_this_member_has_not_heard_of(t
         leader = await trio.leader()
         lagging.cut_off()
         await _leave_behind(trio, lagging)
-        copies: Any = leader.node.peer_manager.copies
+        copies: Any = leader.node.peer_manager.snapshots
         busy = BusyStore(copies._backend)
         copies._backend = busy
         lagging.reconnect()
@@ -509,11 +509,11 @@ def test_a_lone_voter_that_does_not_apply_answers_no_read_from_before(tmp_path: 
         learner = await trio.restart(await trio.add(is_learner=True))
         await voter.put(b"k", b"old")
         await trio.same()
-        voter.node.applies.pause()  # as while it is defragmented
+        voter.node.apply_queue.pause()  # as while it is defragmented
         await learner.put(b"k", b"new")
         reading = asyncio.create_task(voter.get(b"k"))
         await asyncio.sleep(0.05)
-        voter.node.applies.resume()
+        voter.node.apply_queue.resume()
         assert await reading == b"new"
 
     play(tmp_path, story, size=1)
@@ -672,7 +672,7 @@ def test_a_leader_hands_over_too_before_a_removal_that_had_to_wait(tmp_path: Pat
         term = leader.node.rawnode.term
         leader.resume_apply()
         await asyncio.gather(adding, removal)
-        assert leader.node.reconfiguration._handed_over_in == term
+        assert leader.node.reconfiguration._transfer_term == term
 
     play(tmp_path, story, size=4)
 
@@ -697,7 +697,7 @@ def test_a_removed_leader_stays_until_the_other_of_two_knows(tmp_path: Path) -> 
 
         links.send = lose_the_news  # type: ignore[method-assign]
         leadership: Any = leader.node.leadership
-        leadership.begin_hand_over = lambda: None  # as if the other one could not lead yet
+        leadership.start_transfer = lambda: None  # as if the other one could not lead yet
         removal = asyncio.create_task(trio.remove(leader))
         await until(lambda: leader.node.members.was_removed(leader.id))
         await asyncio.sleep(0.05)
@@ -705,7 +705,7 @@ def test_a_removed_leader_stays_until_the_other_of_two_knows(tmp_path: Path) -> 
         assert not other.node.members.was_removed(leader.id)
         await removal
         assert other.node.members.was_removed(leader.id)
-        await until(lambda: other.node.leads, "the other one leads")
+        await until(lambda: other.node.is_leader, "the other one leads")
         await other.put(b"k")
         assert isinstance(await trio.ended(leader), Removed)
 
@@ -720,7 +720,7 @@ def test_a_member_that_was_removed_while_it_was_away_learns_it_when_it_returns(t
         await leaver.end(cut=True)
         await trio.remove(leaver, other)
         joining = await leaver.begin()
-        with pytest.raises(Removed, match="etcdctl member add"):
+        with pytest.raises(Removed, match="raftkv member add"):
             await joining
         assert isinstance(await trio.ended(leaver), Removed)
 
@@ -741,7 +741,7 @@ def test_a_member_without_its_data_is_not_started(tmp_path: Path, state: str) ->
         shutil.rmtree(victim.directory)
         with pytest.raises(StartError, match="before" if state == "existing" else "already been bootstrapped") as no:
             await victim.begin(f"--initial-cluster-state={state}")
-        assert f"etcdctl member remove {victim_id:x}; etcdctl member add {victim.name}" in no.value.hint
+        assert f"raftkv member remove {victim_id:x}; raftkv member add {victim.name}" in no.value.hint
         assert victim.url in no.value.hint
         assert not victim.directory.exists()
         await other.put(b"k")
@@ -763,7 +763,7 @@ def test_a_member_without_its_data_is_found_out_although_it_started_alone(tmp_pa
         shutil.rmtree(victim.directory)
         first = await victim.begin()
         second = await other.begin()
-        with pytest.raises(DataForgotten, match=f"etcdctl member remove {victim.id:x}"):
+        with pytest.raises(DataDirectoryMismatch, match=f"raftkv member remove {victim.id:x}"):
             await first
         assert not other.node.leader_id
         await victim.end(cut=True)

@@ -84,7 +84,7 @@ def test_a_leader_with_a_full_disk_lets_another_lead(tmp_path: Path) -> None:
     async def story(trio: Trio) -> None:
         victim = await trio.leader()
         disk = FullDisk(victim)
-        await until(lambda: not victim.node.leads, "another one leads")
+        await until(lambda: not victim.node.is_leader, "another one leads")
         leader = await trio.leader()
         assert leader is not victim
         await leader.put(b"k")

@@ -19,7 +19,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
-from raftkv.server import Node, boot, find_founding
+from raftkv.server import Node, boot, find_initial_cluster
 from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.state.apply import Kind
 from raftkv.state.membership import Member
@@ -76,8 +76,8 @@ class Seat:
         loop = asyncio.get_running_loop()
         named = (f"--name={self.name}", f"--data-dir={self.directory}", f"--initial-advertise-peer-urls={self.url}")
         config = load([*named, f"--listen-peer-urls={self.url}", *SETTINGS, *self.settings, *flags], {})
-        founding = None if config.has_data() else await find_founding(config)
-        self.node = Node(loop, config, boot(config, founding), status_of)
+        initial = None if config.has_data() else await find_initial_cluster(config)
+        self.node = Node(loop, config, boot(config, initial), status_of)
         sock, self._sock = self._sock or bound_socket(self.port), None
         routes = build_routes((self.node.peer_service.service(no_inspection),))
         self._listener = Listener(loop, routes, None, PEER_SERVER_LIMITS)
@@ -95,7 +95,7 @@ class Seat:
             listener.close()
             self.node.peer_manager.links.close()
         else:
-            await self.node.hand_over()
+            await self.node.transfer_leadership()
             await listener.drain()
         await self.node.stop()
 
@@ -111,11 +111,11 @@ class Seat:
     def stall_apply(self) -> None:
         """Committed entries wait from now on, as they do for disk space. Requests are still proposed."""
         node: Any = self.node
-        node.applies.apply_next = lambda: False
+        node.apply_queue.apply_next = lambda: False
 
     def resume_apply(self) -> None:
         node: Any = self.node
-        del node.applies.apply_next
+        del node.apply_queue.apply_next
         node.raft.wake()
 
     # --- what clients do
@@ -200,7 +200,7 @@ class Trio:
         if len(said) != 1 or NOBODY in said:
             return None
         leader = next((each for each in self.running if each.id in said), None)
-        return leader if leader is not None and leader.node.leads else None
+        return leader if leader is not None and leader.node.is_leader else None
 
     async def leader(self) -> Seat:
         return await until(self.leader_now, "a leader that all agree on")

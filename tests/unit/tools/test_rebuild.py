@@ -325,7 +325,7 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
         (_after_removal, "was removed from the cluster. Remove this member from the cluster and add it again"),
         (_without_log, "there is no log in .*, so there is no member to rebuild"),
         (_while_in_use, "is in use by another raftkv"),
-        (_closed_half_way, "this copy is closed. Nothing was changed. Try again, or with another member"),
+        (_closed_half_way, "this snapshot is closed. Nothing was changed. Try again, or with another member"),
         (_too_many_copies, "the store cannot be copied from .*: too many copies. Nothing was changed"),
     ],
 )
@@ -471,7 +471,7 @@ def test_death_while_a_store_is_replaced_that_was_ahead_of_its_log(directories: 
     shutil.rmtree(ours / "member" / "wal")
     shutil.copytree(short, ours / "member" / "wal")
     settings = replace(config(ours, OURS), unsafe_no_fsync=False)
-    with pytest.raises(StartError, match="Entries were lost"):
+    with pytest.raises(StartError, match="Entries are missing"):
         boot(settings)
     Story(name=PEER, terms=[1] * 5, applied=6).write(peers)
     asyncio.run(_run_and_die(INSTALL, ours, peers))

@@ -17,7 +17,7 @@ from raftkv.errors import ConfigError, StartError
 from raftkv.raft import ConfState, Entry
 from raftkv.raft.codec import decode_conf_state
 from raftkv.server.bootstrap.data_dir import Booted, boot
-from raftkv.server.bootstrap.initial_cluster import found_cluster
+from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.state.apply import encode_batch
 from raftkv.state.mvcc import CompactedError
 from raftkv.storage.backend import CorruptionError, Meta, NoSpaceError, last_applied
@@ -82,14 +82,14 @@ def test_three_members_that_agree(directory: Path, snapshot: Path) -> None:
     hashes = set()
     for name, made in zip(NAMES, restored, strict=True):
         settings = config(directory / name, name, NAMES, "new")
-        founding = found_cluster(settings)
-        assert made == Restored(founding.member_id, founding.cluster_id, founding.members, REVISION, 5, False)
+        initial = static_initial_cluster(settings)
+        assert made == Restored(initial.member_id, initial.cluster_id, initial.members, REVISION, 5, False)
         with booted(settings) as member:
-            assert (member.member_id, member.cluster_id) == (founding.member_id, founding.cluster_id)
+            assert (member.member_id, member.cluster_id) == (initial.member_id, initial.cluster_id)
             assert member.data_id != 0
-            assert list(member.members) == list(founding.members)
+            assert list(member.members) == list(initial.members)
             assert member.members.removed == []
-            assert member.conf_state == ConfState(voters=tuple(each.id for each in founding.members))
+            assert member.conf_state == ConfState(voters=tuple(each.id for each in initial.members))
             assert (member.storage.first_index(), member.storage.last_index()) == (2, 1)
             assert (member.applier.index, member.applier.term) == (1, 1)
             hashes.add((member.applier.state_hash, member.applier.hashes.at(1)))
@@ -460,7 +460,7 @@ def test_death_on_the_way_leaves_nothing_that_starts(where: str, directory: Path
     assert done.returncode == 99, done.stderr
     for _ in range(2):
         with pytest.raises(
-            StartError, match=r"there is a store in .* but no log in .*delete the directory and restore again"
+            StartError, match=r"there is a store in .* but no WAL in .*delete the directory and restore again"
         ):
             boot(settings)
     with pytest.raises(StartError, match=r"is not an empty directory.*interrupted restore"):
