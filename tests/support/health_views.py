@@ -1,25 +1,25 @@
-"""Made-up states of a cluster, as `raftkv.observability.health` reads them."""
+"""Builders of cluster states for tests of `raftkv.observability.health`."""
 
 from __future__ import annotations
 
 from raftkv.observability.health.findings import Finding
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import Alarm, Answer, Pages, Seen, View
+from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Pages, Report
 from raftkv.pb import rpc_pb2
 
 NOW_S = 1_800_000_000.0
 QUOTA = 1000
 
 
-def seen(
+def healthy(
     number: int,
     *,
     metrics: str = 'raftkv_build_info{version="1.9.0"} 1.0\n',
     page: dict[str, object] | None = None,
     settings: dict[str, str] | None = None,
     **status: object,
-) -> Seen:
-    """A member that is well but for what is given."""
+) -> MemberView:
+    """A member that is healthy, except for what the arguments override."""
     fields = {
         "version": "3.7.0",
         "leader": 1,
@@ -35,17 +35,17 @@ def seen(
     )
     build = "" if "build_info" in metrics else 'raftkv_build_info{version="1.9.0"} 1.0\n'
     pages = Pages(Metrics(build + metrics), {"supervisor": "systemd:raftkv"} | (page or {}), None)
-    return Seen(
-        member, Answer(f"10.0.0.{number}:2379", rpc_pb2.StatusResponse(**fields), (), pages, settings), "", True
+    return MemberView(
+        member, Report(f"10.0.0.{number}:2379", rpc_pb2.StatusResponse(**fields), (), pages, settings), "", True
     )
 
 
-def silent(number: int, *, is_connected: bool = False) -> Seen:
-    return seen(number)._replace(answer=None, why="connection refused", is_connected=is_connected)
+def down(number: int, *, is_connected: bool = False) -> MemberView:
+    return healthy(number)._replace(report=None, error="connection refused", is_connected=is_connected)
 
 
-def view(*members: Seen, leader: int = 1, alarms: tuple[Alarm, ...] = (), **more: object) -> View:
-    return View(0xC, members, leader, alarms, *(more.get(name, ()) for name in ("strangers", "silent")))
+def view(*members: MemberView, leader: int = 1, alarms: tuple[Alarm, ...] = (), **more: object) -> ClusterView:
+    return ClusterView(0xC, members, leader, alarms, **more)
 
 
 def only(found: list[Finding]) -> Finding:

@@ -1,4 +1,4 @@
-"""Inspect.Cluster: how the cluster is, as `raftkv status` says it, but through one member."""
+"""Inspect.Cluster: the diagnosis of `raftkv status`, collected by one member from its peers."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, reject
+from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.readings import (
-    certificate_end_s,
+    certificate_expiry_s,
     entries_behind,
     quota_bytes,
     round_trip_s,
@@ -23,7 +23,7 @@ from raftkv.observability.health.readings import (
     version_of,
 )
 from raftkv.observability.health.summary import LEVEL_NAMES, level_of, state_of, verdict
-from raftkv.observability.health.view import Answer, Pages, Seen, View, view_of
+from raftkv.observability.health.view import ClusterView, MemberView, Pages, Report
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 REPORT: Final = "Report"
-FRESH_S: Final = 1.0
-"""Whoever asks within this time gets the same answer: every open console asks all the time."""
-FIGURES: Final = (
+CACHE_S: Final = 1.0
+"""How long a response is reused, because every open console polls."""
+PLOTTED: Final = (
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
     "etcd_mvcc_range_total",
@@ -47,16 +47,16 @@ FIGURES: Final = (
     "etcd_debugging_mvcc_keys_total",
     "etcd_debugging_mvcc_watcher_total",
 )
-"""What a console draws."""
+"""The metrics that the console plots."""
 FAMILIES: Final = (
     "raftkv_build_info",
     "raftkv_disk_full",
     "raftkv_tls_certificate_expiry_timestamp_seconds",
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",
-    *(name for name in FIGURES if not name.startswith("etcd_disk")),
+    *(name for name in PLOTTED if not name.startswith("etcd_disk")),
 )
-"""What a report has of /metrics."""
+"""The metric families that a report includes."""
 
 MetricsExcerpt: TypeAlias = "Callable[[Iterable[str]], str]"
 """Returns these families of /metrics."""
@@ -86,15 +86,15 @@ class ClusterCheck:
         self._settings = settings
         self._metrics = metrics
         self._waiting: list[Call] = []
-        self._answer = b""
-        self._answered_s = float("-inf")
+        self._response = b""
+        self._cached_at_s = float("-inf")
 
     # --- one member ---------------------------------------------------------------------------------------------------
 
     def report(self, call: Call, _request: Any, _message: bytes) -> None:
-        call.reply(self._own_report())
+        call.reply(self._local_report())
 
-    def _own_report(self) -> bytes:
+    def _local_report(self) -> bytes:
         status = _Reply()
         self._status(status, rpc_pb2.StatusRequest(), b"")  # type: ignore[arg-type]  # it only replies
         return peer_pb2.ReportResponse(
@@ -107,51 +107,39 @@ class ClusterCheck:
     # --- all members --------------------------------------------------------------------------------------------------
 
     def cluster(self, call: Call, _request: inspect_pb2.ClusterRequest, _message: bytes) -> None:
-        if time.monotonic() - self._answered_s < FRESH_S:
-            call.reply(self._answer)
+        if time.monotonic() - self._cached_at_s < CACHE_S:
+            call.reply(self._response)
             return
         if self._waiting:
             self._waiting.append(call)
             return
-        own_report = self._own_report()
+        local_report = self._local_report()
         self._waiting.append(call)
-        members = [each.to_message() for each in self._members]
-        found: dict[int, Answer | str] = {}
-        for member in members:
-            on_response = partial(self._on_report, members, found)
+        collector = Collector(self._cluster_id, (each.to_message() for each in self._members))
+        for member in collector.pending:
             if self._own_id == member.ID:
-                on_response(member, Code.OK, "", own_report)
+                self._on_report((collector, member), Code.OK, "", local_report)
             else:
-                self._relay.ask(member.ID, REPORT, b"", on_response, member)
+                self._relay.ask(member.ID, REPORT, b"", self._on_report, (collector, member))
 
-    def _on_report(
-        self,
-        members: list[rpc_pb2.Member],
-        found: dict[int, Answer | str],
-        member: rpc_pb2.Member,
-        code: Code,
-        text: str,
-        response: bytes,
-    ) -> None:
-        found[member.ID] = _read(member, response) if code is Code.OK else text
-        if len(found) < len(members):
+    def _on_report(self, context: tuple[Collector, rpc_pb2.Member], code: Code, text: str, response: bytes) -> None:
+        collector, member = context
+        collector.add(member.ID, _decode(member, response) if code is Code.OK else text)
+        if collector.pending:
             return
         waiting, self._waiting = self._waiting, []
         try:
-            self._answer = self._judged(members, found)
-        except Exception as failure:  # the next one who asks must not wait for this answer
-            _log.exception("the state of the cluster cannot be judged")
+            self._response = self._diagnose(collector.view())
+        except Exception as failure:  # otherwise these calls would never finish
+            _log.exception("cluster health check failed")
             for call in waiting:
-                reject(call, Status(Code.INTERNAL, f"the state of the cluster cannot be judged: {failure}"))
+                reject(call, Status(Code.INTERNAL, f"cluster health check failed: {failure}"))
             return
-        self._answered_s = time.monotonic()
+        self._cached_at_s = time.monotonic()
         for call in waiting:
-            call.reply(self._answer)
+            call.reply(self._response)
 
-    def _judged(self, members: list[rpc_pb2.Member], found: dict[int, Answer | str]) -> bytes:
-        responses = {member_id: each for member_id, each in found.items() if isinstance(each, Answer)}
-        why = {member_id: each for member_id, each in found.items() if isinstance(each, str)}
-        view = view_of(self._cluster_id, members, responses, why)
+    def _diagnose(self, view: ClusterView) -> bytes:
         problems = findings(view, time.time(), self._caller(view))
         response = inspect_pb2.ClusterResponse(
             verdict=LEVEL_NAMES[level_of(problems)],
@@ -161,23 +149,24 @@ class ClusterCheck:
         )
         return self._context.header_now() + response.SerializeToString()
 
-    def _caller(self, view: View) -> Caller:
-        """How a reader of the console reaches this member from a shell."""
+    def _caller(self, view: ClusterView) -> Caller:
+        """How a console user connects to this member from a shell."""
         login = ("--user=root",) if self._context.auth.enabled else ()
-        own = next((each.member for each in view.members if self._own_id == each.member.ID), rpc_pb2.Member())
+        local = view.member(self._own_id)
+        own = local.info if local else rpc_pb2.Member()
         if supervisor_of(view).kind == COMPOSE:  # the container's environment has the address and the certificates
             return Caller(flags=login, service=own.name)
         flags = [f"--endpoints={url}" for url in own.clientURLs[:1]]
         if any(url.startswith(("https:", "unixs:")) for url in own.clientURLs[:1]):
             flags += ["--cacert=CA-FILE"]
-            settings = next((each.answer.settings for each in view.members if each.member is own and each.answer), None)
+            settings = local.report.settings if local and local.report else None
             if {"trusted-ca-file", "client-cert-auth"} & set(settings or ()):
                 flags += ["--cert=CERT-FILE", "--key=KEY-FILE"]
         return Caller(flags=(*flags, *login))
 
 
 class _Reply:
-    """Keeps the answer of a handler."""
+    """Captures the response of a handler."""
 
     message = b""
 
@@ -185,18 +174,18 @@ class _Reply:
         self.message = message
 
 
-def _read(member: rpc_pb2.Member, response: bytes) -> Answer | str:
-    """Another member may run another release, so its answer is not trusted."""
+def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
+    """A peer may run another release, so its response is not trusted."""
     try:
         report = peer_pb2.ReportResponse.FromString(response)
         status = rpc_pb2.StatusResponse.FromString(report.status)
         page = json.loads(report.page)
         listed = inspect_pb2.SettingsResponse.FromString(report.settings).settings
-    except Exception as damage:
-        return f"its answer cannot be read: {damage}"
+    except Exception as error:
+        return f"its response cannot be decoded: {error}"
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
     settings = {each.name: each.value for each in listed} if report.settings else None
-    return Answer(", ".join(member.clientURLs), status, (), pages, settings)
+    return Report(", ".join(member.clientURLs), status, (), pages, settings)
 
 
 def _finding(found: Finding) -> inspect_pb2.Finding:
@@ -210,20 +199,20 @@ def _finding(found: Finding) -> inspect_pb2.Finding:
     )
 
 
-def _state(view: View, seen: Seen) -> inspect_pb2.MemberState:
-    state = inspect_pb2.MemberState(ID=seen.member.ID, name=seen.member.name, state=state_of(view, seen))
-    if seen.answer is None:
-        state.error = seen.why
+def _state(view: ClusterView, member: MemberView) -> inspect_pb2.MemberState:
+    state = inspect_pb2.MemberState(ID=member.id, name=member.info.name, state=state_of(view, member))
+    if member.report is None:
+        state.error = member.error
         return state
-    assert seen.pages is not None, "a report always has them"
-    state.version = version_of(seen)
-    state.revision = seen.answer.status.header.revision
-    state.entries_behind = entries_behind(view, seen) or 0
-    state.store_bytes = used_bytes(seen.answer)
-    state.quota_bytes = quota_bytes(seen.answer) or 0
-    state.sync_p99_s = sync_p99_s(seen) or 0.0
-    state.round_trip_s = round_trip_s(seen) or 0.0
-    state.certificate_end_s = int(certificate_end_s(seen) or 0)
-    for name in FIGURES:
-        state.figures.add(name=name, value=sum(each.value for each in seen.pages.metrics.all(name)))
+    assert member.pages is not None, "a report always has them"
+    state.version = version_of(member)
+    state.revision = member.report.status.header.revision
+    state.entries_behind = entries_behind(view, member) or 0
+    state.store_bytes = used_bytes(member.report)
+    state.quota_bytes = quota_bytes(member.report) or 0
+    state.sync_p99_s = sync_p99_s(member) or 0.0
+    state.round_trip_s = round_trip_s(member) or 0.0
+    state.certificate_end_s = int(certificate_expiry_s(member) or 0)
+    for name in PLOTTED:
+        state.figures.add(name=name, value=sum(each.value for each in member.pages.metrics.all(name)))
     return state

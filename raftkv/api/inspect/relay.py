@@ -10,7 +10,7 @@ from math import isfinite
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import MEMBER_NOT_FOUND, Status, reject
-from raftkv.observability.health.view import EARLIER
+from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.protocol import INSPECT
@@ -69,7 +69,7 @@ class Relay:
             return
 
         def on_result(_: None, code: Code, text: str, response: bytes) -> None:
-            on_response(context, code, EARLIER if code is Code.UNIMPLEMENTED else text, response)
+            on_response(context, code, OLDER_RELEASE if code is Code.UNIMPLEMENTED else text, response)
 
         request = peer_pb2.InspectRequest(method=method, body=body)
         link.call(INSPECT, request.SerializeToString(), on_result, None, timeout_s)

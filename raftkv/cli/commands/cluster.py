@@ -17,7 +17,7 @@ from typing import Final
 
 from raftkv.cli.arguments import Parser
 from raftkv.cli.devcluster import table
-from raftkv.cli.devcluster.changes import Story
+from raftkv.cli.devcluster.changes import ChangeLog
 from raftkv.cli.framework.program import EXIT_OK
 from raftkv.errors import StartError, UsageError
 from raftkv.system.remedies import remedy_for
@@ -221,23 +221,23 @@ def _watch_on_terminal(cluster: LocalCluster) -> None:
     from rich.console import Console
     from rich.live import Live
 
-    story, console = Story(), Console()
+    changes, console = ChangeLog(), Console()
     with _until_interrupted(), Live(console=console, auto_refresh=False) as live:
         while True:
             view = look(cluster)
-            story.tell(view, time.strftime("%H:%M:%S"), time.monotonic())
-            live.update(table.as_rich(view, console.width, story.lines), refresh=True)
+            changes.record(view, time.strftime("%H:%M:%S"), time.monotonic())
+            live.update(table.as_rich(view, console.width, changes.lines), refresh=True)
             time.sleep(WATCH_INTERVAL_S)
 
 
 def _watch_plain(cluster: LocalCluster, as_json: bool) -> None:
     """For a pipe: one JSON line or one table after the other."""
-    story = Story()
+    changes = ChangeLog()
     with _until_interrupted():
         while True:
             view = look(cluster)
             clock = time.strftime("%H:%M:%S")
-            news = "".join(f"{line}\n" for line in story.tell(view, clock, time.monotonic()))
+            news = "".join(f"{line}\n" for line in changes.record(view, clock, time.monotonic()))
             sys.stdout.write(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{news}\n")
             sys.stdout.flush()
             time.sleep(WATCH_INTERVAL_S)

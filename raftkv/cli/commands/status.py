@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.output.stream import Format
 from raftkv.cli.status.caller import caller_of
-from raftkv.cli.status.collector import EXIT_DOWN, look
 from raftkv.cli.status.report import as_text, print_table
+from raftkv.cli.status.source import EXIT_DOWN, view_of
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.summary import as_json, level_of
 
@@ -20,7 +20,7 @@ EXIT_CODES: Final = {Level.HEALTHY: 0, Level.ATTENTION: 6, Level.DOWN: EXIT_DOWN
 
 def status(session: Session) -> int:
     session.no_arguments()
-    view = look(session)
+    view = view_of(session)
     now_s = time.time()
     found = findings(view, now_s, caller_of(session))
     out = session.out
@@ -29,5 +29,5 @@ def status(session: Session) -> int:
     else:
         out.line(as_text(view, found))
         out.line()
-        print_table(view, now_s)  # it writes all at once: `| head -n 1` would leave before a second part
+        print_table(view, now_s)  # a single write, because `| head -n 1` would exit before a second one
     return EXIT_CODES[level_of(found)]

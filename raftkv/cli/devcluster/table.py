@@ -1,7 +1,4 @@
-"""The status of a cluster as text: coloured for a terminal, plain for a pipe, JSON for programs.
-
-Owns the formatting only. The figures come from `view`.
-"""
+"""Formats the status of a local cluster: coloured for a terminal, plain for a pipe, or as JSON."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.output import gotext
+from raftkv.display import units
 from raftkv.tools.devcluster.directory import LocalCluster
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.devcluster.view import Row, View
@@ -36,7 +33,7 @@ _COLUMNS: Final[dict[str, tuple[bool, Cell]]] = {
 }
 """Title -> (align to the right?, text)."""
 
-_ROOM_FOR_IDS: Final = 100
+_MIN_WIDTH_FOR_IDS: Final = 100
 """Terminal width from which the ids are shown. They are long and rarely needed."""
 
 _STYLES: Final = {"dead": "red", "paused": "yellow", "starting": "yellow", "no answer": "yellow"}
@@ -47,7 +44,7 @@ def _number(value: int | None) -> str:
 
 
 def _size(size_bytes: int | None) -> str:
-    return _NOTHING if size_bytes is None else gotext.size(size_bytes)
+    return _NOTHING if size_bytes is None else units.size(size_bytes)
 
 
 def _milliseconds(seconds: float | None) -> str:
@@ -82,7 +79,7 @@ def _aligned(text: str, width: int, right: bool) -> str:
 
 
 def as_json(view: View, cluster: LocalCluster) -> str:
-    """One line. Times in seconds, sizes in bytes, ids in hex; `page` is the answer of the member's /raftkv/member."""
+    """One line. Times in seconds, sizes in bytes, ids in hex; `page` is the member's /raftkv/member."""
     members = [_json_row(row, cluster) for row in view.rows]
     whole = {"leader": view.leader, "term": view.term, "alarms": list(view.alarms), "members": members}
     return json.dumps(whole) + "\n"
@@ -95,13 +92,13 @@ def _json_row(row: Row, cluster: LocalCluster) -> dict[str, Any]:
     return {key: value for key, value in vars(row).items() if key != "page"} | addresses | {"page": row.page}
 
 
-def as_rich(view: View, width: int, story: Sequence[str] = ()) -> RenderableType:
+def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableType:
     """For a terminal with `width` columns; the newest events are below the table."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
-    columns = {title: column for title, column in _COLUMNS.items() if title != "ID" or width >= _ROOM_FOR_IDS}
+    columns = {title: column for title, column in _COLUMNS.items() if title != "ID" or width >= _MIN_WIDTH_FOR_IDS}
     table = Table(box=None, padding=(0, 1), pad_edge=False, header_style="bold")
     for title, (right, _) in columns.items():
         table.add_column(title, justify="right" if right else "left", no_wrap=True, overflow="ellipsis")
@@ -110,5 +107,5 @@ def as_rich(view: View, width: int, story: Sequence[str] = ()) -> RenderableType
         table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
     parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
     parts += [Text(f"alarm: {alarm}", style="bold red") for alarm in view.alarms]
-    parts += [Text(line, style="dim") for line in story]
+    parts += [Text(line, style="dim") for line in changes]
     return Group(*parts)

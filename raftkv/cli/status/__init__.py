@@ -1,7 +1,6 @@
-"""`raftkv status`, around `raftkv.observability.health`.
+"""Connects `raftkv.observability.health` to the command line.
 
-report  the answer as text
-  look  asks all members at the same time
+report  the diagnosis as text
+source  queries the members with the connection flags
 caller  the flags that suggested commands need
- pages  the HTTP pages of one member
 """

@@ -1,4 +1,4 @@
-"""How this command was called, so that the commands that it suggests reach the same cluster in the same way."""
+"""How this command was invoked, so that suggested commands connect to the same cluster with the same flags."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def caller_of(session: Session) -> Caller:
 
 
 def start_command(session: Session) -> str:
-    """For when no member responds and could tell how it is run. Empty if there is no sign of that here either."""
+    """The command that starts the members, guessed locally because none responds. Empty if there is no clue."""
     if _default_members(session):
         return typed(DEFAULT_DIR, "start")
     supervisor = _own_supervisor()
@@ -50,7 +50,7 @@ def _default_members(session: Session) -> list[LocalMember]:
 
 
 def _flags(session: Session) -> Iterator[str]:
-    """Those that the next command does not get from the environment anyway. Never a password or a token."""
+    """The connection flags that the environment does not supply. Never includes a password or a token."""
     if session.endpoints != (_without_flag("endpoints") or DEFAULT_ENDPOINTS):
         yield f"--endpoints={','.join(session.endpoints)}"
     for name in _REPEATED:

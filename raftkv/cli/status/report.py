@@ -1,4 +1,4 @@
-"""The answer of `raftkv status`: a verdict, what to do, and a table of the members."""
+"""The output of `raftkv status`: a verdict, the remedies, and a table of the members."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.output.gotext import size
+from raftkv.display.units import size
 from raftkv.observability.health.readings import (
-    certificate_end_s,
+    certificate_expiry_s,
     entries_behind,
     quota_bytes,
-    quota_share,
+    quota_fraction,
     round_trip_s,
     sync_p99_s,
     used_bytes,
@@ -24,21 +24,21 @@ from raftkv.observability.health.summary import state_of, verdict
 
 if TYPE_CHECKING:
     from raftkv.observability.health.findings import Finding
-    from raftkv.observability.health.view import Answer, Seen, View
+    from raftkv.observability.health.view import ClusterView, MemberView, Report
 
 _PIPE_COLUMNS: Final = 100
-_GLUE: Final = "\N{NO-BREAK SPACE}"
+_NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 
 
-def as_text(view: View, found: Sequence[Finding]) -> str:
+def as_text(view: ClusterView, found: Sequence[Finding]) -> str:
     """Everything but the table."""
-    lines = [*_filled(verdict(view, found))]
+    lines = [*_wrapped(verdict(view, found))]
     first = next((each for each in found if each.command), None)
     if first is not None:
         lines += ["", f"Next{_where(first)}: {first.command}"]
     for each in found:
-        lines += ["", *_filled(each.text, "- ")]
-        lines += _filled(each.remedy, "  ") if each.remedy else []
+        lines += ["", *_wrapped(each.text, "- ")]
+        lines += _wrapped(each.remedy, "  ") if each.remedy else []
         lines += [f"  Then{_where(each)}: {each.command}"] if each.command and each is not first else []
     return "\n".join(lines)
 
@@ -47,21 +47,21 @@ def _where(finding: Finding) -> str:
     return f", on the machine of {finding.member}" if finding.is_there else ""
 
 
-def _filled(text: str, first: str = "") -> list[str]:
+def _wrapped(text: str, first: str = "") -> list[str]:
     """A command between backticks stays on one line, so that it can be pasted."""
     width = shutil.get_terminal_size((_PIPE_COLUMNS, 24)).columns
     lines = textwrap.wrap(
-        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _GLUE), text),
+        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), text),
         max(40, min(width, _PIPE_COLUMNS)),
         initial_indent=first,
         subsequent_indent=" " * len(first),
         break_long_words=False,
         break_on_hyphens=False,
     )
-    return [line.replace(_GLUE, " ") for line in lines]
+    return [line.replace(_NO_BREAK, " ") for line in lines]
 
 
-def print_table(view: View, now_s: float) -> None:
+def print_table(view: ClusterView, now_s: float) -> None:
     from raftkv.cli.output.pretty import Column, Screen, console, table
 
     columns = (
@@ -78,30 +78,30 @@ def print_table(view: View, now_s: float) -> None:
     table(columns, [_row(view, each, now_s) for each in view.members], screen)
 
 
-def _row(view: View, seen: Seen, now_s: float) -> list[str]:
-    state = state_of(view, seen)
-    if seen.answer is None:
-        return [seen.name, state, *["-"] * 6]
-    end_s = certificate_end_s(seen)
+def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
+    state = state_of(view, member)
+    if member.report is None:
+        return [member.name, state, *["-"] * 6]
+    expiry_s = certificate_expiry_s(member)
     return [
-        seen.name,
+        member.name,
         state,
-        _store(seen.answer),
-        f"{entries_behind(view, seen):,}",
-        _milliseconds(sync_p99_s(seen)),
-        _milliseconds(round_trip_s(seen)),
-        "-" if end_s is None else _days((end_s - now_s) / 86400),
-        version_of(seen),
+        _store(member.report),
+        f"{entries_behind(view, member):,}",
+        _milliseconds(sync_p99_s(member)),
+        _milliseconds(round_trip_s(member)),
+        "-" if expiry_s is None else _days((expiry_s - now_s) / 86400),
+        version_of(member),
     ]
 
 
 def _days(days: float) -> str:
-    return "ended" if days < 0 else "1 day" if round(days) == 1 else f"{days:.0f} days"
+    return "expired" if days < 0 else "1 day" if round(days) == 1 else f"{days:.0f} days"
 
 
-def _store(answer: Answer) -> str:
-    share = f", {quota_share(answer):.0%}" if quota_bytes(answer) else ""
-    return f"{size(used_bytes(answer))}{share}"
+def _store(report: Report) -> str:
+    share = f", {quota_fraction(report):.0%}" if quota_bytes(report) else ""
+    return f"{size(used_bytes(report))}{share}"
 
 
 def _milliseconds(seconds: float | None) -> str:

@@ -1,13 +1,14 @@
-"""How a cluster is, and what to do about it. For `raftkv status` and the console; it works with raftkv and with etcd.
+"""Diagnoses a raftkv or etcd cluster, for `raftkv status`, `raftkv cluster status` and the console.
 
-    verdict  the answer in a sentence, and as JSON
-   findings  what is wrong, and its remedy
-   commands  what to type, for systemd, Compose or `raftkv cluster`
-      drift  settings in which members differ
-    figures  what the answers of a member say about it
-member_page  a member's state without a login
-       view  the answers of all members
-    metrics  the text of /metrics
+    summary  the verdict in one sentence, and as JSON
+   findings  the problems, each with its remedy
+   commands  the commands to suggest, for systemd, Compose or `raftkv cluster`
+      drift  settings that differ between members
+   readings  values derived from a member's report
+  collector  combines the reports of all members into a view
+member_page  a report from /raftkv/member, which needs no login
+       view  the data types
+    metrics  a parser for /metrics
 
-It knows no network: the callers ask the members.
+This package does no I/O: callers fetch the reports.
 """

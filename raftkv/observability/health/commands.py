@@ -1,4 +1,4 @@
-"""The commands that advice suggests, written for the way the members are run and for the caller's connection.
+"""The commands that remedies suggest, adapted to the members' supervisor and the caller's connection flags.
 
 A word in capitals, such as DIR, is a placeholder for what cannot be known here.
 """
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import View
+    from raftkv.observability.health.view import ClusterView
 
 SUPERVISOR_VARIABLE: Final = "RAFTKV_SUPERVISOR"
 SYSTEMD: Final = "systemd"
@@ -27,10 +27,10 @@ _PEER_TLS: Final = ("--cacert=PEER-CA-FILE", "--cert=PEER-CERT-FILE", "--key=PEE
 
 
 class Supervisor(NamedTuple):
-    """What starts and stops the members."""
+    """The program that starts and stops the members."""
 
     kind: str = ""
-    """Empty: unknown, so no command is suggested for that."""
+    """Empty if unknown. Then no start or stop command is suggested."""
     name: str = ""
     """The systemd unit, or the Compose project."""
 
@@ -41,14 +41,14 @@ class Supervisor(NamedTuple):
         return cls() if found is None else cls(found[1] or LOCAL, found[2] or "")
 
 
-def supervisor_of(view: View) -> Supervisor:
-    """A member that is down cannot say, so it counts as run like the others, if those agree."""
+def supervisor_of(view: ClusterView) -> Supervisor:
+    """Members that are down are assumed to have the same supervisor as the others, if those agree."""
     found = {Supervisor.parse(each.pages.member.get("supervisor")) for each in view.members if each.pages is not None}
     return found.pop() if len(found) == 1 else Supervisor()
 
 
 class Caller(NamedTuple):
-    """How the reader of the advice reaches the cluster."""
+    """How the user connects to the cluster."""
 
     program: str = "raftkv"
     flags: tuple[str, ...] = ()
@@ -69,7 +69,7 @@ class Commands:
 
     @property
     def is_remote(self) -> bool:
-        """Commands that concern one member must be typed on its machine."""
+        """Whether commands for one member must be run on its machine."""
         return self.kind not in (COMPOSE, LOCAL)
 
     def client(self, *words: str) -> str:
@@ -79,31 +79,31 @@ class Commands:
             return self._compose("exec", caller.service, "raftkv", *words, *caller.flags)
         return shlex.join((caller.program, *words, *caller.flags))
 
-    def control(self, verb: str, *members: str) -> str:
-        """`verb`: start, stop or restart."""
+    def control(self, action: str, *members: str) -> str:
+        """`action`: start, stop or restart."""
         if self.kind == COMPOSE:
-            return self._compose(verb, *members)
+            return self._compose(action, *members)
         if self.kind == LOCAL:
-            return self._cluster(verb, *members)
-        return f"systemctl {verb} {self._name}" if self.kind == SYSTEMD else ""
+            return self._cluster(action, *members)
+        return f"systemctl {action} {self._name}" if self.kind == SYSTEMD else ""
 
     def disk_usage(self, member: str) -> str:
         return self._compose("exec", member, "df", "-h") if self.kind == COMPOSE else "df -h"
 
     def doctor_disk(self, member: str) -> str:
         directory = {COMPOSE: _COMPOSE_DATA_DIR, LOCAL: self._caller.cluster_dir}.get(self.kind, "DIR")
-        return self._beside(member, "doctor", "disk", f"--dir={directory}")
+        return self._on_member(member, "doctor", "disk", f"--dir={directory}")
 
     def doctor_network(self, member: str, peer_urls: Iterable[str]) -> str:
         urls = [url for url in peer_urls if url.startswith("http")]  # a Unix socket has no network to measure
-        return self._beside(member, "doctor", "network", *urls, *self._peer_tls(urls)) if urls else ""
+        return self._on_member(member, "doctor", "network", *urls, *self._peer_tls(urls)) if urls else ""
 
     def rebuild(self, member: str, peer_url: str) -> str:
         source = ("--from", peer_url, *self._peer_tls([peer_url]))
         if self.kind == COMPOSE:
             return self._in_new_container(member, "rebuild", "--data-dir", _COMPOSE_DATA_DIR, *source)
         directory = self._local_data_dir(member) if self.kind == LOCAL else "DIR"
-        return self._beside(member, "rebuild", "--data-dir", directory, *source)
+        return self._on_member(member, "rebuild", "--data-dir", directory, *source)
 
     def rejoin(self, member: str) -> list[str]:
         """The steps that start a member of Compose or of `raftkv cluster` again, without its data."""
@@ -114,14 +114,14 @@ class Commands:
         wipe = shlex.join(("rm", "-rf", self._local_data_dir(member)))
         return [self.control("stop", member), wipe, self._cluster("start", member, "--join")]
 
-    def _beside(self, member: str, *words: str) -> str:
-        """A command of raftkv that must run where the member does."""
+    def _on_member(self, member: str, *words: str) -> str:
+        """A raftkv command that must run on the member's machine or in its container."""
         if self.kind == COMPOSE:
             return self._compose("exec", member, "raftkv", *words)
         return shlex.join((self._caller.program if self.kind == LOCAL else "raftkv", *words))
 
     def _peer_tls(self, urls: Sequence[str]) -> tuple[str, ...]:
-        """Peer URLs want the member's own certificate, not the caller's."""
+        """Peer URLs require the member's own certificate, not the caller's."""
         if not any(url.startswith(("https:", "unixs:")) for url in urls):
             return ()
         return _COMPOSE_TLS if self.kind == COMPOSE else _PEER_TLS
@@ -150,5 +150,5 @@ _PLACEHOLDERS: Final = {
 
 
 def legend(command: str) -> str:
-    """What the placeholders in a command stand for."""
+    """Explains the placeholders in a command."""
     return " ".join(text for placeholder, text in _PLACEHOLDERS.items() if placeholder in command)

@@ -1,4 +1,4 @@
-"""Finds the settings in which members differ although they should not."""
+"""Finds settings that should be the same on all members but are not."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.observability.health.readings import quota_bytes
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import Answer, View
+    from raftkv.observability.health.view import ClusterView, Report
 
 QUOTA: Final = "quota-backend-bytes"
 _ELECTIONS: Final = "A member with shorter timeouts starts needless elections."
@@ -19,7 +19,7 @@ _CERTIFICATES: Final = "One member accepts connections that another rejects."
 _MEMBERSHIP: Final = "Membership changes depend on which member handles them."
 _CONSEQUENCES: Final[Mapping[str, str]] = {
     QUOTA: "The smallest quota blocks writes for the whole cluster.",
-    "auto-disarm": "Whether the alarm NOSPACE ends by itself depends on which member raised it.",
+    "auto-disarm": "Whether the NOSPACE alarm clears automatically depends on which member raised it.",
     "auto-compaction-mode": _HISTORY,
     "auto-compaction-retention": _HISTORY,
     "heartbeat-interval": _ELECTIONS,
@@ -50,25 +50,25 @@ class Drift(NamedTuple):
     consequence: str
 
 
-def drifts(view: View) -> Iterator[Drift]:
+def drifts(view: ClusterView) -> Iterator[Drift]:
     for setting, consequence in _CONSEQUENCES.items():
         members: dict[str, list[str]] = {}
         for each in view.members:
-            value = _value(each.answer, setting) if each.answer is not None else None
+            value = _value(each.report, setting) if each.report is not None else None
             if value is not None:
                 members.setdefault(value, []).append(each.name)
         if len(members) > 1:
             yield Drift(setting, dict(sorted(members.items(), key=lambda item: len(item[1]))), consequence)
 
 
-def _value(answer: Answer, setting: str) -> str | None:
+def _value(report: Report, setting: str) -> str | None:
     """The part of the value that must agree. None: the member does not report it."""
-    if setting == QUOTA:  # etcd and earlier releases report this one too
-        quota = quota_bytes(answer)
-        return str(quota) if quota else "none" if answer.is_raftkv else None
-    if answer.settings is None:
+    if setting == QUOTA:  # etcd and older releases report this one too
+        quota = quota_bytes(report)
+        return str(quota) if quota else "none" if report.is_raftkv else None
+    if report.settings is None:
         return None
-    text = answer.settings.get(setting)
+    text = report.settings.get(setting)
     if setting in _ON_OR_OFF:
         return "not set" if text is None else "set"
     if text is None:

@@ -1,21 +1,23 @@
-"""A member's state from /raftkv/member alone.
+"""Builds a report from /raftkv/member alone.
 
-With authentication on, Status needs a login, and a login needs a leader. So this page is all that a member without a
-leader can tell.
+With authentication on, Status needs a login, and a login needs a leader. So this page is the only source of information
+about a member that has no leader.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
-from raftkv.observability.health.view import Answer, Pages
+from raftkv.observability.health.view import Pages, Report
 from raftkv.pb import rpc_pb2
 
+PATH: Final = "/raftkv/member"
 
-def answer_from(endpoint: str, pages: Pages, login_error: str) -> Answer | None:
+
+def report_from_page(endpoint: str, pages: Pages, login_error: str = "") -> Report | None:
     """None if there is no such page, as with etcd, or if it is malformed."""
     try:
-        return Answer(endpoint, _status(pages.member), _members(pages.member), pages, login_error=login_error)
+        return Report(endpoint, _status(pages.member), _members(pages.member), pages, login_error=login_error)
     except (KeyError, TypeError, ValueError):
         return None
 
@@ -38,7 +40,7 @@ def _status(page: dict[str, Any]) -> rpc_pb2.StatusResponse:
 
 
 def _members(page: dict[str, Any]) -> tuple[rpc_pb2.Member, ...]:
-    if "members" not in page:  # earlier releases list only their peers, without roles and client URLs
+    if "members" not in page:  # older releases list only their peers, without roles and client URLs
         peers = (
             rpc_pb2.Member(ID=_id(each["id"]), name=each["name"], peerURLs=[each["url"]]) for each in page["peers"]
         )

@@ -1,4 +1,4 @@
-"""Single figures from the text of /metrics, of raftkv or of etcd."""
+"""Parses the /metrics page of raftkv or etcd."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Sample(NamedTuple):
 
 
 class Metrics:
-    """Values that are not numbers are left out, because a member of another release may send anything."""
+    """Skips values that are not numbers, because a member that runs another release may send anything."""
 
     def __init__(self, text: str) -> None:
         self._samples: dict[str, list[Sample]] = {}
@@ -35,8 +35,8 @@ class Metrics:
         found = self.all(name)
         return found[0].value if found else None
 
-    def quantile(self, name: str, share: float, min_count: int) -> float | None:
-        """The bucket of a histogram in which this quantile is, by its upper bound. None with fewer observations."""
+    def quantile(self, name: str, fraction: float, min_count: int) -> float | None:
+        """The upper bound of the histogram bucket that holds this quantile. None below `min_count` observations."""
         bounds: dict[float, float] = {}
         for each in self.all(f"{name}_bucket"):
             try:
@@ -48,4 +48,4 @@ class Metrics:
         finite = sorted(bound for bound in bounds if math.isfinite(bound))
         if total < max(min_count, 1) or not finite:
             return None
-        return next((bound for bound in finite if bounds[bound] >= share * total), finite[-1])
+        return next((bound for bound in finite if bounds[bound] >= fraction * total), finite[-1])

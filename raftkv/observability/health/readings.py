@@ -1,4 +1,4 @@
-"""What the answers and pages of a member say about it, as single figures."""
+"""Values derived from the report of a member."""
 
 from __future__ import annotations
 
@@ -7,77 +7,77 @@ from typing import TYPE_CHECKING, Final
 from raftkv.observability.health.view import BUILD
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import Answer, Seen, View
+    from raftkv.observability.health.view import ClusterView, MemberView, Report
 
-FEW_SYNCS: Final = 1000
-"""Fewer say nothing about the slowest hundredth."""
-
-
-def is_up(seen: Seen) -> bool:
-    return seen.answer is not None or seen.is_connected
+MIN_FSYNCS: Final = 1000
+"""Fewer samples give no meaningful p99."""
 
 
-def is_etcd(view: View) -> bool:
-    return any(version_of(each).startswith("etcd") for each in view.members if each.answer is not None)
+def is_up(member: MemberView) -> bool:
+    return member.report is not None or member.is_connected
 
 
-def quota_bytes(answer: Answer) -> int | None:
-    """None without a quota. etcd before 3.6 says it only in its metrics."""
-    quota = answer.status.dbSizeQuota
-    if not quota and answer.pages is not None:
-        quota = int(answer.pages.metrics.one("etcd_server_quota_backend_bytes") or 0)
+def is_etcd(view: ClusterView) -> bool:
+    return any(version_of(each).startswith("etcd") for each in view.members if each.report is not None)
+
+
+def quota_bytes(report: Report) -> int | None:
+    """None without a quota. etcd before 3.6 reports it only in its metrics."""
+    quota = report.status.dbSizeQuota
+    if not quota and report.pages is not None:
+        quota = int(report.pages.metrics.one("etcd_server_quota_backend_bytes") or 0)
     return quota if quota > 0 else None
 
 
-def used_bytes(answer: Answer) -> int:
-    """What counts towards the quota: for etcd also the free pages in the file."""
-    return answer.status.dbSizeInUse if answer.is_raftkv else answer.status.dbSize
+def used_bytes(report: Report) -> int:
+    """The size that counts towards the quota. For etcd this includes the free pages of the file."""
+    return report.status.dbSizeInUse if report.is_raftkv else report.status.dbSize
 
 
-def quota_share(answer: Answer) -> float:
+def quota_fraction(report: Report) -> float:
     """The part of the quota that is used; 0 without a quota."""
-    quota = quota_bytes(answer)
-    return used_bytes(answer) / quota if quota else 0.0
+    quota = quota_bytes(report)
+    return used_bytes(report) / quota if quota else 0.0
 
 
-def metric(seen: Seen, name: str) -> float | None:
-    return seen.pages.metrics.one(name) if seen.pages is not None else None
+def metric(member: MemberView, name: str) -> float | None:
+    return member.pages.metrics.one(name) if member.pages is not None else None
 
 
-def has_full_disk(seen: Seen) -> bool:
-    errors = seen.answer.status.errors if seen.answer is not None else ()
-    return any("disk of this member is full" in each for each in errors) or metric(seen, "raftkv_disk_full") == 1
+def has_full_disk(member: MemberView) -> bool:
+    errors = member.report.status.errors if member.report is not None else ()
+    return any("disk of this member is full" in each for each in errors) or metric(member, "raftkv_disk_full") == 1
 
 
-def version_of(seen: Seen) -> str:
-    """Of the program, such as `raftkv 1.2.0` or `etcd 3.5.1`. Without its pages only the API is known."""
-    assert seen.answer is not None, "only members that answered"
-    pages = seen.answer.pages
+def version_of(member: MemberView) -> str:
+    """Such as `raftkv 1.2.0` or `etcd 3.5.1`. Without the member's pages, only the API version is known."""
+    assert member.report is not None, "only members that responded"
+    pages = member.report.pages
     if pages is None:
-        return f"API {seen.answer.status.version}"
-    if not seen.answer.is_raftkv:
-        return f"etcd {seen.answer.status.version}"
+        return f"API {member.report.status.version}"
+    if not member.report.is_raftkv:
+        return f"etcd {member.report.status.version}"
     return f"raftkv {pages.metrics.all(BUILD)[0].labels.get('version', '')}"
 
 
-def entries_behind(view: View, seen: Seen) -> int | None:
-    """Behind the newest entry that any member knows to be committed."""
-    if seen.answer is None:
+def entries_behind(view: ClusterView, member: MemberView) -> int | None:
+    """The distance from its applied index to the highest commit index of any member."""
+    if member.report is None:
         return None
-    committed = max(each.answer.status.raftIndex for each in view.members if each.answer is not None)
-    return max(0, committed - seen.answer.status.raftAppliedIndex)
+    committed = max(each.report.status.raftIndex for each in view.members if each.report is not None)
+    return max(0, committed - member.report.status.raftAppliedIndex)
 
 
-def sync_p99_s(seen: Seen) -> float | None:
-    """Since the member has started."""
-    if seen.pages is None:
+def sync_p99_s(member: MemberView) -> float | None:
+    """The p99 of WAL fsync latency since the member started."""
+    if member.pages is None:
         return None
-    return seen.pages.metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99, FEW_SYNCS)
+    return member.pages.metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99, MIN_FSYNCS)
 
 
-def round_trip_s(seen: Seen) -> float | None:
-    """To the farthest member: the mean of the last time if raftkv says it, else the median since the start."""
-    pages = seen.pages
+def round_trip_s(member: MemberView) -> float | None:
+    """To the farthest peer: the recent mean for raftkv, the median since startup for etcd."""
+    pages = member.pages
     if pages is None:
         return None
     peers = pages.member.get("peers")
@@ -87,10 +87,10 @@ def round_trip_s(seen: Seen) -> float | None:
     return max((float(mean) for mean in means if isinstance(mean, int | float)), default=None)
 
 
-def certificate_end_s(seen: Seen) -> float | None:
-    """When the first certificate of the member ends, as Unix time."""
-    pages = seen.pages
+def certificate_expiry_s(member: MemberView) -> float | None:
+    """When the first of the member's certificates expires, as Unix time."""
+    pages = member.pages
     if pages is None:
         return None
-    ends = [each.value for each in pages.metrics.all("raftkv_tls_certificate_expiry_timestamp_seconds")]
-    return min((end for end in (*ends, pages.certificate_end_s) if end), default=None)
+    expiries = [each.value for each in pages.metrics.all("raftkv_tls_certificate_expiry_timestamp_seconds")]
+    return min((expiry for expiry in (*expiries, pages.certificate_expiry_s) if expiry), default=None)

@@ -1,4 +1,4 @@
-"""How a cluster is: in a sentence, and in JSON with everything that is known."""
+"""The health of a cluster, as one sentence or as JSON with all details."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.observability.health.findings import Finding, Level
 from raftkv.observability.health.readings import (
-    certificate_end_s,
+    certificate_expiry_s,
     entries_behind,
     has_full_disk,
     is_up,
@@ -19,7 +19,7 @@ from raftkv.observability.health.readings import (
 )
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import Seen, View
+    from raftkv.observability.health.view import ClusterView, MemberView
 
 _VERDICTS: Final = {
     Level.DOWN: "The cluster takes no writes.",
@@ -33,38 +33,42 @@ def level_of(found: Sequence[Finding]) -> Level:
     return min((each.level for each in found), default=Level.HEALTHY)
 
 
-def verdict(view: View, found: Sequence[Finding]) -> str:
+def verdict(view: ClusterView, found: Sequence[Finding]) -> str:
     return f"{_VERDICTS[level_of(found)]} {_summary(view)}"
 
 
-def _summary(view: View) -> str:
+def _summary(view: ClusterView) -> str:
     voters = view.voters
     up = sum(map(is_up, voters))
-    leader = next((each.name for each in view.members if view.leader_id == each.member.ID), "")
+    leader = next((each.name for each in view.members if view.leader_id == each.id), "")
     led = f" {leader} leads." if leader else ""
     if len(voters) == 1:
         return f"It has a single member: if that stops, everything stops.{led}"
-    spare = sum(map(_takes_part, voters)) - view.quorum if leader else -1
+    spare = sum(map(_can_acknowledge, voters)) - view.quorum if leader else -1
     may_fail = f" {spare} more may fail." if spare > 0 else " No other one may fail now." if spare == 0 else ""
     return f"{up} of {len(voters)} members are up.{led}{may_fail}"
 
 
-def _takes_part(seen: Seen) -> bool:
-    """A member that is cut off or has a full disk is up, but acknowledges no write."""
-    return seen.is_connected if seen.answer is None else bool(seen.answer.status.leader) and not has_full_disk(seen)
+def _can_acknowledge(member: MemberView) -> bool:
+    """A member that is partitioned or has a full disk is up, but acknowledges no write."""
+    return (
+        member.is_connected
+        if member.report is None
+        else bool(member.report.status.leader) and not has_full_disk(member)
+    )
 
 
-def state_of(view: View, seen: Seen) -> str:
-    if not seen.member.name:
+def state_of(view: ClusterView, member: MemberView) -> str:
+    if not member.info.name:
         return "not started"
-    if seen.answer is None:
-        return "unreachable" if seen.is_connected else "down"
-    if view.leader_id == seen.member.ID:
+    if member.report is None:
+        return "unreachable" if member.is_connected else "down"
+    if view.leader_id == member.id:
         return "leader"
-    return "learner" if seen.member.isLearner else "follower" if seen.answer.status.leader else "no leader"
+    return "learner" if member.info.isLearner else "follower" if member.report.status.leader else "no leader"
 
 
-def as_json(view: View, found: Sequence[Finding]) -> dict[str, Any]:
+def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
     """Sizes in bytes, times in seconds. null: unknown."""
     return {
         "verdict": LEVEL_NAMES[level_of(found)],
@@ -87,27 +91,27 @@ def as_json(view: View, found: Sequence[Finding]) -> dict[str, Any]:
     }
 
 
-def _json_member(view: View, seen: Seen) -> dict[str, Any]:
-    answer = seen.answer
-    status = answer.status if answer is not None else None
-    end_s = certificate_end_s(seen)
+def _json_member(view: ClusterView, member: MemberView) -> dict[str, Any]:
+    report = member.report
+    status = report.status if report is not None else None
+    expiry_s = certificate_expiry_s(member)
     return {
-        "id": _hex(seen.member.ID),
-        "name": seen.member.name,
-        "state": state_of(view, seen),
-        "is_learner": seen.member.isLearner,
-        "endpoint": answer.endpoint if answer is not None else None,
-        "error": seen.why if answer is None else None,
-        "version": version_of(seen) if answer is not None else None,
+        "id": _hex(member.id),
+        "name": member.info.name,
+        "state": state_of(view, member),
+        "is_learner": member.info.isLearner,
+        "endpoint": report.endpoint if report is not None else None,
+        "error": member.error if report is None else None,
+        "version": version_of(member) if report is not None else None,
         "revision": status.header.revision if status is not None else None,
         "term": status.raftTerm if status is not None else None,
-        "entries_behind": entries_behind(view, seen),
+        "entries_behind": entries_behind(view, member),
         "store_bytes": status.dbSize if status is not None else None,
         "store_in_use_bytes": status.dbSizeInUse if status is not None else None,
-        "quota_bytes": quota_bytes(answer) if answer is not None else None,
-        "sync_p99_s": sync_p99_s(seen),
-        "round_trip_s": round_trip_s(seen),
-        "certificate_ends": None if end_s is None else datetime.fromtimestamp(end_s, UTC).isoformat(),
+        "quota_bytes": quota_bytes(report) if report is not None else None,
+        "sync_p99_s": sync_p99_s(member),
+        "round_trip_s": round_trip_s(member),
+        "certificate_ends": None if expiry_s is None else datetime.fromtimestamp(expiry_s, UTC).isoformat(),
     }
 
 

@@ -1,70 +1,85 @@
-"""The answers of a cluster and its members, as a check-up reads them."""
+"""What is known about a cluster and its members at one point in time."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping, Set
-from typing import Any, Final, NamedTuple
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.observability.health.metrics import Metrics
-from raftkv.pb import rpc_pb2
+if TYPE_CHECKING:
+    from raftkv.observability.health.metrics import Metrics
+    from raftkv.pb import rpc_pb2
 
 BUILD: Final = "raftkv_build_info"
 """A metric that only raftkv has."""
-EARLIER: Final = "it runs an earlier raftkv, which does not say how it is"
-"""Why a member has not answered another one."""
-_ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
+OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not report its health"
+"""The error for a peer that does not implement the Inspect RPC."""
 
 
 class Pages(NamedTuple):
-    """/metrics and /raftkv/member of one member, which say things that gRPC does not."""
+    """/metrics and /raftkv/member of one member. They have details that the gRPC API lacks."""
 
     metrics: Metrics
     member: dict[str, Any]
-    """Empty: it is not raftkv."""
-    certificate_end_s: float | None
-    """Unix time. None without TLS, and if the certificate was not verified."""
+    """Empty if the server is not raftkv."""
+    certificate_expiry_s: float | None
+    """Unix time. None without TLS, or if the certificate was not verified."""
 
 
-class Answer(NamedTuple):
+class Report(NamedTuple):
+    """A member's own account of its state."""
+
     endpoint: str
     status: rpc_pb2.StatusResponse
     members: tuple[rpc_pb2.Member, ...]
-    """As this member knows them. Empty: it is a learner."""
+    """Its member list. Empty for a learner."""
     pages: Pages | None
     settings: Mapping[str, str] | None = None
-    """Flag name -> value, for those that do not have their default. None: it does not report them."""
+    """The settings that differ from their defaults, by flag name. None if it does not report them."""
     login_error: str = ""
-    """Why the login failed. Then all else is from its pages."""
+    """Why the login failed. If set, the other fields come from `pages`."""
+
+    @property
+    def cluster_id(self) -> int:
+        return self.status.header.cluster_id
+
+    @property
+    def member_id(self) -> int:
+        return self.status.header.member_id
 
     @property
     def is_raftkv(self) -> bool:
-        """Without its pages it may be etcd."""
+        """False without `pages`, because then it may be etcd."""
         return self.pages is not None and bool(self.pages.metrics.all(BUILD))
 
 
-class NoResponse(NamedTuple):
+class Unreachable(NamedTuple):
     endpoint: str
-    why: str
+    error: str
+
+    @property
+    def text(self) -> str:
+        return self.error if self.endpoint in self.error else f"{self.endpoint}: {self.error}"
 
 
-class Seen(NamedTuple):
-    """One member."""
-
-    member: rpc_pb2.Member
-    answer: Answer | None
-    why: str
-    """Why there is no answer."""
+class MemberView(NamedTuple):
+    info: rpc_pb2.Member
+    report: Report | None
+    error: str
+    """Why there is no report."""
     is_connected: bool
-    """Another member is connected to it."""
+    """A peer is connected to it."""
+
+    @property
+    def id(self) -> int:
+        return self.info.ID
 
     @property
     def name(self) -> str:
-        return self.member.name or f"{self.member.ID:x}"
+        return self.info.name or f"{self.id:x}"
 
     @property
     def pages(self) -> Pages | None:
-        return self.answer.pages if self.answer is not None else None
+        return self.report.pages if self.report is not None else None
 
 
 class Alarm(NamedTuple):
@@ -72,75 +87,24 @@ class Alarm(NamedTuple):
     kind: str
 
 
-class View(NamedTuple):
+class ClusterView(NamedTuple):
     cluster_id: int
-    members: tuple[Seen, ...]
+    members: tuple[MemberView, ...]
     leader_id: int
-    """0: there is none."""
+    """0 if there is no leader."""
     alarms: tuple[Alarm, ...]
-    strangers: tuple[Answer, ...]
-    """Answers from --endpoints that belong to another cluster."""
-    silent: tuple[NoResponse, ...]
-    """Those of --endpoints that did not answer."""
+    foreign: tuple[Report, ...] = ()
+    """Reports from those of --endpoints that belong to another cluster."""
+    unreachable: tuple[Unreachable, ...] = ()
+    """Those of --endpoints that did not respond."""
 
     @property
-    def voters(self) -> list[Seen]:
-        return [each for each in self.members if not each.member.isLearner]
+    def voters(self) -> list[MemberView]:
+        return [each for each in self.members if not each.info.isLearner]
 
     @property
     def quorum(self) -> int:
         return len(self.voters) // 2 + 1
 
-
-def view_of(
-    cluster_id: int,
-    members: Iterable[rpc_pb2.Member],
-    answers: Mapping[int, Answer],
-    why: Mapping[int, str],
-    strangers: Iterable[Answer] = (),
-    silent: Iterable[NoResponse] = (),
-) -> View:
-    """`answers` and `why`, the reason for a missing answer, by the id of the member."""
-    reached = _connected(answers.values())
-    return View(
-        cluster_id,
-        tuple(
-            Seen(member, answers.get(member.ID), why.get(member.ID, ""), f"{member.ID:x}" in reached)
-            for member in sorted(members, key=lambda each: (not each.name, each.name, each.ID))
-        ),
-        _leader(answers, reached),
-        _alarms(answers.values()),
-        tuple(strangers),
-        tuple(silent),
-    )
-
-
-def _leader(answers: Mapping[int, Answer], reached: Set[str]) -> int:
-    """A member that was cut off may still report an old one: the highest term is right."""
-    known = [each.status for each in answers.values() if each.status.leader]
-    leader = max(known, key=lambda each: each.raftTerm).leader if known else 0
-    # One that has just died is named until there is a new one. Without all pages it may only be hidden from here.
-    is_gone = leader not in answers and f"{leader:x}" not in reached and all(each.pages for each in answers.values())
-    return 0 if is_gone else leader
-
-
-def _alarms(answers: Iterable[Answer]) -> tuple[Alarm, ...]:
-    """From Status, because the call for alarms needs a leader."""
-    found = {
-        Alarm(int(member or 0), kind)
-        for answer in answers
-        for error in answer.status.errors
-        for member, kind in _ALARM.findall(error)
-    }
-    return tuple(sorted(found))
-
-
-def _connected(answers: Iterable[Answer]) -> set[str]:
-    """The ids of members to which others are connected now."""
-    found = set()
-    for answer in answers:
-        if answer.pages is not None:
-            for sample in answer.pages.metrics.all("etcd_network_active_peers"):
-                if sample.value == 1:
-                    found.add(sample.labels.get("Remote", ""))
-    return found
+    def member(self, member_id: int) -> MemberView | None:
+        return next((each for each in self.members if each.id == member_id), None)

@@ -1,33 +1,37 @@
-"""The status of a local cluster: the state of each process, and what each member says about itself.
+"""The status of a local cluster: the state of each process, combined with the health view of its members.
 
-Calls GET /raftkv/member on every member. For members that do not answer, the leader's answer has the id and the lag.
-Formatting is in `table`.
+Reads GET /raftkv/member, which needs no login and has the Raft role and progress that the gRPC API lacks.
 """
 
 from __future__ import annotations
 
-import http.client
 import json
-from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.observability.health.collector import collect
+from raftkv.observability.health.member_page import PATH, report_from_page
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
 from raftkv.tools.devcluster.directory import HOST, LocalCluster, LocalMember
 from raftkv.tools.devcluster.processes import State
+from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
-ANSWER_TIMEOUT_S: Final = 1.0
-_PAGE: Final = "/raftkv/member"
+if TYPE_CHECKING:
+    from raftkv.pb import rpc_pb2
+
+TIMEOUT_S: Final = 1.0
 
 STARTING: Final = "starting"
 """The process runs, but does not accept clients yet; it may be waiting for a leader."""
-SILENT: Final = "no answer"
-"""It accepted the connection, but did not answer in time."""
+TIMED_OUT: Final = "no answer"
+"""It accepted the connection, but did not respond in time."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Row:
-    """One member. None: not known."""
+    """One member. None means unknown."""
 
     name: str
     state: str
@@ -41,17 +45,17 @@ class Row:
     """Commit index."""
     applied: int | None = None
     lag: int | None = None
-    """Entries that the leader has committed and this member has not applied. If the member does not answer: entries
+    """Entries that the leader has committed and this member has not applied. If the member does not respond: entries
     that it has not acknowledged to the leader."""
     db_size_bytes: int | None = None
     rtt_s: float | None = None
     """The member's last round trip to the leader."""
     page: dict[str, Any] | None = None
-    """Its whole answer."""
+    """Its /raftkv/member."""
 
     @property
     def state_text(self) -> str:
-        """`state` for people. In JSON it stays "dead", which scripts compare with."""
+        """`state` for display. JSON keeps "dead", which scripts depend on."""
         return "stopped" if self.state == State.DEAD.value else self.state
 
 
@@ -59,7 +63,7 @@ class Row:
 class View:
     rows: tuple[Row, ...]
     leader: str | None
-    """Name of the leader, according to its own answer."""
+    """The name of the leader, if it responded."""
     term: int | None
     """The highest term that any member reported."""
     alarms: tuple[str, ...]
@@ -69,94 +73,80 @@ class View:
         return next(row for row in self.rows if row.name == name)
 
 
-Answer = tuple[LocalMember, int | None, str, dict[str, Any] | None]
-"""Member, pid, state, page."""
-
-
 def look(cluster: LocalCluster) -> View:
-    """Blocks for at most ANSWER_TIMEOUT_S: all members are called at the same time."""
-    with ThreadPoolExecutor(len(cluster.members)) as pool:
-        return make_view(list(pool.map(_ask, cluster.members)))
+    """Blocks for at most TIMEOUT_S, because the members are queried concurrently."""
+    return make_view(cluster, collect(_PageSource(cluster), [each.name for each in cluster.members]))
 
 
-def _ask(member: LocalMember) -> Answer:
-    state, pid = member.process.state, member.process.pid
-    if state is not State.RUNNING:
-        return member, pid, state.value, None
-    connection = http.client.HTTPConnection(HOST, member.client_port, timeout=ANSWER_TIMEOUT_S)
-    try:
-        connection.request("GET", _PAGE)
-        response = connection.getresponse()
-        body = response.read()
-        if response.status == http.HTTPStatus.OK:
-            return member, pid, state.value, json.loads(body)
-    except TimeoutError:
-        return member, pid, SILENT, None
-    except (OSError, http.client.HTTPException, ValueError):
-        pass  # it does not listen yet, or has just ended
-    finally:
-        connection.close()
-    state = member.process.state
-    return member, pid, STARTING if state is State.RUNNING else state.value, None
+class _PageSource:
+    """Its endpoints are member names, and its errors are the `state` of a row."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._members = {each.name: each for each in cluster.members}
+
+    def fetch(self, endpoint: str) -> Report | Unreachable:
+        member = self._members[endpoint]
+        if member.process.state is State.RUNNING:
+            try:
+                with HttpClient(HOST, member.client_port, TIMEOUT_S) as http:
+                    page = json.loads(http.get(PATH))
+                if report := report_from_page(endpoint, Pages(Metrics(""), page, None)):
+                    return report
+            except TimeoutError:
+                return Unreachable(endpoint, TIMED_OUT)
+            except (*HTTP_ERRORS, ValueError):
+                pass  # it does not listen yet, or has just exited
+        state = member.process.state
+        return Unreachable(endpoint, STARTING if state is State.RUNNING else state.value)
+
+    def endpoints_of(self, member: rpc_pb2.Member) -> Sequence[str]:
+        return ()
 
 
-def make_view(responses: Iterable[Answer]) -> View:
-    responses = list(responses)
-    pages = [page for *_, page in responses if page is not None]
-    # A leader that was paused may still report the old term as its own: the higher term is right.
-    leader = max((page for page in pages if page["role"] == "leader"), key=lambda page: page["term"], default=None)
+def make_view(cluster: LocalCluster, health: ClusterView) -> View:
+    reports = [*(each.report for each in health.members if each.report), *health.foreign]
+    pages = {each.endpoint: each.pages.member for each in reports if each.pages}
+    # Followers may still name a leader that has stepped down.
+    leaders = (page for page in pages.values() if page["id"] == f"{health.leader_id:x}" and page["role"] == "leader")
+    leader = next(leaders, None)
+    ids = {each.name: f"{each.id:x}" for each in health.members}
+    names = {each.id: each.name for each in health.members}
+    states = dict(health.unreachable)
     return View(
-        rows=tuple(_row(answer, leader, _known_ids(pages)) for answer in responses),
+        rows=tuple(
+            _row(each, states.get(each.name, State.RUNNING.value), ids.get(each.name), pages.get(each.name), leader)
+            for each in cluster.members
+        ),
         leader=leader["name"] if leader is not None else None,
-        term=max((page["term"] for page in pages), default=None),
-        alarms=_alarms(pages),
+        term=max((page["term"] for page in pages.values()), default=None),
+        alarms=tuple(sorted(f"{kind} at {names.get(id_, f'{id_:x}')}" for id_, kind in health.alarms)),
     )
 
 
-def _known_ids(pages: list[dict[str, Any]]) -> dict[str, str]:
-    """Name -> id of all members that appear in any answer."""
-    known = {peer["name"]: peer["id"] for page in pages for peer in page["peers"] if peer["name"]}
-    return known | {page["name"]: page["id"] for page in pages}
-
-
-def _alarms(pages: list[dict[str, Any]]) -> tuple[str, ...]:
-    names = {id_: name for name, id_ in _known_ids(pages).items()}
-    raised = {(each["alarm"], each["member"]) for page in pages for each in page["alarms"]}
-    return tuple(f"{alarm} at {names.get(id_, id_)}" for alarm, id_ in sorted(raised))
-
-
-def _row(answer: Answer, leader: dict[str, Any] | None, ids: dict[str, str]) -> Row:
-    member, pid, state, page = answer
-    id_ = ids.get(member.name)
+def _row(
+    member: LocalMember, state: str, id_: str | None, page: dict[str, Any] | None, leader: dict[str, Any] | None
+) -> Row:
+    pid = member.process.pid
     if page is None:
-        return Row(name=member.name, state=state, pid=pid, id=id_, lag=_lag_of_absent(id_, leader))
+        # The match index is 0 until the member has responded to this leader.
+        match = (_peer(leader, id_).get("progress") or {}).get("match_index")
+        lag = max(0, leader["commit_index"] - match) if leader and match else None
+        return Row(name=member.name, state=state, pid=pid, id=id_, lag=lag)
     return Row(
         name=member.name,
         state=state,
         pid=pid,
-        id=id_,
+        id=page["id"],
         role="learner" if page["is_learner"] else page["role"],
         term=page["term"],
         index=page["commit_index"],
         applied=page["applied_index"],
-        lag=None if leader is None else max(0, leader["commit_index"] - page["applied_index"]),
+        lag=max(0, leader["commit_index"] - page["applied_index"]) if leader else None,
         db_size_bytes=page["db"]["size_bytes"],
-        rtt_s=None if leader is None else _rtt(page, leader["id"]),
+        rtt_s=_peer(page, leader["id"]).get("rtt_s") if leader else None,
         page=page,
     )
 
 
-def _rtt(page: dict[str, Any], leader_id: str) -> float | None:
-    rtt: float | None = next((peer["rtt_s"] for peer in page["peers"] if peer["id"] == leader_id), None)
-    return rtt
-
-
-def _lag_of_absent(id_: str | None, leader: dict[str, Any] | None) -> int | None:
-    if leader is None:
-        return None
-    progress = next((peer["progress"] for peer in leader["peers"] if peer["id"] == id_), None)
-    # Without an answer from it since the election, the leader does not know its log.
-    if not progress or not progress["match_index"]:
-        return None
-    missing: int = leader["commit_index"] - progress["match_index"]
-    return max(0, missing)
+def _peer(page: dict[str, Any] | None, id_: str | None) -> dict[str, Any]:
+    return next((each for each in page["peers"] if each["id"] == id_), {}) if page else {}

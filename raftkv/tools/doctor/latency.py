@@ -1,4 +1,4 @@
-"""What the disk check and the network check share: a summary of many durations, and a finding."""
+"""Types shared by the disk and network checks: latency percentiles and findings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Latencies(NamedTuple):
     def of(cls, samples_s: Sequence[float]) -> Latencies:
         """At least one sample."""
         ordered = sorted(samples_s)
-        ranks = (max(math.ceil(share * len(ordered)), 1) - 1 for share in (0.5, 0.9, 0.99))
+        ranks = (max(math.ceil(fraction * len(ordered)), 1) - 1 for fraction in (0.5, 0.9, 0.99))
         p50_s, p90_s, p99_s = (ordered[rank] for rank in ranks)
         return cls(len(ordered), p50_s, p90_s, p99_s, ordered[-1])
 

@@ -1,30 +1,30 @@
-"""Measures the network to other members: the time to connect, and round trips of small requests on that connection.
+"""Measures the network to other members: the time to connect, and the round trips of small requests.
 
-It calls GET /version, which members of raftkv and etcd answer on client and peer URLs. Owns the thresholds; prints
-nothing.
+It requests GET /version, because raftkv and etcd serve that on peer URLs too, where the client API is not available.
 """
 
 from __future__ import annotations
 
-import http.client
 import math
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from http.client import BadStatusLine
 from time import perf_counter
 from typing import Final, NamedTuple
 
 from raftkv.config.urls import Url
 from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, milliseconds
+from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
 SLOW_P99_S: Final = 0.010
-"""Up to here the default timeouts, 100 ms and 1 s, leave enough margin."""
+"""Below this, the default timeouts, 100 ms and 1 s, leave enough margin."""
 HEARTBEAT_MS: Final = 100
 """The default of --heartbeat-interval."""
 TIMEOUT_S: Final = 5.0
 _PAUSE_S: Final = 0.02
-"""Between two requests, so that the link is measured and not the speed of the member."""
+"""Between requests, so that the test measures the network and not the member's throughput."""
 _PAGE: Final = "/version"
 _CHECK_ADDRESS: Final = (
     "Check that the member is running, that it listens on this address, and that no firewall blocks the port"
@@ -50,42 +50,27 @@ class NoResponse(NamedTuple):
 def measure(
     url: Url, duration_s: float, context: ssl.SSLContext | None, progress: Progress | None = None
 ) -> RoundTrips | NoResponse:
-    """`context` is for https. Blocks for `duration_s`, and up to TIMEOUT_S more if the other side stops answering."""
-    connection = _connection(url, context)
+    """`context` is for https. Blocks for `duration_s`, and up to TIMEOUT_S more if the other side stops responding."""
     try:
-        began = perf_counter()
-        connection.connect()
-        connect_s = perf_counter() - began
-        # Without TCP_NODELAY the kernel may hold back small packets, and the delay would be measured too.
-        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return RoundTrips(url, connect_s, Latencies.of(list(_asked(connection, duration_s, progress))))
-    except (OSError, http.client.HTTPException, UnicodeError) as failure:
+        started = perf_counter()
+        with HttpClient(url.host, url.port, TIMEOUT_S, context) as http:
+            connect_s = perf_counter() - started
+            return RoundTrips(url, connect_s, Latencies.of(list(_round_trips(http, duration_s, progress))))
+    except HTTP_ERRORS as failure:
         return NoResponse(url, _reason(failure), _advice(url, failure))
-    finally:
-        connection.close()
 
 
-def _connection(url: Url, context: ssl.SSLContext | None) -> http.client.HTTPConnection:
-    if context is None:
-        return http.client.HTTPConnection(url.host, url.port, timeout=TIMEOUT_S)
-    return http.client.HTTPSConnection(url.host, url.port, timeout=TIMEOUT_S, context=context)
-
-
-def _asked(connection: http.client.HTTPConnection, duration_s: float, progress: Progress | None) -> Iterator[float]:
-    """Seconds of each round trip; at least one."""
+def _round_trips(http: HttpClient, duration_s: float, progress: Progress | None) -> Iterator[float]:
+    """The duration of each round trip in seconds; at least one."""
     started = perf_counter()
     while True:
-        asked = perf_counter()
-        connection.request("GET", _PAGE)
-        response = connection.getresponse()
-        response.read()
-        answered = perf_counter()
-        if response.status != http.HTTPStatus.OK:
-            raise http.client.HTTPException(f"GET {_PAGE} returned {response.status} {response.reason}")
-        yield answered - asked
+        sent = perf_counter()
+        http.get(_PAGE)
+        received = perf_counter()
+        yield received - sent
         if progress is not None:
-            progress(round(1000 * (answered - started)), round(1000 * duration_s))
-        if answered + _PAUSE_S - started >= duration_s:
+            progress(round(1000 * (received - started)), round(1000 * duration_s))
+        if received + _PAUSE_S - started >= duration_s:
             return
         time.sleep(_PAUSE_S)
 
@@ -94,12 +79,12 @@ def _reason(failure: Exception) -> str:
     if isinstance(failure, ssl.SSLCertVerificationError):
         return f"its certificate cannot be verified: {failure.verify_message}"
     if isinstance(failure, TimeoutError):
-        return f"no answer within {TIMEOUT_S:.0f} s"
+        return f"no response within {TIMEOUT_S:.0f} s"
     if isinstance(failure, socket.gaierror):
         return f"the name does not resolve: {failure.strerror}"
     if isinstance(failure, UnicodeError):
-        return "this is no host name: a part of it is empty or too long"
-    if isinstance(failure, http.client.RemoteDisconnected | http.client.BadStatusLine):
+        return "invalid host name: a label is empty or too long"
+    if isinstance(failure, BadStatusLine):  # includes RemoteDisconnected
         return "it closed the connection or uses another protocol (http instead of https?)"
     return getattr(failure, "strerror", None) or str(failure) or type(failure).__name__
 
@@ -117,7 +102,7 @@ def _advice(url: Url, failure: Exception) -> str:
         return "It does not use TLS: write http://, and leave out --cacert, --cert and --key"
     if isinstance(failure, ssl.SSLError) and "ALERT" in (failure.reason or ""):
         return f"It requires a client certificate: {certificate}"
-    if isinstance(failure, ssl.SSLError | ConnectionResetError | BrokenPipeError | http.client.BadStatusLine):
+    if isinstance(failure, ssl.SSLError | ConnectionResetError | BrokenPipeError | BadStatusLine):
         # A proxy in front of a stopped member closes connections too.
         if url.is_tls:
             return f"Check that the member is running and uses TLS. If it requires a client certificate, {certificate}"
@@ -126,7 +111,7 @@ def _advice(url: Url, failure: Exception) -> str:
 
 
 def findings(measured: list[RoundTrips | NoResponse]) -> list[Finding]:
-    """Problems first. Without a problem the default timeouts fit."""
+    """Problems first. If there is none, the default timeouts are suitable."""
     found = [finding for each in measured for finding in _of_one(each)]
     return sorted(found, key=lambda finding: not finding.problem)
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused
+from raftkv.client._endpoints import parse_endpoints
 from raftkv.client._methods import GET_ALARMS, RANGE, STATUS, TXN
 from raftkv.display.units import size
 from raftkv.pb import rpc_pb2
+from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
 from raftkv.tools.key_history import has_reliable_progress
 from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.writer import explained
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
 
 _PROBE_S: Final = 2.0
-MAX_VERSION_BYTES: Final = 10_000
 
 
 class Facts(NamedTuple):
@@ -82,20 +82,19 @@ async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
 
 
 def _version_by_http(address: str) -> str | None:
-    """What a server without TLS says of itself. Empty: it does not say it is etcd. None: it does not speak HTTP/1."""
-    scheme, _, place = address.partition("://")
-    if scheme != "http":
+    """The etcd version of a server without TLS. Empty if it is not etcd, None if it does not speak HTTP/1."""
+    (endpoint,) = parse_endpoints([address], prefers_tls=False)
+    if endpoint.is_tls or endpoint.path:
         return None
-    connection = http.client.HTTPConnection(place, timeout=_PROBE_S)
     try:
-        connection.request("GET", "/version")
-        answer = connection.getresponse().read(MAX_VERSION_BYTES)
-    except (OSError, http.client.HTTPException, UnicodeError):
+        with HttpClient(endpoint.host, endpoint.port, _PROBE_S) as http:
+            body = http.get("/version")
+    except BadResponse:
+        return ""
+    except HTTP_ERRORS:
         return None
-    finally:
-        connection.close()
     try:
-        return str(json.loads(answer)["etcdserver"])
+        return str(json.loads(body)["etcdserver"])
     except (ValueError, KeyError, TypeError, RecursionError):
         return ""
 

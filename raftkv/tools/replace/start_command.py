@@ -1,4 +1,4 @@
-"""What `raftkv member replace` prints to start the new member with the settings of the others."""
+"""The instructions for starting the new member with the settings of the others."""
 
 from __future__ import annotations
 
@@ -17,33 +17,31 @@ from raftkv.observability.health.readings import is_etcd, quota_bytes
 from raftkv.tools.devcluster.directory import HOST
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import Seen, View
+    from raftkv.observability.health.view import ClusterView, MemberView
 
 _CLIENT_PORT: Final = 2379
 _COMPACTION: Final = ("auto-compaction-mode", "auto-compaction-retention")
-_TOGETHER: Final = (_COMPACTION, ("heartbeat-interval", "election-timeout"), ("enable-log-rotation", "log-outputs"))
+_GROUPS: Final = (_COMPACTION, ("heartbeat-interval", "election-timeout"), ("enable-log-rotation", "log-outputs"))
 """Settings that depend on each other, so they must come from the same member."""
 
 
-class Newcomer(NamedTuple):
+class NewMember(NamedTuple):
     name: str
     url: Url
     client_url: str
-    """Empty: like that of the lost member, on the new machine."""
+    """If empty, that of the lost member with the new host."""
     data_dir: str
 
 
-def instructions(view: View, old: Seen | None, new: Newcomer, commands: Commands) -> str:
+def instructions(view: ClusterView, old: MemberView | None, new: NewMember, commands: Commands) -> str:
     """Paragraphs: where to start it, the commands, and what is left to the operator."""
     if _is_supervised(view, new, commands):
         steps = "\n".join(commands.rejoin(new.name))
         return "\n\n".join(filter(None, ("Delete its old data, and start it:", steps, legend(steps))))
-    # The leader first: its value counts in a tie.
-    others = sorted(
-        (each for each in view.members if each is not old), key=lambda each: view.leader_id != each.member.ID
-    )
-    reports = [each.answer.settings for each in others if each.answer and each.answer.settings is not None]
-    settings, disputed = _agreed(reports or [_quota_of(each) for each in others if each.answer])
+    # The leader comes first, so that its value wins a tie.
+    others = sorted((each for each in view.members if each is not old), key=lambda each: view.leader_id != each.id)
+    reports = [each.report.settings for each in others if each.report and each.report.settings is not None]
+    settings, differing = _merged(reports or [_quota_of(each) for each in others if each.report])
     flags = _own_flags(view, old, new)
     for side, is_tls in (
         ("peer-", new.url.is_tls),
@@ -54,78 +52,74 @@ def instructions(view: View, old: Seen | None, new: Newcomer, commands: Commands
     flags |= settings
     words = (f"{shlex.quote(f'--{name}')}={shlex.quote(text)}" for name, text in flags.items())
     command = " \\\n  ".join(("etcd" if is_etcd(view) else "raftkv serve", *words))
-    notes = "\n".join(_notes(flags, disputed, commands, is_reported=bool(reports)))
+    notes = "\n".join(_notes(flags, differing, commands, is_reported=bool(reports)))
     where = f"Start it on {new.url.host or 'its machine'}, with an empty data directory:"
     return "\n\n".join(filter(None, (where, command, notes)))
 
 
-def _is_supervised(view: View, new: Newcomer, commands: Commands) -> bool:
-    """Compose and `raftkv cluster` can start it only under a name and URL that they know, and have its settings."""
+def _is_supervised(view: ClusterView, new: NewMember, commands: Commands) -> bool:
+    """Whether Compose or `raftkv cluster` can start it. They have its settings, but only for known names and URLs."""
     if new.client_url or new.data_dir:
         return False
     if commands.kind == COMPOSE:
         return new.url.host == f"{new.name}.peer.internal"
     if commands.kind != LOCAL or not new.name[1:].isdecimal():
         return False
-    # m1, m2 and so on have every second port.
-    numbered = (each for each in view.members if each.member.name[1:].isdecimal())
+    # The peer ports of m1, m2 and so on are two apart.
+    numbered = (each for each in view.members if each.info.name[1:].isdecimal())
     return any(
-        f"http://{HOST}:{new.url.port + 2 * (int(each.name[1:]) - int(new.name[1:]))}" in each.member.peerURLs
+        f"http://{HOST}:{new.url.port + 2 * (int(each.name[1:]) - int(new.name[1:]))}" in each.info.peerURLs
         for each in numbered
     )
 
 
-def _notes(flags: Mapping[str, str], disputed: Sequence[str], commands: Commands, is_reported: bool) -> Iterator[str]:
+def _notes(flags: Mapping[str, str], differing: Sequence[str], commands: Commands, is_reported: bool) -> Iterator[str]:
     if not is_reported:
         yield (
-            "The members do not report their settings: they run etcd or an earlier raftkv. Only the quota is carried "
+            "The members do not report their settings: they run etcd or an older raftkv. Only the quota is carried "
             "over. Add the others yourself, such as compaction, timeouts, limits, tokens and the audit log."
         )
-    if disputed:
-        names = ", ".join(f"--{name}" for name in disputed)
-        yield f"The members differ in {names}. This has the value of most of them, or of the leader."
+    if differing:
+        names = ", ".join(f"--{name}" for name in differing)
+        yield f"The members differ in {names}. The command uses the most common value, or the leader's."
     for placeholder, meaning in ((FILE, "a path on that machine"), (NAMES, "the list that the other members have")):
         if any(part.rpartition("=")[2] == placeholder for text in flags.values() for part in text.split(",")):
-            yield f"Replace each {placeholder} by {meaning}."
+            yield f"Replace each {placeholder} with {meaning}."
     if commands.kind == SYSTEMD:
         start = commands.control("start")
         yield f"With systemd, put these into the unit's environment file (--name is ETCD_NAME), and run `{start}`."
 
 
-def _agreed(reports: Sequence[Mapping[str, str]]) -> tuple[dict[str, str], list[str]]:
-    """The settings of most members, or of the first in a tie; and the names of those in which they differ."""
+def _merged(reports: Sequence[Mapping[str, str]]) -> tuple[dict[str, str], list[str]]:
+    """The most common value of each setting (the first in a tie), and the names of the settings that differ."""
     settings: dict[str, str] = {}
-    disputed: list[str] = []
+    differing: list[str] = []
     masked = [redacted(each) for each in reports]
     for name in dict.fromkeys(name for report in reports for name in report):
-        group = next((each for each in _TOGETHER if name in each), (name,))
+        group = next((each for each in _GROUPS if name in each), (name,))
         votes = Counter(tuple(each.get(part) for part in group) for each in masked)
         value = votes.most_common(1)[0][0][group.index(name)]
         if len({each.get(name) for each in masked}) > 1:
-            disputed.append(name)
+            differing.append(name)
         # A path is right for the new machine only if all members have the same.
         if name in SENSITIVE and len({each.get(name) for each in reports}) == 1:
             value = reports[0][name]
         if value is not None:
             settings[name] = value
-    return settings, disputed
+    return settings, differing
 
 
-def _quota_of(seen: Seen) -> dict[str, str]:
-    """The one setting that etcd and earlier releases report."""
-    assert seen.answer is not None, "only members that responded"
-    quota = quota_bytes(seen.answer) or (-1 if seen.answer.is_raftkv else DEFAULT_QUOTA_BYTES)
+def _quota_of(member: MemberView) -> dict[str, str]:
+    """The one setting that etcd and older releases report."""
+    assert member.report is not None, "only members that responded"
+    quota = quota_bytes(member.report) or (-1 if member.report.is_raftkv else DEFAULT_QUOTA_BYTES)
     return {} if quota == DEFAULT_QUOTA_BYTES else {QUOTA: str(quota)}
 
 
-def _own_flags(view: View, old: Seen | None, new: Newcomer) -> dict[str, str]:
+def _own_flags(view: ClusterView, old: MemberView | None, new: NewMember) -> dict[str, str]:
     client = new.client_url or _client_url(view, old, new.url.host)
     members = {str(new.url): new.name} | {
-        url: each.name
-        for each in view.members
-        if each is not old
-        for url in each.member.peerURLs
-        if url != str(new.url)
+        url: each.name for each in view.members if each is not old for url in each.info.peerURLs if url != str(new.url)
     }
     return {
         "name": new.name,
@@ -139,10 +133,10 @@ def _own_flags(view: View, old: Seen | None, new: Newcomer) -> dict[str, str]:
     }
 
 
-def _client_url(view: View, old: Seen | None, host: str) -> str:
+def _client_url(view: ClusterView, old: MemberView | None, host: str) -> str:
     """With the scheme and port of the lost member, or else of another one."""
-    for each in [old] if old is not None and old.member.clientURLs else view.members:
-        for text in each.member.clientURLs:
+    for each in [old] if old is not None and old.info.clientURLs else view.members:
+        for text in each.info.clientURLs:
             try:
                 like = Url.parse(text)
             except ValueError:
@@ -152,7 +146,7 @@ def _client_url(view: View, old: Seen | None, host: str) -> str:
 
 
 def _listen(url: Url) -> str:
-    """Only addresses can be listened on, not names."""
+    """A listen URL needs an IP address, not a host name."""
     if url.is_unix:
         return str(url)
     try:

@@ -21,8 +21,8 @@ from raftkv.cli.status.report import as_text
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import Alarm, View
-from tests.support.health_views import NOW_S, seen, silent, view
+from raftkv.observability.health.view import Alarm, ClusterView
+from tests.support.health_views import NOW_S, down, healthy, view
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 FLAGS = ("--endpoints=https://a:1", "--cacert=my ca.pem", "--user=root")
@@ -36,31 +36,31 @@ OTHER_PROGRAMS = {
 """Supervisor -> what may be suggested besides raftkv."""
 
 
-def troubled(supervisor: str | None, scheme: str) -> list[View]:
+def troubled(supervisor: str | None, scheme: str) -> list[ClusterView]:
     """A cluster for each finding that suggests a command."""
     third = (
-        silent(3),
-        silent(3)._replace(why="timed out"),
-        seen(3, isLearner=True),
-        seen(3, leader=0),
-        seen(3, raftAppliedIndex=1),
-        seen(3, dbSizeInUse=900),
-        seen(3, metrics="raftkv_disk_full 1\n"),
-        seen(3, metrics=f'{BUCKET}{{le="1"}} 2000\n'),
-        seen(3, page={"peers": [{"mean_rtt_s": 0.2}]}),
+        down(3),
+        down(3)._replace(error="timed out"),
+        healthy(3, isLearner=True),
+        healthy(3, leader=0),
+        healthy(3, raftAppliedIndex=1),
+        healthy(3, dbSizeInUse=900),
+        healthy(3, metrics="raftkv_disk_full 1\n"),
+        healthy(3, metrics=f'{BUCKET}{{le="1"}} 2000\n'),
+        healthy(3, page={"peers": [{"mean_rtt_s": 0.2}]}),
     )
     alarms = (Alarm(3, "NOSPACE"), Alarm(3, "CORRUPT"), Alarm(9, "CORRUPT"), Alarm(0, "CORRUPT"), Alarm(3, "NEW"))
     views = [
-        *(view(seen(1), seen(2), each, alarms=raised) for each in third for raised in ((), alarms)),
-        view(seen(1, leader=0), silent(2), silent(3), leader=0),
-        view(seen(1, leader=0), seen(2, leader=0), leader=0),
-        view(seen(1, dbSizeInUse=999), seen(2, dbSizeQuota=9000), alarms=(Alarm(1, "NOSPACE"),)),
+        *(view(healthy(1), healthy(2), each, alarms=raised) for each in third for raised in ((), alarms)),
+        view(healthy(1, leader=0), down(2), down(3), leader=0),
+        view(healthy(1, leader=0), healthy(2, leader=0), leader=0),
+        view(healthy(1, dbSizeInUse=999), healthy(2, dbSizeQuota=9000), alarms=(Alarm(1, "NOSPACE"),)),
     ]
-    of_etcd = seen(1, dbSize=999)
-    of_etcd = of_etcd._replace(answer=of_etcd.answer._replace(pages=of_etcd.pages._replace(metrics=Metrics(""))))
-    views.append(view(of_etcd, silent(3), seen(2), alarms=alarms))
+    of_etcd = healthy(1, dbSize=999)
+    of_etcd = of_etcd._replace(report=of_etcd.report._replace(pages=of_etcd.pages._replace(metrics=Metrics(""))))
+    views.append(view(of_etcd, down(3), healthy(2), alarms=alarms))
     for each in (each for state in views for each in state.members):
-        each.member.peerURLs[:] = [f"{scheme}://{each.name}:2380"]
+        each.info.peerURLs[:] = [f"{scheme}://{each.name}:2380"]
         if each.pages is not None:
             each.pages.member["supervisor"] = supervisor
     return views

@@ -13,7 +13,7 @@ import pytest
 from raftkv.api.inspect import cluster as module
 from raftkv.api.inspect.cluster import ClusterCheck
 from raftkv.api.inspect.relay import TIMEOUT_S, Relay
-from raftkv.observability.health.view import EARLIER
+from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.membership import Member
@@ -99,9 +99,9 @@ def test_all_who_ask_at_once_get_one_answer(check: ClusterCheck, link: FakeLink)
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        ((Code.UNIMPLEMENTED, "unknown method"), EARLIER),
+        ((Code.UNIMPLEMENTED, "unknown method"), OLDER_RELEASE),
         ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "context deadline exceeded"),
-        ((Code.OK, "", b"\xff"), "its answer cannot be read"),
+        ((Code.OK, "", b"\xff"), "its response cannot be decoded"),
     ],
 )
 def test_a_member_that_does_not_say_how_it_is(

@@ -1,15 +1,20 @@
-"""The status of a local cluster, from the members' answers to text and JSON."""
+"""The status of a local cluster, from the members' pages to text and JSON."""
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftkv.cli.devcluster import table
-from raftkv.cli.devcluster.changes import MAX_LINES, Story
+from raftkv.cli.devcluster.changes import MAX_LINES, ChangeLog
+from raftkv.observability.health.collector import collect
+from raftkv.observability.health.member_page import report_from_page
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import Pages, Unreachable
 from raftkv.tools.devcluster.directory import LocalCluster
-from raftkv.tools.devcluster.view import Answer, View, make_view
+from raftkv.tools.devcluster.view import View, make_view
 
 IDS = {"m1": "a1", "m2": "b2", "m3": "c3"}
 
@@ -20,11 +25,12 @@ def cluster(tmp_path: Path) -> LocalCluster:
 
 
 def page(name: str, role: str = "follower", term: int = 4, commit: int = 120, **fields: Any) -> dict[str, Any]:
-    """What GET /raftkv/member answers."""
+    """The response to GET /raftkv/member. Unless it is given, the leader is known only to itself."""
     peers = [
         {
             "id": id_,
             "name": peer,
+            "url": "",
             "rtt_s": 0.00042,
             "progress": {"match_index": 100} if role == "leader" else None,
         }
@@ -34,12 +40,15 @@ def page(name: str, role: str = "follower", term: int = 4, commit: int = 120, **
     return {
         "name": name,
         "id": IDS[name],
+        "cluster_id": "c",
+        "leader": IDS[name] if role == "leader" else None,
+        "revision": 1,
         "role": role,
         "is_learner": False,
         "term": term,
         "commit_index": commit,
         "applied_index": commit,
-        "db": {"size_bytes": 73_728},
+        "db": {"size_bytes": 73_728, "in_use_bytes": 1, "quota_bytes": 1},
         "alarms": [],
         "peers": peers,
     } | fields
@@ -47,14 +56,13 @@ def page(name: str, role: str = "follower", term: int = 4, commit: int = 120, **
 
 def view_of(cluster: LocalCluster, *responses: str | dict[str, Any]) -> View:
     """A page, or the state of a member that has none."""
-    made: list[Answer] = []
-    for member, response in zip(cluster.members, responses, strict=True):
-        pid = None if response == "dead" else 1000 + member.client_port
-        if isinstance(response, str):
-            made.append((member, pid, response, None))
-        else:
-            made.append((member, pid, "running", response))
-    return make_view(made)
+    results = {
+        name: Unreachable(name, each)
+        if isinstance(each, str)
+        else report_from_page(name, Pages(Metrics(""), each, None))
+        for name, each in zip(IDS, responses, strict=True)
+    }
+    return make_view(cluster, collect(SimpleNamespace(fetch=results.get, endpoints_of=lambda _: ()), list(IDS)))
 
 
 @pytest.fixture
@@ -65,10 +73,10 @@ def failover(cluster: LocalCluster) -> View:
 
 def test_as_text(failover: View) -> None:
     assert table.as_text(failover) == (
-        "MEMBER  STATE    ROLE      TERM  INDEX  APPLIED  LAG  DB SIZE     RTT   PID  ID\n"
-        "m1      stopped  -            -      -        -   23        -       -     -  a1\n"
-        "m2      running  leader       4    123      123    0    74 kB       -  5002  b2\n"
-        "m3      running  follower     4    120      118    5    74 kB  0.4 ms  5004  c3\n"
+        "MEMBER  STATE    ROLE      TERM  INDEX  APPLIED  LAG  DB SIZE     RTT  PID  ID\n"
+        "m1      stopped  -            -      -        -   23        -       -    -  a1\n"
+        "m2      running  leader       4    123      123    0    74 kB       -    -  b2\n"
+        "m3      running  follower     4    120      118    5    74 kB  0.4 ms    -  c3\n"
         "m2 leads in term 4, 2 of 3 members serve\n"
     )
 
@@ -82,7 +90,7 @@ def test_as_json(failover: View, cluster: LocalCluster) -> None:
     assert (dead["state"], dead["pid"], dead["role"], dead["page"]) == ("dead", None, None, None)
     assert (behind["name"], behind["id"], behind["lag"], behind["rtt_s"]) == ("m3", "c3", 5, 0.00042)
     assert behind["client_url"] == "http://127.0.0.1:4004"
-    assert behind["page"]["db"] == {"size_bytes": 73_728}
+    assert behind["page"]["db"]["size_bytes"] == 73_728
 
 
 @pytest.mark.parametrize(("width", "ids"), [(80, False), (120, True)])
@@ -98,12 +106,12 @@ def test_on_a_terminal(width: int, ids: bool, failover: View) -> None:
     assert "m2 leads in term 4" in text
 
 
-def rendered(view: View, width: int, *story: str) -> str:
+def rendered(view: View, width: int, *log: str) -> str:
     from rich.console import Console
 
     console = Console(width=width, color_system=None)
     with console.capture() as captured:
-        console.print(table.as_rich(view, width, story))
+        console.print(table.as_rich(view, width, log))
     return captured.get()
 
 
@@ -116,21 +124,25 @@ def test_no_leader(cluster: LocalCluster) -> None:
     assert table.as_text(alone).endswith("waiting for a majority: 1 of 3 members running\n")
 
 
-def test_no_member_answers(cluster: LocalCluster) -> None:
+def test_no_member_responds(cluster: LocalCluster) -> None:
     view = view_of(cluster, "no answer", "paused", "dead")
     assert (view.leader, view.term) == (None, None)
     assert [row.state for row in view.rows] == ["no answer", "paused", "dead"]
 
 
 def test_a_paused_leader_is_no_longer_the_leader(cluster: LocalCluster) -> None:
-    """RF-30: it does not know the new leader yet, and claims to lead; the higher term is right."""
+    """RF-30: it does not know the new leader yet, and claims to be leader; the higher term wins."""
     view = view_of(cluster, page("m1", "leader", term=4, commit=90), page("m2", "leader", term=5), page("m3", term=5))
     assert (view.leader, view.term) == ("m2", 5)
     assert view.row("m1").lag == 30
 
 
+def test_leader_that_has_stepped_down_is_not_reported(cluster: LocalCluster) -> None:
+    assert view_of(cluster, page("m1"), page("m2", leader="a1"), "dead").leader is None
+
+
 def test_lag_is_never_negative(cluster: LocalCluster) -> None:
-    """The members do not answer at the same moment."""
+    """The members do not respond at the same instant."""
     view = view_of(cluster, page("m1", "leader", commit=100), page("m2", commit=130), "dead")
     assert view.row("m2").lag == 0
 
@@ -152,41 +164,30 @@ def test_learner_and_alarm(cluster: LocalCluster) -> None:
     assert "alarm: CORRUPT at m3" in rendered(view, 80)
 
 
-@pytest.mark.parametrize(
-    ("size_bytes", "text"), [(0, "0 B"), (999, "999 B"), (4096, "4.1 kB"), (73_728, "74 kB"), (25_000_000_000, "25 GB")]
-)
-def test_sizes(size_bytes: int, text: str, cluster: LocalCluster) -> None:
-    view = view_of(cluster, page("m1", "leader", db={"size_bytes": size_bytes}), page("m2"), page("m3"))
-    assert f" {text}  " in table.as_text(view).splitlines()[1]
-
-
-# --- from one look to the next ----------------------------------------------------------------------------------------
-
-
-def test_story_of_a_failover(cluster: LocalCluster) -> None:
-    story = Story()
+def test_change_log_of_a_failover(cluster: LocalCluster) -> None:
+    log = ChangeLog()
     before = view_of(cluster, page("m1", "leader"), page("m2"), page("m3"))
     between = view_of(cluster, "dead", page("m2"), page("m3"))
     after = view_of(cluster, "dead", page("m2", "leader", term=5), page("m3", term=5))
-    assert story.tell(before, "12:00:00", 0.0) == []
-    assert story.tell(before, "12:00:01", 0.5) == []
-    assert story.tell(between, "12:00:01", 1.0) == ["12:00:01  m1 is stopped", "12:00:01  no leader"]
-    assert story.tell(between, "12:00:02", 1.5) == []
-    assert story.tell(after, "12:00:02", 2.1) == ["12:00:02  m2 leads in term 5, after 1.1 s without a leader"]
-    assert rendered(after, 80, *story.lines).endswith("after 1.1 s without a leader\n")
+    assert log.record(before, "12:00:00", 0.0) == []
+    assert log.record(before, "12:00:01", 0.5) == []
+    assert log.record(between, "12:00:01", 1.0) == ["12:00:01  m1 is stopped", "12:00:01  no leader"]
+    assert log.record(between, "12:00:02", 1.5) == []
+    assert log.record(after, "12:00:02", 2.1) == ["12:00:02  m2 leads in term 5, after 1.1 s without a leader"]
+    assert rendered(after, 80, *log.lines).endswith("after 1.1 s without a leader\n")
 
 
-def test_story_of_a_very_quick_change(cluster: LocalCluster) -> None:
-    story = Story()
-    story.tell(view_of(cluster, page("m1", "leader"), page("m2"), page("m3")), "12:00:00", 0.0)
+def test_change_log_of_an_election_between_two_polls(cluster: LocalCluster) -> None:
+    log = ChangeLog()
+    log.record(view_of(cluster, page("m1", "leader"), page("m2"), page("m3")), "12:00:00", 0.0)
     moved = view_of(cluster, page("m1", term=5), page("m2", "leader", term=5), page("m3", term=5))
-    assert story.tell(moved, "12:00:01", 0.5) == ["12:00:01  m2 leads in term 5"]
+    assert log.record(moved, "12:00:01", 0.5) == ["12:00:01  m2 leads in term 5"]
 
 
-def test_story_forgets(cluster: LocalCluster) -> None:
-    story = Story()
+def test_change_log_keeps_only_the_newest_lines(cluster: LocalCluster) -> None:
+    log = ChangeLog()
     for number in range(3 * MAX_LINES):
         state = "paused" if number % 2 else "running"
-        story.tell(make_view([(cluster.members[0], 1, state, None)]), f"{number}", float(number))
-    assert len(story.lines) == MAX_LINES
-    assert story.lines[-1] == f"{3 * MAX_LINES - 1}  m1 is paused"
+        log.record(view_of(cluster, state, "dead", "dead"), f"{number}", float(number))
+    assert len(log.lines) == MAX_LINES
+    assert log.lines[-1] == f"{3 * MAX_LINES - 1}  m1 is paused"

@@ -1,4 +1,4 @@
-"""How `raftkv doctor` measures and judges volumes and networks."""
+"""How `raftkv doctor` measures and rates volumes and networks."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
 from raftkv.tools.doctor.network import NoResponse, RoundTrips
 from tests.support.certificates import Authority
+from tests.support.processes import free_port
 
 FAST = Latencies(20_000, 0.000_15, 0.000_3, 0.002, 0.011)
 
@@ -62,27 +63,26 @@ MOUNTS = [
         ("/twice/x", "xfs", "/dev/sda3"),
     ],
 )
-def test_the_innermost_mount(path: str, filesystem: str, source: str) -> None:
+def test_the_innermost_mount_is_chosen(path: str, filesystem: str, source: str) -> None:
     mount = find_mount(MOUNTS, Path(path))
     assert mount is not None
     assert (mount.filesystem, mount.source) == (filesystem, source)
 
 
-def test_options_of_both_kinds() -> None:
+def test_mount_and_superblock_options_are_merged() -> None:
     mount = find_mount(MOUNTS, Path("/var/lib"))
     assert mount is not None
     assert mount.options == ("rw", "noatime", "nobarrier")
 
 
-def test_this_volume(tmp_path: Path) -> None:
-    """On any machine, the mount is found."""
+def test_the_volume_of_a_real_directory_is_found(tmp_path: Path) -> None:
     volume = volume_of(tmp_path)
     assert 0 < volume.free_bytes <= volume.size_bytes
     assert volume.mount is not None
     assert tmp_path.stat().st_dev == volume.mount.point.stat().st_dev
 
 
-# --- judging a disk ---------------------------------------------------------------------------------------------------
+# --- rating a disk ----------------------------------------------------------------------------------------------------
 
 
 def volume(filesystem: str = "ext4", options: str = "rw", free_gb: int = 80, rotational: bool | None = False) -> Volume:
@@ -90,13 +90,13 @@ def volume(filesystem: str = "ext4", options: str = "rw", free_gb: int = 80, rot
     return Volume(free_gb * 10**9, 250 * 10**9, mount, rotational)
 
 
-def judged(volume: Volume, fsync: Latencies = FAST) -> list[Finding]:
+def findings(volume: Volume, fsync: Latencies = FAST) -> list[Finding]:
     return disk.findings(volume, Timing(fsync, 10.0))
 
 
 @pytest.mark.parametrize("filesystem", ["ext4", "xfs", "f2fs", "ext3"])
-def test_nothing_to_say_of_a_fast_local_disk(filesystem: str) -> None:
-    assert judged(volume(filesystem)) == []
+def test_fast_local_disk_has_no_findings(filesystem: str) -> None:
+    assert findings(volume(filesystem)) == []
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_nothing_to_say_of_a_fast_local_disk(filesystem: str) -> None:
     ],
 )
 def test_problems(case: Volume, fsync: Latencies, text: str) -> None:
-    (finding,) = judged(case, fsync)
+    (finding,) = findings(case, fsync)
     assert finding.problem
     assert finding.text.startswith(text)
     assert finding.advice
@@ -133,18 +133,18 @@ def test_problems(case: Volume, fsync: Latencies, text: str) -> None:
 )
 def test_notes(case: Volume, fsync: Latencies, text: str) -> None:
     """These are notes, and the disk is still fit."""
-    (finding,) = judged(case, fsync)
+    (finding,) = findings(case, fsync)
     assert not finding.problem
     assert finding.text.startswith(text)
 
 
 def test_a_slow_hard_disk() -> None:
-    (finding,) = judged(volume(rotational=True), FAST._replace(p99_s=0.02))
+    (finding,) = findings(volume(rotational=True), FAST._replace(p99_s=0.02))
     assert "use an SSD" in finding.advice
 
 
 def test_problems_come_first() -> None:
-    found = judged(volume("btrfs", free_gb=3), FAST._replace(p99_s=0.02))
+    found = findings(volume("btrfs", free_gb=3), FAST._replace(p99_s=0.02))
     assert [finding.problem for finding in found] == [True, False, False]
 
 
@@ -184,8 +184,8 @@ def measured(port: int, host: str = "127.0.0.1") -> RoundTrips | NoResponse:
     return network.measure(Url("http", host, port), 0.05, None)
 
 
-def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoResponse:
-    """The port of a server that sends this answer to the first request, and closes."""
+def measure_against(listener: socket.socket, reply: bytes) -> RoundTrips | NoResponse:
+    """Measure a server that sends this reply to the first request and closes the connection."""
 
     def serve() -> None:
         connection, _ = listener.accept()
@@ -209,26 +209,30 @@ def answering(listener: socket.socket, reply: bytes) -> RoundTrips | NoResponse:
         (b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", "GET /version returned 404 Not Found"),
     ],
 )
-def test_not_a_member(listener: socket.socket, reply: bytes, why: str) -> None:
-    result = answering(listener, reply)
+def test_server_that_is_not_a_member(listener: socket.socket, reply: bytes, why: str) -> None:
+    result = measure_against(listener, reply)
     assert isinstance(result, NoResponse)
     assert (result.url, result.why) == (Url("http", "127.0.0.1", listener.getsockname()[1]), why)
 
 
-def test_silence(listener: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(network, "TIMEOUT_S", 0.6)
+def test_server_that_does_not_respond_times_out(listener: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "TIMEOUT_S", 0.05)
     result = measured(listener.getsockname()[1])
     assert isinstance(result, NoResponse)
-    assert result.why == "no answer within 1 s"
+    assert result.why.startswith("no response within")
 
 
-def test_nobody_and_no_name() -> None:
-    nobody = measured(1)
-    assert isinstance(nobody, NoResponse)
-    assert nobody.why == "Connection refused"
-    no_name = measured(2380, "no-such-host.invalid")
-    assert isinstance(no_name, NoResponse)
-    assert no_name.why.startswith("the name does not resolve: ")
+def test_closed_port_and_unknown_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_arguments: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    closed = measured(free_port())
+    assert isinstance(closed, NoResponse)
+    assert closed.why == "Connection refused"
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    unknown = measured(2380, "no-such-host.invalid")
+    assert isinstance(unknown, NoResponse)
+    assert unknown.why.startswith("the name does not resolve: ")
 
 
 class _Version(BaseHTTPRequestHandler):
@@ -241,12 +245,12 @@ class _Version(BaseHTTPRequestHandler):
         self.wfile.write(b"{}")
 
     def log_message(self, *_arguments: object) -> None:
-        """Not into the tests' output."""
+        """Keep the test output clean."""
 
 
 class _QuietServer(ThreadingHTTPServer):
     def handle_error(self, *_arguments: object) -> None:
-        """A client that does not like the certificate is what is tested."""
+        """The tests expect clients to reject the certificate."""
 
 
 @pytest.fixture

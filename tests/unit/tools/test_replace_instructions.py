@@ -6,23 +6,20 @@ import shlex
 
 import pytest
 
-from raftkv.cli.status.collector import _settings
-from raftkv.client import Client, PermissionDenied
 from raftkv.config import Url, load
 from raftkv.config.settings import Group
 from raftkv.config.shared import PLAIN, SENSITIVE, redacted
 from raftkv.config.tables import SETTINGS
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
-from raftkv.tools.replace.start_command import Newcomer, instructions
-from tests.support.health_views import seen, silent, view
-from tests.support.processes import RAFTKV, Server
+from raftkv.tools.replace.start_command import NewMember, instructions
+from tests.support.health_views import down, healthy, view
 
 
 def printed(*members, url="http://10.0.0.9:2380", supervisor=None) -> tuple[str, str]:
     """The commands, and the notes after them."""
-    lost = silent(9)
+    lost = down(9)
     commands = Commands(Supervisor.parse(supervisor), Caller())
-    text = instructions(view(*members, lost), lost, Newcomer("n9", Url.parse(url), "", ""), commands)
+    text = instructions(view(*members, lost), lost, NewMember("n9", Url.parse(url), "", ""), commands)
     _, command, notes, *_ = *text.split("\n\n"), ""
     return command.replace("\\\n", ""), notes
 
@@ -50,7 +47,7 @@ def test_the_new_member_gets_the_same_configuration() -> None:
         "--cors=https://a.example",
     ]
     old = load(flags, {"ETCD_MAX_TXN_OPS": "500"})
-    command, notes = printed(*(seen(each, settings=old.shared) for each in (1, 2)))
+    command, notes = printed(*(healthy(each, settings=old.shared) for each in (1, 2)))
     new = load(shlex.split(command)[2:], {})
     assert (new.shared, len(new.shared), notes) == (old.shared, len(flags) + 1, "")
     assert (new.quota_backend_bytes, new.auto_compaction, new.audit) == (8 << 30, old.auto_compaction, old.audit)
@@ -65,61 +62,41 @@ def test_the_new_member_gets_the_same_configuration() -> None:
         ("--auto-compaction-mode=revision", "--election-timeout=1s"),
     ],
 )
-def test_spelling_makes_no_difference(one: str, other: str) -> None:
+def test_equivalent_values_are_reported_alike(one: str, other: str) -> None:
     assert load([one], {}).shared == load([other], {}).shared
 
 
 def test_members_that_disagree() -> None:
     hourly = {"auto-compaction-retention": "1h", "audit-log": "/log/n1"}
     by_revision = {"auto-compaction-mode": "revision", "auto-compaction-retention": "9", "audit-log": "/log/n2"}
-    command, notes = printed(seen(2, settings=by_revision), seen(1, settings=hourly))  # n1 leads
+    command, notes = printed(healthy(2, settings=by_revision), healthy(1, settings=hourly))  # n1 leads
     assert command.split()[-2:] == ["--auto-compaction-retention=1h", "--audit-log=FILE"]
     assert "revision" not in command
     assert "The members differ in --auto-compaction-retention, --auto-compaction-mode." in notes
     assert "Replace each FILE" in notes
-    command, _ = printed(seen(1, settings={}), *(seen(each, settings={"max-txn-ops": "9"}) for each in (2, 3)))
+    command, _ = printed(healthy(1, settings={}), *(healthy(each, settings={"max-txn-ops": "9"}) for each in (2, 3)))
     assert command.endswith("--max-txn-ops=9")
 
 
 def test_members_that_report_only_their_quota() -> None:
-    command, notes = printed(seen(1), seen(2))
+    command, notes = printed(healthy(1), healthy(2))
     assert command.endswith("--quota-backend-bytes=1000")
     assert notes.startswith("The members do not report their settings")
 
 
-def test_tls_files_are_asked_for_only_if_the_members_have_them() -> None:
-    assert "--peer-cert-file=FILE" in printed(seen(1), url="https://n9:2380")[0]
-    assert "FILE" not in printed(seen(1, settings={"peer-auto-tls": "true"}), url="https://n9:2380")[0]
+def test_tls_placeholders_are_added_only_if_needed() -> None:
+    assert "--peer-cert-file=FILE" in printed(healthy(1), url="https://n9:2380")[0]
+    assert "FILE" not in printed(healthy(1, settings={"peer-auto-tls": "true"}), url="https://n9:2380")[0]
 
 
 def test_compose_starts_only_the_members_that_it_has() -> None:
-    command, notes = printed(seen(1), url="http://n9.peer.internal:2389", supervisor="compose:blue")
+    command, notes = printed(healthy(1), url="http://n9.peer.internal:2389", supervisor="compose:blue")
     assert command.endswith("RAFTKV_CLUSTER_STATE=existing docker compose -p blue -f FILE up --detach --no-deps n9")
     assert notes.startswith("-f FILE stands for")
-    assert printed(seen(1), supervisor="compose:blue")[0].startswith("raftkv serve")
+    assert printed(healthy(1), supervisor="compose:blue")[0].startswith("raftkv serve")
 
 
 def test_paths_and_names_are_redacted() -> None:
     settings = dict.fromkeys(SENSITIVE, "/private") | {"auth-token": "jwt,priv-key=/private,sign-method=HS256"}
     assert "private" not in str(redacted(settings))
     assert redacted(settings)["auth-token"] == "jwt,priv-key=FILE,sign-method=HS256"
-
-
-@pytest.mark.slow
-def test_only_root_learns_paths(tmp_path) -> None:
-    path = str(tmp_path / "audit.log")
-    server = Server(RAFTKV, tmp_path, [f"--audit-log={path}", "--bcrypt-cost=4"]).start()
-    try:
-        with Client(server.endpoint) as anonymous:
-            assert _settings(anonymous)["audit-log"] == "FILE"
-            for name in ("root", "alice"):
-                anonymous.auth.add_user(name, "pw")
-            anonymous.auth.grant_role("root", "root")
-            anonymous.auth.enable()
-            with pytest.raises(PermissionDenied):
-                _settings(anonymous)
-        for name, expected in (("alice", "FILE"), ("root", path)):
-            with Client(server.endpoint, user=name, password="pw") as client:
-                assert _settings(client)["audit-log"] == expected
-    finally:
-        server.stop()

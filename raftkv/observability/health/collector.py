@@ -1,0 +1,116 @@
+"""Combines the reports of the members into one view of the cluster.
+
+The caller does the I/O. A member asks its peers and passes their reports to a `Collector`. A command that knows only
+some endpoints passes a `Source` to `collect`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence, Set
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Report, Unreachable
+
+if TYPE_CHECKING:
+    from raftkv.pb import rpc_pb2
+
+_ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
+_MAX_THREADS: Final = 16
+_WRONG_MEMBER: Final = "another member responds there"
+
+
+class Collector:
+    def __init__(self, cluster_id: int, members: Iterable[rpc_pb2.Member]) -> None:
+        self._cluster_id: Final = cluster_id
+        self._members: Final = sorted(members, key=lambda each: (not each.name, each.name, each.ID))
+        self._reports: Final[dict[int, Report]] = {}
+        self._errors: Final[dict[int, str]] = {}
+
+    @property
+    def pending(self) -> list[rpc_pb2.Member]:
+        """The members that have neither a report nor an error yet."""
+        return [each for each in self._members if each.ID not in self._reports and each.ID not in self._errors]
+
+    def add(self, member_id: int, result: Report | str) -> None:
+        """Record the report of a member, or the reason why there is none."""
+        if isinstance(result, Report):
+            self._reports.setdefault(member_id, result)
+        else:
+            self._errors[member_id] = result
+
+    def view(self) -> ClusterView:
+        connected = self._connected()
+        members = tuple(
+            MemberView(each, self._reports.get(each.ID), self._errors.get(each.ID, ""), f"{each.ID:x}" in connected)
+            for each in self._members
+        )
+        return ClusterView(self._cluster_id, members, self._leader(connected), self._alarms())
+
+    def _leader(self, connected: Set[str]) -> int:
+        """A partitioned or paused member may still name an old leader, so the highest term wins."""
+        reports = self._reports
+        known = [each.status for each in reports.values() if each.status.leader]
+        leader = max(known, key=lambda each: each.raftTerm).leader if known else 0
+        # Followers name a dead leader until the next election. If some metrics are missing, it may be alive and
+        # merely unreachable from here.
+        if leader in reports or f"{leader:x}" in connected or not all(each.pages for each in reports.values()):
+            return leader
+        return 0
+
+    def _alarms(self) -> tuple[Alarm, ...]:
+        """Taken from Status, because the Alarm RPC needs a leader."""
+        errors = (error for report in self._reports.values() for error in report.status.errors)
+        return tuple(sorted({Alarm(int(id_ or 0), kind) for error in errors for id_, kind in _ALARM.findall(error)}))
+
+    def _connected(self) -> set[str]:
+        """The ids, in hex, of the members that a peer is connected to."""
+        return {
+            sample.labels.get("Remote", "")
+            for report in self._reports.values()
+            if report.pages is not None
+            for sample in report.pages.metrics.all("etcd_network_active_peers")
+            if sample.value == 1
+        }
+
+
+class Source(Protocol):
+    def fetch(self, endpoint: str) -> Report | Unreachable:
+        """Called from several threads."""
+
+    def endpoints_of(self, member: rpc_pb2.Member) -> Sequence[str]:
+        """Where to try a member that did not respond at any of the initial endpoints."""
+
+
+def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
+    """Query these endpoints concurrently, then the members that were not among them. So it also works through a tunnel
+    or a load balancer. The view has no members if no voter responded."""
+    reports, unreachable = _fetch_all(source, endpoints)
+    # If the endpoints belong to several clusters, choose the one with the most reports, or the first.
+    ids = [each.cluster_id for each in reports]
+    cluster_id = max(ids, key=ids.count, default=0)
+    ours = [each for each in reports if each.cluster_id == cluster_id]
+    # The member that has applied the most has the newest member list.
+    newest = max((each for each in ours if each.members), key=lambda each: each.status.raftAppliedIndex, default=None)
+    collector = Collector(cluster_id, newest.members if newest else ())
+    for report in ours:
+        collector.add(report.member_id, report)
+
+    more, failed = _fetch_all(source, [url for each in collector.pending for url in source.endpoints_of(each)])
+    for report in more:
+        if report.cluster_id == cluster_id:
+            collector.add(report.member_id, report)
+    errors = dict(failed)
+    for member in collector.pending:
+        tried = (Unreachable(url, errors.get(url, _WRONG_MEMBER)).text for url in source.endpoints_of(member))
+        collector.add(member.ID, "; ".join(tried) or "its client URL is unknown; name it in --endpoints")
+    foreign = tuple(each for each in reports if each.cluster_id != cluster_id)
+    return collector.view()._replace(foreign=foreign, unreachable=unreachable)
+
+
+def _fetch_all(source: Source, endpoints: Sequence[str]) -> tuple[list[Report], tuple[Unreachable, ...]]:
+    with ThreadPoolExecutor(_MAX_THREADS) as pool:
+        results = list(pool.map(source.fetch, dict.fromkeys(endpoints)))
+    reports = [each for each in results if isinstance(each, Report)]
+    return reports, tuple(each for each in results if isinstance(each, Unreachable))

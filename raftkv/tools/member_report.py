@@ -1,0 +1,77 @@
+"""Fetches the health report of one raftkv or etcd member over its client URL."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from raftkv.client import Code, EtcdError, PermissionDenied
+from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
+from raftkv.observability.health.member_page import PATH, report_from_page
+from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.view import Pages, Report, Unreachable
+from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
+from raftkv.tools.remedies import described
+
+if TYPE_CHECKING:
+    import ssl
+
+    from google.protobuf.message import Message
+
+    from raftkv.client import Client
+    from raftkv.client._endpoints import Endpoint
+    from raftkv.client._methods import Method
+
+    R = TypeVar("R", bound=Message)
+
+
+def fetch_report(
+    endpoint: str, client: Client, pages: Callable[[], Pages | None], *, logs_in: bool
+) -> Report | Unreachable:
+    """Raises PermissionDenied."""
+    try:
+        status = _call(client, STATUS, rpc_pb2.StatusRequest())
+        request = rpc_pb2.MemberListRequest(linearizable=False)  # a learner rejects it
+        members = () if status.isLearner else tuple(_call(client, LOCAL_MEMBER_LIST, request).members)
+        settings = fetch_settings(client)
+    except PermissionDenied:
+        raise
+    except EtcdError as failure:
+        # A login goes through the Raft log, so it fails without a leader and on a learner. The pages need no login.
+        error = described(failure)
+        found = pages() if logs_in else None
+        return (found and report_from_page(endpoint, found, error)) or Unreachable(endpoint, error)
+    return Report(endpoint, status, members, pages(), settings)
+
+
+def fetch_settings(client: Client) -> dict[str, str] | None:
+    """None for etcd and for older releases. Raises EtcdError."""
+    try:
+        return {each.name: each.value for each in _call(client, SETTINGS, inspect_pb2.SettingsRequest()).settings}
+    except EtcdError as failure:
+        if failure.code is Code.UNIMPLEMENTED:
+            return None
+        raise
+
+
+def fetch_pages(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float) -> Pages | None:
+    """None if the member does not serve them at this endpoint."""
+    if endpoint.path and endpoint.is_tls:
+        return None
+    try:
+        with HttpClient(endpoint.host, endpoint.port, timeout_s, tls, endpoint.path) as http:
+            expiry_s = http.certificate_expiry_s()
+            metrics = Metrics(http.get("/metrics").decode(errors="replace"))
+            page = None
+            with suppress(BadResponse):  # etcd has no such page
+                page = json.loads(http.get(PATH) or "{}")
+    except (*HTTP_ERRORS, ValueError):
+        return None
+    return Pages(metrics, page if isinstance(page, dict) else {}, expiry_s)
+
+
+def _call(client: Client, method: Method[R], request: Message) -> R:
+    return client.call(method.name, request, method.answer, repeatable=method.repeatable)
