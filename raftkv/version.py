@@ -19,7 +19,7 @@ LOCAL_RESPONSES_VERSION: Final = "3.7.1"
 
 PROTOCOL_VERSION: Final = LOCAL_RESPONSES_VERSION
 """The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
-number counts changes to raftkv's own log, and clients see 0 there."""
+number counts changes to raftkv's own Raft log format, and clients see 0 there."""
 
 FIRST_CLUSTER_VERSION: Final = "3.6.0"
 """The cluster version of members that report none: those of the first release."""

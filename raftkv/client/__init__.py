@@ -6,8 +6,8 @@
 ...     print(client.get("greeting").text)
 hello
 
-`AsyncClient` is the same for asyncio: every method has the same name and is awaited. docs/guide/client.md is the
-manual. Names that are not listed here, and modules whose name begins with an underscore, may change in any release.
+`AsyncClient` is the asyncio variant: it has the same methods, which are awaited. See docs/guide/client.md. Names that
+are not listed here, and modules whose name starts with an underscore, may change in any release.
 """
 
 from __future__ import annotations
@@ -112,8 +112,8 @@ _FOR_ASYNCIO: Final = {
     "AsyncTxn": "txn",
     "AsyncWatch": "watch",
 }
-"""In which module each of these is. They are imported when they are used, so that a program with threads, such as a
-command, does not load asyncio."""
+"""The module of each asyncio class. They are imported on first use, so that synchronous programs, such as the CLI, do
+not load asyncio."""
 
 
 def __getattr__(name: str) -> object:

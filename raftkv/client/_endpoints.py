@@ -1,4 +1,4 @@
-"""Addresses of members, and the TLS files for them, as users write them."""
+"""Parses endpoints, and loads the TLS files for them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DEFAULT_PORT: Final = 2379
 
 
 class Endpoint(NamedTuple):
-    """Where one member serves clients: host and port, or the path of a Unix socket."""
+    """A member's client address: host and port, or the path of a Unix socket."""
 
     host: str
     port: int
@@ -32,7 +32,7 @@ def parse_endpoints(given: str | Iterable[str], prefers_tls: bool) -> tuple[Endp
     texts = given.split(",") if isinstance(given, str) else given
     endpoints = tuple(dict.fromkeys(_parse(text.strip(), prefers_tls) for text in texts if text.strip()))
     if not endpoints:
-        raise ValueError("no endpoint is given; write for example 127.0.0.1:2379")
+        raise ValueError("no endpoints given; for example: 127.0.0.1:2379")
     return endpoints
 
 
@@ -44,10 +44,10 @@ def _parse(text: str, prefers_tls: bool) -> Endpoint:
         scheme, rest = ("https" if prefers_tls else "http"), text
     if scheme in ("unix", "unixs"):
         if not rest:
-            raise ValueError(f"endpoint {text!r} names no socket file")
+            raise ValueError(f"endpoint {text!r} has no socket path")
         return Endpoint("", 0, rest, scheme == "unixs")
     if scheme not in ("http", "https"):
-        raise ValueError(f"endpoint {text!r} must begin with http://, https://, unix:// or unixs://, or be host:port")
+        raise ValueError(f"endpoint {text!r} must start with http://, https://, unix:// or unixs://, or be host:port")
     if rest.count(":") > 1 and "[" not in rest and "@" not in rest:
         raise ValueError(f"endpoint {text!r}: an IPv6 address needs brackets, such as [::1]:2379")
     try:
@@ -58,24 +58,24 @@ def _parse(text: str, prefers_tls: bool) -> Endpoint:
     if not host or "@" in parts.netloc or parts.path.strip("/") or parts.query or parts.fragment:
         raise ValueError(f"endpoint {text!r} is not of the form host:port")
     try:
-        # As DNS, TLS and HTTP/2 have it. Other names do without the codec, which takes time to load.
+        # DNS, TLS and HTTP/2 need the IDNA form. ASCII names skip the codec, which is slow to load.
         name = host if host.isascii() else host.encode("idna").decode()
     except UnicodeError:
-        raise ValueError(f"endpoint {text!r}: {host!r} is no host name") from None
+        raise ValueError(f"endpoint {text!r}: {host!r} is not a valid host name") from None
     if not all(0 < len(part) < 64 for part in name.removesuffix(".").split(".")):
-        raise ValueError(f"endpoint {text!r}: {host!r} is no host name, a part of it is empty or too long")
+        raise ValueError(f"endpoint {text!r}: {host!r} is not a valid host name: a label is empty or too long")
     return Endpoint(name, DEFAULT_PORT if port is None else port, "", scheme == "https")
 
 
 def load_tls(endpoints: tuple[Endpoint, ...], ca: str, cert: str, key: str, verify: bool) -> Tls | None:
     """None if no endpoint uses TLS. Raises ValueError for files that cannot be used."""
     if bool(cert) != bool(key):
-        raise ValueError("cert and key belong together: give both")
+        raise ValueError("cert and key must be given together")
     if not any(each.is_tls for each in endpoints):
         if ca or cert:
-            raise ValueError(f"ca, cert and key need an endpoint with https://, and {endpoints[0]} is none")
+            raise ValueError(f"ca, cert and key require an https:// endpoint, but got {endpoints[0]}")
         return None
-    # Imported here, because it takes 12 MB of memory.
+    # Imported lazily, because it takes 12 MB of memory.
     from raftkv.rpc.tls.contexts import FileNames, TlsFilesError, TlsSettings, client_tls
 
     names = FileNames("cert", "key", "ca")

@@ -1,14 +1,14 @@
-"""What a call of the client may raise, and what a failed call means for the data.
+"""The client's exceptions, and what a failed call means for the data.
 
 EtcdError
- ├ Refused             the server refused the request, which changed nothing
- │  ├ Compacted        the history that was asked for is gone
+ ├ Refused             the server rejected the request, which changed nothing
+ │  ├ Compacted        the requested revision has been compacted
  │  ├ NotFound         no such lease or member
- │  ├ PermissionDenied the user may not do this, or is not known
- │  └ NotLeader        another one leads the election now
- ├ Unavailable         no member answered in time; nothing was changed
- ├ OutcomeUnknown      the connection broke or time ran out while a write was on its way
- └ LeaseLost           a lease, and with it a lock or a leadership, ended early
+ │  ├ PermissionDenied the user lacks permission, or authentication failed
+ │  └ NotLeader        another candidate now leads the election
+ ├ Unavailable         no member responded in time; nothing was changed
+ ├ OutcomeUnknown      the connection broke or the call timed out while a write was in flight
+ └ LeaseLost           a lease expired, and with it a lock or leadership
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftkv.rpc.codes import Code, RpcError
 
 
 class EtcdError(Exception):
-    """Any failure of a call. `text` is the server's own text, `code` its gRPC status code."""
+    """The base class, with the server's message in `text` and the gRPC status in `code`."""
 
     def __init__(self, text: str, code: Code = Code.UNKNOWN) -> None:
         super().__init__(text, code)
@@ -32,12 +32,12 @@ class EtcdError(Exception):
 
 
 class Refused(EtcdError):
-    """The server refused the request. It changed nothing, and the same request would be refused again."""
+    """The server rejected the request; nothing changed, and a retry would fail too."""
 
 
 class Compacted(Refused):
-    """The history that a read or a watch needs is gone. `revision` is the oldest one that can still be read, 0 if the
-    server did not name it."""
+    """The requested revision has been compacted. `revision` is the oldest one that can still be read, or 0 if the
+    server did not report it."""
 
     def __init__(self, text: str, code: Code = Code.OUT_OF_RANGE, revision: int = 0) -> None:
         super().__init__(text, code)
@@ -49,7 +49,7 @@ class NotFound(Refused):
 
 
 class PermissionDenied(Refused):
-    """The user may not do this; or the name or password is wrong, or missing."""
+    """The user lacks permission, or the credentials are wrong or missing."""
 
 
 class NotLeader(Refused):
@@ -57,62 +57,61 @@ class NotLeader(Refused):
 
 
 class Unavailable(EtcdError):
-    """No member answered in time. The call changed nothing: it may be repeated."""
+    """No member responded in time; nothing changed, so a retry is safe."""
 
 
 class OutcomeUnknown(EtcdError):
-    """A write was sent, but no answer came. It may have happened, may still happen, or may never.
+    """A write was sent, but no response arrived; it may or may not take effect.
 
-    Read before you repeat it, or repeat it only if doing it twice does no harm."""
+    Read the key before retrying, unless the write is idempotent."""
 
     def __str__(self) -> str:
         return f"{self.text}; the write may have happened, or may still happen"
 
 
 class LeaseLost(EtcdError):
-    """The lease has ended although it should have been kept alive. What depended on it is gone: its keys, a lock, or a
-    leadership."""
+    """A lease expired or was revoked, along with its keys, lock or leadership."""
 
 
 # --- what a failed call means -----------------------------------------------------------------------------------------
 
 
-class Meaning(Enum):
+class Outcome(Enum):
     NOT_DONE = "not done"
-    """The request did not happen, and another member or another moment may help."""
+    """The request was not executed; a retry, here or on another member, may succeed."""
     NOT_HERE = "not here"
-    """The request did not happen, and only another member may help."""
-    UNCLEAR = "unclear"
-    """A write may have happened. A read may be repeated."""
+    """The request was not executed; only another member can serve it."""
+    UNKNOWN = "unknown"
+    """A write may have been executed. A read can be retried."""
     LOG_IN = "log in"
-    """The request did not happen, because the token is missing or too old."""
-    REFUSED = "refused"
-    """The request did not happen, and never would."""
+    """The request was not executed, because the token is missing or has expired."""
+    REJECTED = "rejected"
+    """The request was not executed, and a retry would fail too."""
 
 
 TEXT_NOT_SENT: Final = "there is no connection available"
-"""Begins the text of every call that has not left this process, as in the Go client."""
+"""The error prefix of every call that never left this process, as in the Go client."""
 TEXT_NO_LEADER: Final = "etcdserver: no leader"
 TEXT_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 TEXT_NO_USER: Final = "etcdserver: user name is empty"
 TEXT_FUTURE: Final = "etcdserver: mvcc: required revision is a future revision"
 
-_MEANINGS: Final = {
-    "etcdserver: invalid auth token": Meaning.LOG_IN,
-    "etcdserver: revision of auth store is old": Meaning.LOG_IN,
-    TEXT_NO_USER: Meaning.LOG_IN,
-    TEXT_NO_LEADER: Meaning.NOT_DONE,  # with the metadata `hasleader` this is said before the request is looked at
-    "etcdserver: too many requests": Meaning.NOT_DONE,
-    "raft proposal dropped": Meaning.NOT_DONE,
-    "stream terminated by RST_STREAM with error code: REFUSED_STREAM": Meaning.NOT_DONE,
-    "etcdserver: rpc not supported for learner": Meaning.NOT_HERE,
-    "etcdserver: not capable": Meaning.NOT_HERE,
-    # etcd sends these with codes that would leave the outcome open.
-    "etcdserver: unhealthy cluster": Meaning.REFUSED,
-    "etcdserver: re-configuration failed due to not enough started members": Meaning.REFUSED,
-    "auth: authentication failed, password was given for no password user": Meaning.REFUSED,
+_OUTCOMES: Final = {
+    "etcdserver: invalid auth token": Outcome.LOG_IN,
+    "etcdserver: revision of auth store is old": Outcome.LOG_IN,
+    TEXT_NO_USER: Outcome.LOG_IN,
+    TEXT_NO_LEADER: Outcome.NOT_DONE,  # with the `hasleader` metadata, this is checked before the request is processed
+    "etcdserver: too many requests": Outcome.NOT_DONE,
+    "raft proposal dropped": Outcome.NOT_DONE,
+    "stream terminated by RST_STREAM with error code: REFUSED_STREAM": Outcome.NOT_DONE,
+    "etcdserver: rpc not supported for learner": Outcome.NOT_HERE,
+    "etcdserver: not capable": Outcome.NOT_HERE,
+    # etcd sends these with codes that would imply an unknown outcome.
+    "etcdserver: unhealthy cluster": Outcome.REJECTED,
+    "etcdserver: re-configuration failed due to not enough started members": Outcome.REJECTED,
+    "auth: authentication failed, password was given for no password user": Outcome.REJECTED,
 }
-_UNCLEAR_CODES: Final = frozenset(
+_UNKNOWN_OUTCOME_CODES: Final = frozenset(
     {Code.UNAVAILABLE, Code.UNKNOWN, Code.INTERNAL, Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.ABORTED}
 )
 _DENIED: Final = frozenset(
@@ -124,19 +123,19 @@ _DENIED: Final = frozenset(
 )
 
 
-def meaning_of(error: RpcError) -> Meaning:
-    known = _MEANINGS.get(error.text)
+def outcome_of(error: RpcError) -> Outcome:
+    known = _OUTCOMES.get(error.text)
     if known is not None:
         return known
     if error.text.startswith(TEXT_NOT_SENT):
-        return Meaning.NOT_DONE
-    if error.code in _UNCLEAR_CODES or error.text.startswith("stream terminated by RST_STREAM"):
-        return Meaning.UNCLEAR
-    return Meaning.REFUSED
+        return Outcome.NOT_DONE
+    if error.code in _UNKNOWN_OUTCOME_CODES or error.text.startswith("stream terminated by RST_STREAM"):
+        return Outcome.UNKNOWN
+    return Outcome.REJECTED
 
 
 def rejection(error: RpcError) -> Refused:
-    """The exception for a request that the server refused."""
+    """The exception for a request that the server rejected."""
     if error.text == TEXT_COMPACTED:
         return Compacted(error.text, error.code)
     if error.code is Code.NOT_FOUND:

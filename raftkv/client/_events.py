@@ -1,6 +1,6 @@
-"""One watch as a sequence of messages: what to ask for, and which events an answer brings.
+"""The protocol state of one watch: builds its requests, and turns responses into events.
 
-It knows the next revision that is needed, so that a new stream goes on exactly where the last one broke.
+It tracks the next revision needed, so that a new stream resumes exactly where the last one broke.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.rpc.codes import Code, RpcError
 
 _GO_ERROR: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
-"""How the server writes an error into `cancel_reason`."""
+"""The format of an error in `cancel_reason`."""
 _GO_CODES: Final = {"PermissionDenied": Code.PERMISSION_DENIED, "Unauthenticated": Code.UNAUTHENTICATED}
 
 
@@ -28,19 +28,19 @@ class WatchReader:
             *([] if deletes else [rpc_pb2.WatchCreateRequest.NODELETE]),
         ]
         self.next_revision = revision
-        """All changes before it were returned. 0: the watch has not begun."""
-        self.is_known = False
-        """The server has confirmed the watch. Before that it ignores requests for progress."""
-        self.has_news = False
-        """The server has reached the revision from which the stream was asked for."""
+        """All changes before it were returned. 0: the watch has not started."""
+        self.is_created = False
+        """The server has confirmed the watch. Before that it ignores progress requests."""
+        self.has_reached_start = False
+        """The server has reached the start revision of the stream."""
         self.rejection: RpcError | Compacted | None = None
-        """Why the server ended the watch."""
-        self._pieces: list[Event] = []
-        """Events of an answer that came in pieces and is not complete: a new stream sends them again."""
+        """Why the server cancelled the watch."""
+        self._fragments: list[Event] = []
+        """Events of an incomplete fragmented response. A new stream delivers them again."""
 
     def create_request(self) -> bytes:
-        self._pieces.clear()
-        self.is_known = self.has_news = False
+        self._fragments.clear()
+        self.is_created = self.has_reached_start = False
         create = rpc_pb2.WatchCreateRequest(
             key=self.first,
             range_end=self._last,
@@ -56,39 +56,39 @@ class WatchReader:
         return rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()).SerializeToString()
 
     def read(self, message: bytes) -> WatchAnswer | None:
-        """None for a message that says nothing new, or not yet all."""
-        answer = rpc_pb2.WatchResponse.FromString(message)
-        if answer.canceled:
-            self.rejection = self._rejection(answer)
+        """None for a message without new information, or for an incomplete fragment."""
+        response = rpc_pb2.WatchResponse.FromString(message)
+        if response.canceled:
+            self.rejection = self._rejection(response)
             return None
-        if answer.created:
-            self.is_known = True
+        if response.created:
+            self.is_created = True
             return None
-        self.has_news = True
-        if not answer.events:
+        self.has_reached_start = True
+        if not response.events:
             # Progress: everything up to this revision was sent.
-            self.next_revision = max(self.next_revision, answer.header.revision + 1)
-            return WatchAnswer(header_of(answer.header), ())
-        events = [_event(each) for each in answer.events]
-        if answer.fragment:
-            self._pieces += events
+            self.next_revision = max(self.next_revision, response.header.revision + 1)
+            return WatchAnswer(header_of(response.header), ())
+        events = [_event(each) for each in response.events]
+        if response.fragment:
+            self._fragments += events
             return None
-        if self._pieces:
-            events = self._pieces + events
-            self._pieces = []
-        news = WatchAnswer(header_of(answer.header), tuple(events))
-        # Last, because a signal handler may end this function. And etcd before 3.5.13 may report progress while events
-        # wait that are not newer.
+        if self._fragments:
+            events = self._fragments + events
+            self._fragments = []
+        result = WatchAnswer(header_of(response.header), tuple(events))
+        # Updated last, because a signal handler may interrupt this function. `max`, because etcd before 3.5.13 may
+        # report progress while older events are still queued.
         self.next_revision = max(self.next_revision, events[-1].revision + 1)
-        return news
+        return result
 
-    def _rejection(self, answer: rpc_pb2.WatchResponse) -> RpcError | Compacted:
-        if answer.compact_revision:
-            return Compacted(TEXT_COMPACTED, Code.OUT_OF_RANGE, answer.compact_revision)
-        found = _GO_ERROR.fullmatch(answer.cancel_reason)
+    def _rejection(self, response: rpc_pb2.WatchResponse) -> RpcError | Compacted:
+        if response.compact_revision:
+            return Compacted(TEXT_COMPACTED, Code.OUT_OF_RANGE, response.compact_revision)
+        found = _GO_ERROR.fullmatch(response.cancel_reason)
         if found:
             return RpcError(_GO_CODES.get(found[1], Code.INVALID_ARGUMENT), found[2])
-        return RpcError(Code.INVALID_ARGUMENT, answer.cancel_reason or "the server has cancelled the watch")
+        return RpcError(Code.INVALID_ARGUMENT, response.cancel_reason or "the server cancelled the watch")
 
 
 def _event(event: kv_pb2.Event) -> Event:

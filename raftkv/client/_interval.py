@@ -1,4 +1,4 @@
-"""Keys and intervals as users write them, turned into the two byte strings that etcd expects."""
+"""Converts keys, prefixes and ranges into the two byte strings that etcd expects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LeaseLike = HasId | int
 """A lease, or its id. 0: none."""
 
 TO_THE_END: Final = b"\0"
-"""As the end of an interval: no upper bound. As its start: the first possible key."""
+"""As the end of a range: no upper bound. As its start: the first possible key."""
 
 
 def encoded(data: Data) -> bytes:
@@ -34,7 +34,7 @@ def lease_id(lease: LeaseLike) -> int:
 
 
 def after_prefix(prefix: bytes) -> bytes:
-    """The first key behind all keys with this prefix."""
+    """The first key after all keys with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else TO_THE_END
 
@@ -44,20 +44,20 @@ def interval(
 ) -> tuple[bytes, bytes]:
     """The fields `key` and `range_end` of a request. `everything`: no argument at all means all keys.
 
-    Raises TypeError for a combination without a meaning.
+    Raises TypeError for an invalid combination.
     """
     if key is not None:
         if prefix is not None or start is not None or end is not None:
-            raise TypeError("name a key, or a prefix, or start and end, but only one of these")
+            raise TypeError("specify only one of key, prefix, or start and end")
         return encoded(key), b""
     if prefix is not None:
         if start is not None or end is not None:
-            raise TypeError("name a prefix, or start and end, but not both")
+            raise TypeError("specify either prefix, or start and end, but not both")
         first = encoded(prefix)
         return first or TO_THE_END, after_prefix(first)
     if start is None and end is None and not everything:
-        raise TypeError('name a key, a prefix, or start and end; prefix="" means all keys')
+        raise TypeError('specify a key, a prefix, or start and end; prefix="" means all keys')
     last = TO_THE_END if end is None else encoded(end)
     if not last:
-        raise ValueError("end is empty: no key is smaller. Leave it out to go on to the last key")
+        raise ValueError("end is empty, so no key can match; omit it to include all keys from start")
     return (encoded(start) if start else TO_THE_END), last

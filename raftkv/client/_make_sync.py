@@ -1,4 +1,4 @@
-"""Writes raftkv/client/_sync: the client for threads, made of the one for asyncio.
+"""Generates raftkv/client/_sync, the blocking client, from the asyncio client.
 
 The two differ only in `async`, `await` and a few names, so they are written once. Run it after a change in
 raftkv/client/_aio: `python raftkv/client/_make_sync.py`.
@@ -31,7 +31,7 @@ def generate(target: Path) -> None:
         text = _without_parentheses(path.read_text())
         for pattern, replacement in _CHANGES:
             text = re.sub(pattern, replacement, text)
-        origin = f"# Made of _aio/{path.name} by _make_sync.py: change that file instead.\n"
+        origin = f"# Generated from _aio/{path.name} by _make_sync.py: edit that file instead.\n"
         (target / path.name).write_text(origin + text)
     settings = ["--config", str(HERE.parent.parent / "pyproject.toml")]
     ruff = [sys.executable, "-m", "ruff"]
@@ -40,7 +40,7 @@ def generate(target: Path) -> None:
 
 
 def _without_parentheses(text: str) -> str:
-    """`(await f(x)).y` as `await f(x).y`, because only `await` needs them."""
+    """Rewrites `(await f(x)).y` as `await f(x).y`, because only `await` needs the parentheses."""
     parts = []
     while (at := text.find("(await ")) >= 0:
         end = _closing(text, at)
@@ -54,7 +54,7 @@ def _without_parentheses(text: str) -> str:
 
 
 def _closing(text: str, at: int) -> int:
-    """Where the parenthesis that opens at `at` closes."""
+    """The index of the parenthesis that closes the one at `at`."""
     depth = 0
     for index in range(at, len(text)):
         depth += {"(": 1, ")": -1}.get(text[index], 0)

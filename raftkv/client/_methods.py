@@ -1,4 +1,4 @@
-"""The gRPC methods of etcd and of raftkv that the client calls, and what is known of each."""
+"""The gRPC methods that the client calls, and their retry properties."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ R = TypeVar("R", bound="Message")
 
 class Method(NamedTuple, Generic[R]):
     path: bytes
-    answer: type[R]
+    response: type[R]
     repeatable: bool = False
-    """To do it twice has the same effect as once, so it is repeated after a broken connection."""
+    """Idempotent, so it is retried after a broken connection."""
     needs_leader: bool = True
-    """A member without a leader cannot answer, so it shall refuse at once and another one is asked."""
+    """A member without a leader should reject it immediately, so that another member is tried."""
     changes: bool = False
-    """It is repeatable, but no read: if no repetition is answered, it may have happened."""
+    """Idempotent, but a write: if no attempt gets a response, its outcome is unknown."""
 
     @property
     def name(self) -> str:

@@ -1,4 +1,4 @@
-"""Requests of the KV service, made of what users pass to the client's methods."""
+"""Builds KV requests from the arguments of the client's methods."""
 
 from __future__ import annotations
 

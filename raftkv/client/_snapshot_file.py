@@ -1,4 +1,4 @@
-"""The file of a snapshot: the database, followed by its SHA-256."""
+"""A snapshot file: the database, followed by its SHA-256."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HASH_BYTES: Final = 32
 
 
 class SnapshotFile:
-    """Written under another name beside `path`, and renamed when it is complete."""
+    """Written to `path`.part, and renamed when it is complete."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path: Final = Path(path)
@@ -30,20 +30,20 @@ class SnapshotFile:
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        if not self._is_complete:  # else the name may belong to the next snapshot by now
+        if not self._is_complete:  # otherwise the name may already belong to the next snapshot
             self._part.unlink(missing_ok=True)
         self._file.close()  # last: on a full disk it raises OSError
 
-    def write(self, piece: bytes) -> None:
-        self._file.write(piece)
-        held = self._tail + piece
+    def write(self, chunk: bytes) -> None:
+        self._file.write(chunk)
+        held = self._tail + chunk
         self._hash.update(held[:-HASH_BYTES])
         self._tail = held[-HASH_BYTES:]
 
     def finish(self) -> int:
-        """The size in bytes. Raises EtcdError if the content does not fit its hash."""
+        """The size in bytes. Raises EtcdError if the content does not match its hash."""
         if self._hash.digest() != self._tail:
-            raise EtcdError("the snapshot arrived incomplete or damaged: its hash does not fit", Code.DATA_LOSS)
+            raise EtcdError("snapshot is truncated or corrupt: checksum mismatch", Code.DATA_LOSS)
         self._file.flush()
         os.fsync(self._file.fileno())
         size = self._file.tell()

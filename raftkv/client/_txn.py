@@ -1,4 +1,4 @@
-"""The words of a transaction: comparisons of keys, and operations."""
+"""The building blocks of a transaction: comparisons and operations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 
 
 class Compare:
-    """A comparison for `when`. It is made from a `Key`, and only the server can say whether it holds."""
+    """A comparison for `when`, such as `Key("a").version > 0`. Only the server can evaluate it."""
 
     __slots__ = ("_message", "_text")
 
@@ -34,7 +34,7 @@ class Compare:
         self._text: Final = text
 
     def __bool__(self) -> bool:
-        raise TypeError(f"only the server can tell whether {self._text}: pass it to txn().when(...)")
+        raise TypeError(f"only the server can evaluate {self._text}: pass it to txn().when(...)")
 
     def __repr__(self) -> str:
         return f"<{self._text}>"
@@ -44,7 +44,7 @@ class Field(Generic[_T]):
     """One property of a key, to compare with `==`, `!=`, `<` or `>`, and numbers also with `<=` and `>=`."""
 
     __slots__ = ("_interval", "_name", "_target")
-    __hash__ = None  # type: ignore[assignment]  # `==` makes a comparison
+    __hash__ = None  # type: ignore[assignment]  # `==` builds a Compare
 
     def __init__(
         self, interval: tuple[bytes, bytes], name: str, target: rpc_pb2.Compare.CompareTarget.ValueType
@@ -91,7 +91,7 @@ class Field(Generic[_T]):
 
 
 class Key:
-    """A key, or several keys, in the comparisons of a transaction. With several, all must pass.
+    """A key or a range in the comparisons of a transaction. For a range, all keys must match.
 
     >>> Key("stock").value == "1"
     <value of b'stock' == '1'>
@@ -113,39 +113,40 @@ class Key:
 
     @property
     def value(self) -> Field[Data]:
-        """Its value. Every such comparison fails if the key does not exist."""
+        """The value; any comparison of it fails if the key does not exist."""
         return Field(self._interval, "value", rpc_pb2.Compare.VALUE)
 
     @property
     def version(self) -> Field[int]:
-        """How often it was put since its creation; 0 if it does not exist."""
+        """The number of puts since creation; 0 if the key does not exist."""
         return Field(self._interval, "version", rpc_pb2.Compare.VERSION)
 
     @property
     def create_revision(self) -> Field[int]:
-        """Revision of its creation; 0 if it does not exist."""
+        """The revision that created the key; 0 if it does not exist."""
         return Field(self._interval, "create_revision", rpc_pb2.Compare.CREATE)
 
     @property
     def mod_revision(self) -> Field[int]:
-        """Revision of its last put; 0 if it does not exist."""
+        """The revision of the last put; 0 if the key does not exist."""
         return Field(self._interval, "mod_revision", rpc_pb2.Compare.MOD)
 
     @property
     def lease(self) -> Field[LeaseLike]:
-        """The lease that it depends on; 0 if there is none."""
+        """The attached lease; 0 if there is none."""
         return Field(self._interval, "lease", rpc_pb2.Compare.LEASE)
 
     def exists(self) -> Compare:
+        """Holds if the key exists."""
         return self.create_revision > 0
 
     def missing(self) -> Compare:
+        """Holds if the key does not exist."""
         return self.create_revision == 0
 
 
 class Op:
-    """An operation of a transaction. Made by the functions below, which take what the client's methods of the same
-    names take."""
+    """An operation in a transaction. Its static methods mirror the client's methods of the same names."""
 
     __slots__ = ("_message", "_read")
 
@@ -163,13 +164,15 @@ class Op:
         keep_value: bool = False,
         keep_lease: bool = False,
     ) -> Op:
+        """Store a value."""
         request = put_request(key, value, lease, previous, keep_value, keep_lease)
-        return Op(rpc_pb2.RequestOp(request_put=request), lambda answer: put_result(answer.response_put))
+        return Op(rpc_pb2.RequestOp(request_put=request), lambda response: put_result(response.response_put))
 
     @staticmethod
     def get(key: Data) -> Op:
+        """Read one key."""
         request = range_request(key)
-        return Op(rpc_pb2.RequestOp(request_range=request), lambda answer: first_kv(answer.response_range))
+        return Op(rpc_pb2.RequestOp(request_range=request), lambda response: first_kv(response.response_range))
 
     @staticmethod
     def range(
@@ -184,6 +187,7 @@ class Op:
         keys_only: bool = False,
         count_only: bool = False,
     ) -> Op:
+        """Read a range of keys."""
         request = range_request(
             key,
             prefix,
@@ -195,7 +199,7 @@ class Op:
             keys_only=keys_only,
             count_only=count_only,
         )
-        return Op(rpc_pb2.RequestOp(request_range=request), lambda answer: range_result(answer.response_range))
+        return Op(rpc_pb2.RequestOp(request_range=request), lambda response: range_result(response.response_range))
 
     @staticmethod
     def delete(
@@ -206,23 +210,25 @@ class Op:
         end: Data | None = None,
         previous: bool = False,
     ) -> Op:
+        """Delete one key, or a range of keys."""
         request = delete_request(key, prefix, start, end, previous)
         return Op(
-            rpc_pb2.RequestOp(request_delete_range=request), lambda answer: delete_result(answer.response_delete_range)
+            rpc_pb2.RequestOp(request_delete_range=request),
+            lambda response: delete_result(response.response_delete_range),
         )
 
     @staticmethod
     def txn(when: Iterable[Compare], then: Iterable[Op] = (), otherwise: Iterable[Op] = ()) -> Op:
-        """A transaction inside a transaction."""
+        """A nested transaction."""
         plan = TxnPlan()
         plan.when += when
         plan.then += then
         plan.otherwise += otherwise
-        return Op(rpc_pb2.RequestOp(request_txn=plan.request()), lambda answer: plan.result(answer.response_txn))
+        return Op(rpc_pb2.RequestOp(request_txn=plan.request()), lambda response: plan.result(response.response_txn))
 
 
 class TxnPlan:
-    """What a transaction consists of."""
+    """The comparisons and operations of a transaction."""
 
     __slots__ = ("otherwise", "then", "when")
 
@@ -240,11 +246,11 @@ class TxnPlan:
 
     @property
     def reads_only(self) -> bool:
-        """It changes nothing, so it may be repeated."""
+        """It changes nothing, so it may be retried."""
         return all(each._message.WhichOneof("request") == "request_range" for each in (*self.then, *self.otherwise))
 
-    def result(self, answer: rpc_pb2.TxnResponse) -> TxnResult:
-        done = self.then if answer.succeeded else self.otherwise
-        results = tuple(op._read(each) for op, each in zip(done, answer.responses, strict=True))
-        header: Header = header_of(answer.header)
-        return TxnResult(header, answer.succeeded, results)
+    def result(self, response: rpc_pb2.TxnResponse) -> TxnResult:
+        done = self.then if response.succeeded else self.otherwise
+        results = tuple(op._read(each) for op, each in zip(done, response.responses, strict=True))
+        header: Header = header_of(response.header)
+        return TxnResult(header, response.succeeded, results)

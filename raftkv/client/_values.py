@@ -1,4 +1,4 @@
-"""What the client answers with. Plain values that hold no reference to a connection or a message."""
+"""The client's result types: plain values that hold no reference to a connection or a protobuf message."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ if TYPE_CHECKING:
 
 
 class Header(NamedTuple):
-    """Which member answered, and the state that it had."""
+    """The member that responded, and its state."""
 
     cluster_id: int
     member_id: int
     revision: int
-    """The newest revision of the store, or the one that the request made."""
+    """The current revision of the store, or the one that the request created."""
     raft_term: int
 
 
 class KeyValue(NamedTuple):
-    """A key as it was at one revision."""
+    """A key and its value at one revision."""
 
     key: bytes
     value: bytes
@@ -29,9 +29,9 @@ class KeyValue(NamedTuple):
     mod_revision: int
     """Revision of this value."""
     version: int
-    """1 after the creation, and one more with each put."""
+    """1 at creation, incremented by each put."""
     lease: int
-    """Id of the lease that the key depends on, 0 if there is none."""
+    """Id of the attached lease, 0 if there is none."""
 
     @property
     def text(self) -> str:
@@ -40,9 +40,11 @@ class KeyValue(NamedTuple):
 
 
 class PutResult(NamedTuple):
+    """The result of a put."""
+
     header: Header
     previous: KeyValue | None
-    """What the key held before. Only if it was asked for, and the key existed."""
+    """The previous key and value, if requested and the key existed."""
 
     @property
     def revision(self) -> int:
@@ -51,13 +53,13 @@ class PutResult(NamedTuple):
 
 
 class DeleteResult(NamedTuple):
-    """True if something was deleted."""
+    """The result of a delete; true if anything was deleted."""
 
     header: Header
     deleted: int
     """How many keys were deleted."""
     previous: tuple[KeyValue, ...]
-    """What was deleted, if it was asked for."""
+    """The deleted keys and values, if requested."""
 
     @property
     def revision(self) -> int:
@@ -68,11 +70,11 @@ class DeleteResult(NamedTuple):
 
 
 class RangeResult(tuple[KeyValue, ...]):
-    """The keys of an interval, in order. It is a tuple of KeyValue with a few more facts."""
+    """A tuple of KeyValue, with details of the response."""
 
     header: Header
     total: int
-    """How many keys the interval has, whatever the limit."""
+    """The number of keys in the range, regardless of the limit."""
     more: bool
     """There are more keys than the limit allowed."""
 
@@ -86,12 +88,12 @@ class RangeResult(tuple[KeyValue, ...]):
 
     @property
     def revision(self) -> int:
-        """The newest revision when the keys were read. A watch from `revision + 1` misses nothing."""
+        """The current revision when the keys were read. A watch from `revision + 1` misses nothing."""
         return self.header.revision
 
 
 class TxnResult(NamedTuple):
-    """True if all comparisons held."""
+    """The result of a transaction; true if all comparisons held."""
 
     header: Header
     succeeded: bool
@@ -110,13 +112,13 @@ OpResult = PutResult | DeleteResult | RangeResult | TxnResult | KeyValue | None
 
 
 class Event(NamedTuple):
-    """A change of one key."""
+    """A change to one key."""
 
     kind: Literal["put", "delete"]
     kv: KeyValue
     """After a delete it has only `key` and `mod_revision`."""
     previous: KeyValue | None
-    """What the key held before. Only if it was asked for, and still known."""
+    """The previous key and value, if requested and not compacted."""
 
     @property
     def key(self) -> bytes:
@@ -139,11 +141,11 @@ class Event(NamedTuple):
 
 
 class WatchAnswer(NamedTuple):
-    """What a watch is told at once."""
+    """One watch response; without events, it is a progress notification."""
 
     header: Header
     events: tuple[Event, ...]
-    """All changes of one or more revisions. None: there are no others up to `revision`."""
+    """All changes of one or more revisions. Empty: all changes were delivered up to `revision`."""
 
     @property
     def revision(self) -> int:
@@ -151,26 +153,30 @@ class WatchAnswer(NamedTuple):
 
 
 class LeaseInfo(NamedTuple):
+    """The state of a lease, with times in seconds."""
+
     id: int
     ttl: int
     """Seconds until it expires."""
     granted_ttl: int
-    """Seconds after each renewal."""
+    """The TTL after each renewal."""
     keys: tuple[bytes, ...]
-    """The keys that depend on it, if they were asked for."""
+    """The attached keys, if requested."""
 
 
 class Member(NamedTuple):
+    """A member of the cluster."""
+
     id: int
     name: str
-    """Empty: it was added, but has not started yet."""
+    """Empty if it was added, but has not started yet."""
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     is_learner: bool
 
 
 class Status(NamedTuple):
-    """What one member says of itself."""
+    """The status of one member."""
 
     header: Header
     version: str
@@ -179,7 +185,7 @@ class Status(NamedTuple):
     db_size_quota: int
     """0 from etcd before 3.6."""
     leader: int
-    """Id of the leader, 0 if the member knows none."""
+    """Id of the leader, 0 if the member knows of none."""
     raft_index: int
     raft_applied_index: int
     raft_term: int
@@ -189,12 +195,16 @@ class Status(NamedTuple):
 
 
 class Alarm(NamedTuple):
+    """An active alarm: NOSPACE or CORRUPT."""
+
     member_id: int
     kind: str
     """"NOSPACE" or "CORRUPT"."""
 
 
 class HashKV(NamedTuple):
+    """The hash of a member's keys."""
+
     header: Header
     hash: int
     compact_revision: int
@@ -205,10 +215,12 @@ Access = Literal["read", "write", "readwrite"]
 
 
 class Permission(NamedTuple):
+    """A role's access to a key or a range."""
+
     access: Access
     key: bytes
     range_end: bytes
-    """Empty: the permission is for the one key."""
+    """Empty if the permission is for a single key."""
 
 
 # --- from messages ----------------------------------------------------------------------------------------------------
@@ -222,18 +234,18 @@ def kv_of(kv: kv_pb2.KeyValue) -> KeyValue:
     return KeyValue(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 
-def put_result(answer: rpc_pb2.PutResponse) -> PutResult:
-    previous = kv_of(answer.prev_kv) if answer.HasField("prev_kv") else None
-    return PutResult(header_of(answer.header), previous)
+def put_result(response: rpc_pb2.PutResponse) -> PutResult:
+    previous = kv_of(response.prev_kv) if response.HasField("prev_kv") else None
+    return PutResult(header_of(response.header), previous)
 
 
-def delete_result(answer: rpc_pb2.DeleteRangeResponse) -> DeleteResult:
-    return DeleteResult(header_of(answer.header), answer.deleted, tuple(map(kv_of, answer.prev_kvs)))
+def delete_result(response: rpc_pb2.DeleteRangeResponse) -> DeleteResult:
+    return DeleteResult(header_of(response.header), response.deleted, tuple(map(kv_of, response.prev_kvs)))
 
 
-def range_result(answer: rpc_pb2.RangeResponse) -> RangeResult:
-    return RangeResult.of(map(kv_of, answer.kvs), header_of(answer.header), answer.count, answer.more)
+def range_result(response: rpc_pb2.RangeResponse) -> RangeResult:
+    return RangeResult.of(map(kv_of, response.kvs), header_of(response.header), response.count, response.more)
 
 
-def first_kv(answer: rpc_pb2.RangeResponse) -> KeyValue | None:
-    return kv_of(answer.kvs[0]) if answer.kvs else None
+def first_kv(response: rpc_pb2.RangeResponse) -> KeyValue | None:
+    return kv_of(response.kvs[0]) if response.kvs else None

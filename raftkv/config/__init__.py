@@ -1,4 +1,4 @@
-"""The configuration: one table of all settings, and the way from flags, ETCD_* variables or YAML to a `Config`.
+"""Configuration: the table of all settings, and the loader that turns flags, ETCD_* variables or YAML into a `Config`.
 
     config = load(argv, environ)
 
@@ -42,7 +42,7 @@ _MODULES = {
     "model": ("AuthToken", "AutoCompaction", "Config", "Discovery", "LogConfig", "LogRotation", "TlsFiles"),
     "urls": ("Url",),
 }
-"""Module -> what it gives to this package. Each is imported when its first name is used, because commands need few."""
+"""Module -> the names that it exports. Modules are imported on first use, because most commands need only a few."""
 
 
 def __getattr__(name: str) -> Any:

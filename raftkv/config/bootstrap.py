@@ -1,7 +1,7 @@
-"""The checks that only a first start needs: does this member have a name, and does --initial-cluster fit it?
+"""Checks for the first start only: the member has a name, and --initial-cluster agrees with its other settings.
 
 A member that already has data ignores the --initial-* settings, so the caller checks `Config.has_data` first. Resolves
-host names, which may block for as long as the resolver of the system does.
+host names, which can block until the system resolver times out.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ def resolve(host: str) -> frozenset[str]:
 def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
     """Raises ConfigError if this member has no name, or if --initial-cluster lacks it or has other URLs for it."""
     if not config.name:
-        raise ConfigError("--name is empty", "Give this member a name, unique in the cluster, or leave --name out.")
+        raise ConfigError("--name is empty", "Give this member a name that is unique in the cluster, or omit --name.")
     if not config.initial_cluster:
         return  # discovery finds the members
     own = config.initial_cluster.get(config.name)
     if own is None:
         names = ", ".join(config.initial_cluster)
         raise ConfigError(
-            f"--initial-cluster names {names}, but not this member, {config.name!r}",
+            f"--initial-cluster lists {names}, but not this member, {config.name!r}",
             f"Set --name to one of them, or add {config.name}=<peer-url> to --initial-cluster.",
         )
     advertised = config.initial_advertise_peer_urls
@@ -48,9 +48,9 @@ def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
 
 
 def same_endpoints(left: Collection[Url], right: Collection[Url], resolver: Resolver) -> bool:
-    """Whether both lists lead to the same listeners, according to the resolver."""
+    """Whether both lists resolve to the same listeners, according to the resolver."""
     if set(left) == set(right):
-        return True  # saves a look-up, which may be slow or fail
+        return True  # avoids a DNS lookup, which may be slow or fail
     return _covered(left, right, resolver) and _covered(right, left, resolver)
 
 
@@ -59,7 +59,7 @@ def _covered(urls: Collection[Url], others: Collection[Url], resolver: Resolver)
 
 
 def same_endpoint(left: Url, right: Url, resolver: Resolver) -> bool:
-    """Whether both URLs lead to the same listener, according to the resolver."""
+    """Whether both URLs resolve to the same listener, according to the resolver."""
     if left == right:
         return True
     if left.is_unix or (left.scheme, left.port) != (right.scheme, right.port):

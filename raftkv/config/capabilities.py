@@ -1,6 +1,6 @@
-"""What this version of raftkv does not support yet. Settings that need it are refused or reported, never ignored.
+"""Features that this version of raftkv does not support. Settings that need one are rejected or logged.
 
-When a capability is built, delete its row in `UNSUPPORTED`: that turns on all its settings.
+Once a capability is implemented, delete its row in `UNSUPPORTED` to enable all its settings.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final
 
 
 class Capability(Enum):
-    """The value is its name in messages, as in "--discovery needs <value>"."""
+    """The value is the name used in messages, as in "--discovery needs <value>"."""
 
-    DISCOVERY_V2 = "discovery by etcd's v2 protocol"
+    DISCOVERY_V2 = "discovery with etcd's v2 protocol"
     TRACING = "distributed tracing"
 
 

@@ -1,4 +1,4 @@
-"""Settings with a syntax of their own: member lists, feature gates, compaction, tokens, rotation, origins.
+"""Settings with their own syntax: member lists, feature gates, compaction, tokens, rotation, origins.
 
 Each function takes the text of the setting and returns the typed value, or raises ConfigError.
 """
@@ -31,19 +31,19 @@ _JWT_METHODS: Final = (
 )
 
 
-_BEHIND_URL: Final = re.compile(r"(://[^\s,;]+)[\s;]+(?=$|[^,;]*?=[A-Za-z]+://)")
-"""The end of a member where the comma is missing. Names and socket paths may contain spaces."""
+_AFTER_URL: Final = re.compile(r"(://[^\s,;]+)[\s;]+(?=$|[^,;]*?=[A-Za-z]+://)")
+"""Matches the end of a member's entry that lacks a comma. Names and socket paths may contain spaces."""
 
 
 def parse_initial_cluster(text: str) -> dict[str, tuple[Url, ...]]:
     """`name=url,name=url` -> member -> its URLs, sorted. A name may occur several times."""
     members: dict[str, list[Url]] = {}
-    for part in parse_list(_BEHIND_URL.sub(r"\1,", text)):
+    for part in parse_list(_AFTER_URL.sub(r"\1,", text)):
         name, equals, url_text = (tidy(each) for each in part.partition("="))
         if not equals or not name or not url_text:
             raise ConfigError(
                 f"--initial-cluster: {part!r} is not of the form name=url",
-                "Write for example n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380.",
+                "For example: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380.",
             )
         try:
             members.setdefault(name, []).append(Url.parse(url_text))
@@ -53,18 +53,18 @@ def parse_initial_cluster(text: str) -> dict[str, tuple[Url, ...]]:
 
 
 def parse_endpoints(flag: str, texts: Iterable[str], scheme: str) -> tuple[Url, ...]:
-    """URLs of a server to call. `scheme` is for those that are only `host:port`."""
+    """URLs of a server to connect to. `scheme` is the default for plain `host:port` entries."""
     try:
         return tuple(Url.parse(with_scheme(text, scheme)) for text in texts)
     except ValueError as why:
-        raise ConfigError(f"{flag}: {why}", "Write for example http://10.0.0.1:2379.") from None
+        raise ConfigError(f"{flag}: {why}", "For example: http://10.0.0.1:2379.") from None
 
 
 _ALL: Final = {"AllAlpha": "alpha", "AllBeta": "beta"}
 
 
 def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, bool]:
-    """Every known gate -> on or off. `old_flags`: gates that were set by a flag of etcd 3.5."""
+    """Every known gate -> on or off. `old_flags`: gates that were set by an etcd 3.5 flag."""
     chosen: dict[str, bool] = {}
     for part in parse_list(text):
         name, _, value = (tidy(each) for each in part.partition("="))
@@ -87,12 +87,12 @@ def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, 
 def _unknown_gate(name: str) -> ConfigError:
     known = {gate.lower(): gate for gate in FEATURE_GATES}
     match = nearest(name, known)
-    hint = f"Did you mean {known[match]}?" if match else f"There are {', '.join(sorted(FEATURE_GATES))}."
+    hint = f"Did you mean {known[match]}?" if match else f"The known gates are {', '.join(sorted(FEATURE_GATES))}."
     return ConfigError(f"--feature-gates: unknown feature {name!r}", hint)
 
 
 def parse_auto_compaction(mode: str, text: str) -> AutoCompaction | None:
-    """None if automatic compaction is off. In periodic mode a plain number counts hours."""
+    """None if automatic compaction is off. In periodic mode a plain number means hours."""
     flag = "--auto-compaction-retention"
     try:
         number: int | None = parse_int(text)
@@ -100,14 +100,14 @@ def parse_auto_compaction(mode: str, text: str) -> AutoCompaction | None:
         number = None
     if mode == "revision":
         if number is None or number < 0:
-            raise ConfigError(f"{flag}={text} is not a number of revisions", "Write for example 1000, or 0 for off.")
+            raise ConfigError(f"{flag}={text} is not a number of revisions", "For example: 1000, or 0 to disable.")
         return AutoCompaction(revisions=number) if number else None
     try:
         period_s = number * _HOUR_S if number is not None else parse_duration(text) / SECOND_NS
     except ValueError as why:
-        raise ConfigError(f"{flag}: {why}", "A plain number counts hours; 0 means off.") from None
+        raise ConfigError(f"{flag}: {why}", "A plain number means hours; 0 disables compaction.") from None
     if period_s < 0:
-        raise ConfigError(f"{flag}={text} is negative", "Write for example 5m or 1h, or 0 for off.")
+        raise ConfigError(f"{flag}={text} is negative", "For example: 5m, 1h, or 0 to disable.")
     return AutoCompaction(period_s=float(period_s)) if period_s else None
 
 
@@ -117,15 +117,15 @@ def parse_auth_token(text: str) -> AuthToken:
         return AuthToken("simple", {})
     if kind != "jwt":
         raise ConfigError(
-            f"--auth-token={text}: the kind of token must be simple or jwt",
-            "Write simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE.",
+            f"--auth-token={text}: the token type must be simple or jwt",
+            "Use simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE.",
         )
     options: dict[str, str] = {}
     for part in parts:
         name, equals, value = part.partition("=")
         if name not in _JWT_OPTIONS or not equals or name in options:
             raise ConfigError(
-                f"--auth-token: {part!r} is not an option of jwt, or is given twice",
+                f"--auth-token: {part!r} is not a jwt option, or is given twice",
                 f"The options are {', '.join(_JWT_OPTIONS)}.",
             )
         options[name] = value
@@ -134,7 +134,7 @@ def parse_auth_token(text: str) -> AuthToken:
 
 
 def _check_jwt(options: Mapping[str, str]) -> None:
-    """Raises ConfigError if options are missing, or do not fit the sign-method."""
+    """Raises ConfigError if options are missing, or do not match the sign-method."""
     method = options.get("sign-method", "")
     if method not in _JWT_METHODS:
         raise ConfigError(
@@ -145,19 +145,19 @@ def _check_jwt(options: Mapping[str, str]) -> None:
         if not options.get("priv-key") or "pub-key" in options:
             raise ConfigError(
                 f"--auth-token: {method} signs and verifies with one secret, so it needs a priv-key and no pub-key",
-                "Write priv-key=FILE. The bytes of the file are the secret.",
+                "Set priv-key=FILE. The contents of the file are the secret.",
             )
     elif not options.get("pub-key") and not options.get("priv-key"):
         raise ConfigError(
             "--auth-token: jwt needs a key file",
-            "Write priv-key=FILE to sign and verify tokens, or pub-key=FILE to verify tokens of other members.",
+            "Set priv-key=FILE to sign and verify tokens, or pub-key=FILE to verify tokens of other members.",
         )
     try:
         ttl_ns = parse_duration(options.get("ttl", "5m"))
     except ValueError as why:
         raise ConfigError(f"--auth-token, option ttl: {why}") from None
     if ttl_ns <= 0:
-        raise ConfigError("--auth-token, option ttl: it must be more than 0", "Write for example ttl=5m.")
+        raise ConfigError("--auth-token, option ttl: must be greater than 0", "For example: ttl=5m.")
 
 
 _ROTATION_TYPES: Final[Mapping[str, type[int]]] = {
@@ -172,16 +172,16 @@ _ROTATION_TYPES: Final[Mapping[str, type[int]]] = {
 def parse_log_rotation(text: str, flag: str = "--log-rotation-config-json") -> LogRotation:
     """`{"maxsize": MiB, "maxage": days, "maxbackups": files, "localtime": bool, "compress": bool}`.
 
-    Each key may be left out.
+    Every key is optional.
     """
-    if text.startswith('"{') and text.endswith('}"'):  # the whole may be in quotes, with the inner quotes escaped
+    if text.startswith('"{') and text.endswith('}"'):  # the whole value may be quoted, with inner quotes escaped
         text = text[1:-1].replace('\\"', '"')
     try:
         given: Any = json.loads(text)
     except (ValueError, RecursionError) as why:
-        raise ConfigError(f"{flag} is not JSON: {why}", 'Write for example {"maxsize": 100}.') from None
+        raise ConfigError(f"{flag} is not JSON: {why}", 'For example: {"maxsize": 100}.') from None
     if not isinstance(given, dict):
-        raise ConfigError(f"{flag} is not a JSON object", 'Write for example {"maxsize": 100}.')
+        raise ConfigError(f"{flag} is not a JSON object", 'For example: {"maxsize": 100}.')
     for name, value in given.items():
         if name not in _ROTATION_TYPES:
             raise ConfigError(f"{flag}: unknown key {name!r}", f"The keys are {', '.join(_ROTATION_TYPES)}.")

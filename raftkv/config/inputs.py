@@ -22,10 +22,10 @@ from raftkv.errors import ConfigError
 
 
 class Notice(NamedTuple):
-    """A warning from before logging was set up. The server logs it at its start."""
+    """A warning raised before logging is set up. The server logs it at startup."""
 
     text: str
-    """A constant sentence."""
+    """The log message, without variable parts."""
     fields: Mapping[str, Any]
 
 
@@ -34,12 +34,12 @@ class Given(NamedTuple):
 
     value: Any
     origin: str
-    """Where it was set, as messages say it: `flag --name`, `environment variable ETCD_NAME`, or `name` in the file."""
+    """Where it was set, for messages: `flag --name`, `environment variable ETCD_NAME`, or `name` in the file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """What the name of a flag sets: a setting, or a feature gate (for bool flags of etcd 3.5)."""
+    """What a flag name refers to: a setting, or a feature gate (for the bool flags of etcd 3.5)."""
 
     kind: Kind
     parse: Callable[[str], Any]
@@ -50,7 +50,7 @@ class Spelling:
 
     @property
     def about(self) -> str:
-        """The setting to name when there is a problem."""
+        """The name of the setting under which problems are reported."""
         return "feature-gates" if self.setting is None else self.setting.name
 
 
@@ -73,14 +73,14 @@ SPELLINGS: Final[Mapping[str, Spelling]] = _spellings()
 
 @dataclass(slots=True)
 class Inputs:
-    """Everything that was read for one start."""
+    """All values read from flags, environment or file."""
 
     values: dict[str, Given] = field(default_factory=dict)
     """Setting name -> value."""
     gates: dict[str, Given] = field(default_factory=dict)
     """Feature gate name -> bool, from old flags only. --feature-gates is in `values`."""
     notices: list[Notice] = field(default_factory=list)
-    idle: dict[str, str] = field(default_factory=dict)
+    no_effect: dict[str, str] = field(default_factory=dict)
     """Name of a setting without effect -> why."""
     problems: Problems = field(default_factory=Problems)
 
@@ -90,20 +90,20 @@ class Inputs:
         if setting is not None and setting.verbatim:
             return text.rstrip("\r\n")
         if has_placeholder(text):
-            notice = Notice("a value contains a template placeholder that was not replaced", {"setting": origin})
+            notice = Notice("value contains an unexpanded template placeholder", {"setting": origin})
             self.notices.append(notice)
         cleaned = tidy(text)
         if cleaned != text and setting is not None and setting.directory:
             directory = setting.directory.format(text)
             if os.path.lexists(directory):  # created before raftkv removed quotes and spaces
                 fields = {"setting": origin, "directory": directory}
-                why = "an existing directory has quotes or spaces around its name and stays in use"
+                why = "using an existing directory whose name has surrounding quotes or spaces"
                 self.notices.append(Notice(why, fields))
                 return text
         return cleaned
 
     def add(self, spelling: Spelling, value: Any, origin: str) -> None:
-        """Raises ConfigError if the same setting was already given in another way."""
+        """Raises ConfigError if the same setting was already set by another source."""
         if spelling.setting is not None:
             target, key = self.values, spelling.setting.name
         else:
@@ -113,11 +113,11 @@ class Inputs:
         if earlier is not None and earlier.origin != origin:
             raise ConfigError(f"{earlier.origin} and {origin} set the same thing", "Remove one of the two.")
         if earlier is not None and earlier.value != value:
-            self.notices.append(Notice("a flag is given twice; the last value counts", {"flag": origin}))
+            self.notices.append(Notice("flag is set twice; using the last value", {"flag": origin}))
         target[key] = Given(value, origin)
         if spelling.deprecated and earlier is None:
             fields = {"setting": origin, "instead": spelling.deprecated}
-            self.notices.append(Notice("a deprecated setting is used", fields))
+            self.notices.append(Notice("setting is deprecated", fields))
 
 
 def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
@@ -133,10 +133,10 @@ def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
             continue
         spelling = known.get(variable)
         if variable in retired:
-            inputs.idle[variable] = retired[variable]
+            inputs.no_effect[variable] = retired[variable]
             continue
         if spelling is None:
-            inputs.notices.append(Notice("an environment variable is not a known setting", {"variable": variable}))
+            inputs.notices.append(Notice("unrecognized environment variable", {"variable": variable}))
             continue
         origin = f"environment variable {variable}"
         cleaned = inputs.clean(spelling, text, origin)

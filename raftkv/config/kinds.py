@@ -1,7 +1,7 @@
 """The kinds of values, each with its parser and formatter. The syntax is that of flags in Go programs.
 
-Knows no setting by name. Every parser raises ValueError with a sentence about the value; the caller adds the name of
-the setting.
+Independent of any particular setting. Every parser raises ValueError with a description of the bad value; the caller
+adds the name of the setting.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _FALSE: Final = frozenset({"0", "f", "false", "n", "no", "off"})
 
 
 def parse_bool(text: str) -> bool:
-    """Accepts the words of YAML and Go, in upper or lower case."""
+    """Accepts the YAML and Go spellings, in upper or lower case."""
     word = text.lower()
     if word in _TRUE:
         return True
@@ -53,7 +53,7 @@ STRING: Final = Kind("string", str, str)
 COMMAS: Final = Kind("string", str, str, has_commas=True)
 """A list whose parts have their own syntax, which `compound` parses."""
 JSON: Final = Kind("string", str, str)
-"""In the file it may also be a YAML map: JSON without quotes around it is one."""
+"""In the file it may also be a YAML map: unquoted JSON parses as one."""
 BOOL: Final = Kind("bool", parse_bool, _format_bool)
 INT: Final = Kind("int", parse_int, str)
 BYTES: Final = Kind("int", parse_size, str)

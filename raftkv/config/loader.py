@@ -1,4 +1,4 @@
-"""Makes a `Config`: choose the source, add defaults, check, build."""
+"""Builds a `Config`: picks the source, adds defaults, and validates the result."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.config.capabilities import UNSUPPORTED, Unsupported
-from raftkv.config.checks import MAX_QUOTA_BYTES, Subject, check_all
+from raftkv.config.checks import MAX_QUOTA_BYTES, CheckContext, check_all
 from raftkv.config.compound import (
     parse_allowed,
     parse_auth_token,
@@ -55,7 +55,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupp
 def load_from(
     line: FlagLine, environ: Mapping[str, str], *, defaults: Sequence[str] = (), unsupported: Unsupported = UNSUPPORTED
 ) -> Config:
-    """`load` for a command line that is already parsed. `defaults`: flags that yield to every other source."""
+    """`load` for a command line that is already parsed. `defaults`: flags with the lowest precedence."""
     inputs = _pick_source(line.inputs, environ)
     _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
     _add_defaults(inputs, defaults, "default for this program name")
@@ -63,16 +63,17 @@ def load_from(
     values |= {name: given.value for name, given in inputs.values.items()}
     unparsed = dict(values)
     _fill_in(values, inputs)
-    _notice_idle_gates(values["feature-gates"], inputs)
-    check_all(Subject(values, inputs, unsupported))
+    _warn_about_no_effect_gates(values["feature-gates"], inputs)
+    check_all(CheckContext(values, inputs, unsupported))
     inputs.problems.raise_any()
-    if inputs.idle:
-        inputs.notices.append(Notice("settings are accepted but have no effect", inputs.idle))
+    if inputs.no_effect:
+        inputs.notices.append(Notice("settings are accepted but have no effect", inputs.no_effect))
     return _build(values, inputs, shared_of(unparsed | _canonical(values)))
 
 
 def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:
-    """One spelling for values that have several, so that members with the same behaviour report the same."""
+    """Normalises values that have several spellings, so that members with the same behaviour report the same
+    settings."""
     compaction, token = values["auto-compaction"], values["auth-token"]
     retention = "0"
     if compaction is not None:
@@ -107,14 +108,14 @@ def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
         for key in sorted(environ)
         if key.startswith("ETCD_") and environ[key] and key != _FILE_VARIABLE
     ]
-    # Without a file the parser for YAML would only lengthen the start.
+    # Imported lazily: the YAML parser would slow down every start without a file.
     from raftkv.config.yamlfile import read_yaml
 
     inputs = read_yaml(Path(path.value))
     inputs.values["config-file"] = path
     if ignored:
         fields = {"config_file": path.value, "ignored": ignored}
-        inputs.notices.append(Notice("a configuration file is used, other settings are ignored", fields))
+        inputs.notices.append(Notice("using configuration file; flags and environment variables are ignored", fields))
     return inputs
 
 
@@ -131,7 +132,7 @@ def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
 
 
 def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
-    """Images before 0.2.0 had no defaults beside a configuration file, so such a member's data is in NAME.etcd."""
+    """Images before 0.2.0 applied no defaults if there was a configuration file, so that data is in NAME.etcd."""
     name = inputs.values["name"].value if "name" in inputs.values else SETTINGS["name"].default_value()
     try:
         return exists(Path(f"{name}.etcd", "member"))
@@ -153,9 +154,9 @@ def _config_file(flags: Inputs, environ: Mapping[str, str]) -> Given | None:
 
 
 def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
-    """Parses the settings with a syntax of their own, and computes defaults that depend on other settings.
+    """Parses the settings with their own syntax, and computes defaults that depend on other settings.
 
-    An invalid text becomes a problem of `inputs`, and the default takes its place.
+    An invalid value is recorded as a problem in `inputs`, and replaced by the default.
     """
     read = partial(_read, values, inputs.problems)
     for name in _ZERO_MEANS_DEFAULT:
@@ -176,8 +177,8 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     values["host-whitelist"] = parse_allowed(values["host-whitelist"])
     values["log-outputs"] = values["log-outputs"] or ("default",)
     values["log-rotation"] = read(parse_log_rotation, "log-rotation-config-json")
-    of_audit = "audit-log-rotation-config-json"
-    values["audit-log-rotation"] = read(partial(parse_log_rotation, flag=f"--{of_audit}"), of_audit)
+    audit_flag = "audit-log-rotation-config-json"
+    values["audit-log-rotation"] = read(partial(parse_log_rotation, flag=f"--{audit_flag}"), audit_flag)
 
 
 def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any], *names: str) -> Any:
@@ -192,7 +193,7 @@ def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any],
 
 
 def _discovery(values: dict[str, Any], read: Callable[..., Any]) -> Discovery | None:
-    """None without a token and endpoints. `checks` refuses one without the other."""
+    """None without a token and endpoints. `checks` rejects one without the other."""
     scheme = "http" if values.pop("discovery-insecure-transport") else "https"
     endpoints = read(partial(parse_endpoints, "--discovery-endpoints", scheme=scheme), "discovery-endpoints")
     user, _, password = values.pop("discovery-user").partition(":")
@@ -245,12 +246,12 @@ def _common_tls(values: dict[str, Any], side: str) -> dict[str, Any]:
     }
 
 
-def _notice_idle_gates(gates: Mapping[str, bool], inputs: Inputs) -> None:
+def _warn_about_no_effect_gates(gates: Mapping[str, bool], inputs: Inputs) -> None:
     for name, on in gates.items():
         gate = FEATURE_GATES[name]
         if on != gate.default and gate.no_effect:
             fields = {"feature": name, "because": gate.no_effect}
-            inputs.notices.append(Notice("a feature gate is accepted but has no effect", fields))
+            inputs.notices.append(Notice("feature gate is accepted but has no effect", fields))
 
 
 def _quota(given_bytes: int) -> int | None:

@@ -1,4 +1,4 @@
-"""Looks up the addresses of the host of a Url."""
+"""Resolves the host of a Url."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ from typing import Any
 
 
 def look_up(host: str, port: int | None = None) -> list[tuple[Any, ...]]:
-    """As `socket.getaddrinfo` returns them. Raises OSError, also for names that cannot exist."""
-    # As bytes: a str would load tables for international names, which no Url has.
+    """The result of `socket.getaddrinfo`. Raises OSError, also for names that cannot exist."""
+    # Passed as bytes: a str would load the IDNA tables, and no Url has an international name.
     return list(socket.getaddrinfo(os.fsencode(host), port, type=socket.SOCK_STREAM))

@@ -1,6 +1,6 @@
-"""The configuration that the server uses: checked, typed, immutable.
+"""The configuration that the server uses: validated, typed, immutable.
 
-`load` makes it. Owns the fields and their meaning; knows nothing of flags, environment or files.
+`load` builds it. This module defines the fields; it knows nothing of flags, environment or files.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Discovery:
 
 @dataclass(frozen=True, slots=True)
 class AutoCompaction:
-    """Automatic compaction; exactly one of the two is more than 0."""
+    """Automatic compaction; exactly one of the two is greater than 0."""
 
     period_s: float = 0.0
     """Periodic mode: keep revisions younger than this."""
@@ -103,7 +103,7 @@ class LogRotation:
 
 @dataclass(frozen=True, slots=True)
 class LogConfig:
-    """Input of `logs.setup`."""
+    """Input of `observability.logging.setup`."""
 
     level: str
     """debug, info, warn, error, panic or fatal."""
@@ -129,7 +129,7 @@ class Config:
     name: str
     data_dir: Path
     wal_dir: Path
-    """Directory of the log segments: <data_dir>/member/wal unless --wal-dir is given."""
+    """Directory of the WAL segments: <data_dir>/member/wal unless --wal-dir is given."""
     convert_etcd_data: bool
     snapshot_count: int
     snapshot_catchup_entries: int
@@ -230,7 +230,7 @@ class Config:
     other: Mapping[str, Any]
     """Flag name -> value of every setting that has no field here; durations in ns."""
     shared: Mapping[str, str]
-    """What a new member should take over: see `shared.py`."""
+    """The settings that a new member should copy: see `shared.py`."""
     given: Mapping[str, str]
     """Name -> origin of every setting that was given explicitly."""
     notices: tuple[Notice, ...]
@@ -252,7 +252,7 @@ class Config:
         return self.max_request_bytes + RECV_OVERHEAD_BYTES
 
     def has_data(self) -> bool:
-        """Whether this member has a log already. Then the --initial-* settings no longer count.
+        """Whether this member already has a WAL. If so, the --initial-* settings are ignored.
 
         Raises StartError if the directory cannot be read: an existing member must never start as a new one.
         """
@@ -262,6 +262,6 @@ class Config:
             return False
         except OSError as failure:
             raise StartError(
-                f"the log directory {self.wal_dir} cannot be read: {failure.strerror}",
+                f"cannot read the WAL directory {self.wal_dir}: {failure.strerror}",
                 remedy_for(failure),
             ) from failure

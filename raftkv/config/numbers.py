@@ -1,7 +1,7 @@
-"""Parsers of whole numbers and sizes, as people, templates and tools write them.
+"""Parsers of integers and sizes, as people, templates and tools write them.
 
-They refuse ambiguous values such as 8GB or 10.000: a quota that is 7 % too small, or ten files instead of ten thousand,
-would be noticed late. Every parser raises ValueError with a sentence about the value.
+They reject ambiguous values such as 8GB or 10.000: a quota that is 7 % too small, or ten files instead of ten thousand,
+would go unnoticed for too long. Every parser raises ValueError with a description of the bad value.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Collects all problems of a configuration, to report them at once instead of one for each start.
+"""Collects all problems of a configuration, so that they are reported together instead of one per start.
 
-A problem is about the settings that its text names as `--name`. From these names come the line numbers in the file, and
-problems that only follow from another one are left out.
+A problem relates to the settings that its text mentions as `--name`. These names determine its line numbers in the
+file, and let us omit problems that are only a consequence of another one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class _Problem(NamedTuple):
 
 
 class Problems:
-    """The problems of one start."""
+    """The problems found while loading one configuration."""
 
     __slots__ = ("_file", "_found", "_lines", "_unknown")
 
@@ -34,11 +34,11 @@ class Problems:
         self._unknown: set[str] = set()
 
     def place(self, setting: str, line: int) -> None:
-        """Remembers the line of a setting in the file."""
+        """Records the line of a setting in the file."""
         self._lines[setting] = line
 
     def add_parse_error(self, error: ConfigError, *settings: str, line: int = 0) -> None:
-        """A problem that leaves the values of `settings` unknown, because they could not be read.
+        """A problem that leaves the values of `settings` unknown, because they could not be parsed.
 
         `line`: the line in the file, if it is not that of one of the settings.
         """
@@ -65,7 +65,7 @@ class Problems:
             (problem,) = self._found
             where = f"{self._file}{_lines(problem.lines)}: " if self._file else ""
             raise type(problem.error)(where + problem.error.text, problem.error.hint)
-        # Only a usage error ends with exit code 2. The first problem decides, as if it had been the only one.
+        # Only a usage error results in exit code 2. The first problem decides, as if it had been the only one.
         error_type = UsageError if isinstance(self._found[0].error, UsageError) else ConfigError
         self._found.sort(key=lambda problem: problem.lines or (0,))
         what = f"{self._file} has" if self._file else "there are"

@@ -52,13 +52,13 @@ class Setting:
     default_note: str = ""
     """Shown instead of the default if that depends on other settings."""
     choices: tuple[str, ...] = ()
-    """For STRING: all possible values. Upper and lower case are the same."""
+    """For STRING: all possible values. Case-insensitive."""
     synonyms: Mapping[str, str] = field(default_factory=dict)
-    """Other accepted word, in lower case -> the choice that it means."""
+    """Alternative spelling, in lower case -> the choice that it means."""
     verbatim: bool = False
     """A secret: spaces and quotes around it are part of it."""
     directory: str = ""
-    """The data directory for a value, with {} for the value. If one exists for the unchanged text, it stays in use."""
+    """Template of the data directory, with {} for the value. If it exists for the untrimmed value, it stays in use."""
     minimum: int | None = None
     """For INT and DURATION (in ns)."""
     maximum: int | None = None
@@ -66,10 +66,10 @@ class Setting:
     experimental: bool = False
     """Also accepted as --experimental-NAME, which is deprecated since etcd 3.6."""
     yaml: tuple[str, ...] = ()
-    """Further places in the YAML file, such as "client-transport-security.cert-file"."""
+    """Additional paths in the YAML file, such as "client-transport-security.cert-file"."""
     needs: Capability | None = None
     """As long as this capability is not supported, only the default is accepted."""
-    idle_without: Capability | None = None
+    no_effect_without: Capability | None = None
     """As long as this capability is not supported, all values are accepted and have no effect."""
     no_effect: str = ""
     """Why the setting has no effect, to follow "no effect: "; empty if it has one."""
@@ -94,12 +94,12 @@ class Setting:
 
     def why_no_effect(self, unsupported: Unsupported = UNSUPPORTED) -> str:
         """To follow "no effect: "; empty if the setting has an effect."""
-        if self.idle_without is not None and self.idle_without in unsupported:
-            return f"{self.idle_without.value} is not supported yet"
+        if self.no_effect_without is not None and self.no_effect_without in unsupported:
+            return f"{self.no_effect_without.value} is not supported yet"
         return self.no_effect
 
     def parse(self, text: str) -> Any:
-        """The checked value of a text. Raises ValueError with a sentence about the value."""
+        """Parses and validates a value. Raises ValueError with a description of the bad value."""
         return self.check(self.kind.parse(text))
 
     def check(self, value: Any) -> Any:
@@ -113,7 +113,7 @@ class Setting:
         if self.minimum is not None and value < self.minimum:
             raise ValueError(f"{self.kind.format(value)} is less than {self.kind.format(self.minimum)}, the minimum")
         if self.maximum is not None and value > self.maximum:
-            raise ValueError(f"{self.kind.format(value)} is more than {self.kind.format(self.maximum)}, the maximum")
+            raise ValueError(f"{self.kind.format(value)} is greater than {self.kind.format(self.maximum)}, the maximum")
         return value
 
 

@@ -1,6 +1,6 @@
-"""The settings that a new member should take over from the others, as a member reports them.
+"""The settings that a member reports, so that a new member can copy them.
 
-These are allow-lists: a setting that is in neither is never reported, so no secret can be.
+These are allow-lists: a setting that is in neither is never reported, so secrets cannot leak.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ _STREAMS: Final = frozenset({"-", "default", "stdout", "stderr"})
 
 
 def shared_of(values: Mapping[str, Any]) -> dict[str, str]:
-    """Flag name -> value as on a command line, for those that do not have their default."""
+    """Flag name -> value as on a command line, for settings that differ from their default."""
     settings = (SETTINGS[name] for name in (*PLAIN, *SENSITIVE))
     return {
         each.name: each.kind.format(values[each.name]) for each in settings if values[each.name] != each.default_value()
@@ -96,7 +96,7 @@ def shared_of(values: Mapping[str, Any]) -> dict[str, str]:
 
 
 def redacted(settings: Mapping[str, str]) -> dict[str, str]:
-    """With placeholders instead of paths and names."""
+    """The settings with paths and names replaced by placeholders."""
     return {name: _redacted(name, text) if name in SENSITIVE else text for name, text in settings.items()}
 
 

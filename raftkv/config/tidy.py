@@ -26,7 +26,7 @@ _PLACEHOLDER: Final = re.compile(r"\$\{[^}]*\}|\$[A-Z][A-Z0-9_]+|\$\([^)]*\)|\{\
 
 
 def tidy(text: str) -> str:
-    """The value alone. Removes quotes only as a pair around the whole: `"a","b"` stays unchanged."""
+    """Strips surrounding blanks and quotes. Quotes must enclose the whole value: `"a","b"` stays unchanged."""
     text = text.strip(_BLANKS)
     for opening, closing in _QUOTES:
         inner = text[len(opening) : -len(closing)]

@@ -1,6 +1,6 @@
 """Listen and advertise URLs: `http://127.0.0.1:2379`, `https://[::1]:2379`, `unix:///run/raftkv.sock`.
 
-Owns their syntax. Resolves no names and opens no sockets.
+Parses their syntax only: resolves no names and opens no sockets.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _HOST_NAME: Final = re.compile(r"^[A-Za-z0-9_.~%-]*$")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Url:
-    """An address to listen on or to call. `str()` gives the canonical text."""
+    """An address to listen on or to connect to. `str()` gives the canonical text."""
 
     scheme: str
     """http, https, unix or unixs."""
@@ -43,7 +43,7 @@ class Url:
         scheme, rest = match["scheme"].lower(), match["rest"]
         if scheme in ("unix", "unixs"):
             if not rest:
-                raise ValueError(f"URL {text!r} names no socket file")
+                raise ValueError(f"URL {text!r} has no socket path")
             return cls(scheme, "", 0, rest)
         return cls(scheme, *_host_and_port(text, rest.rstrip("/")))
 
@@ -72,7 +72,7 @@ def with_scheme(text: str, scheme: str) -> str:
 
 
 def _example(text: str) -> str:
-    """What to write instead of an address without a scheme, or an IPv6 address without brackets."""
+    """A suggested correction for an address without a scheme, or an IPv6 address without brackets."""
     host, _, port = text.rpartition(":")
     if not port.isdigit():
         return ""
@@ -129,10 +129,10 @@ def join_urls(urls: Iterable[Url]) -> str:
 
 
 def listen_problem(url: Url) -> str | None:
-    """Why the server cannot listen on this URL, or None. As in etcd, host names other than localhost are refused."""
+    """Why the server cannot listen on this URL, or None. As in etcd, host names other than localhost are rejected."""
     if url.is_unix or url.host == "localhost" or _is_ip(url.host):
         return None
-    return f"URL {str(url)!r} names host {url.host!r}; to listen, an IP address or localhost is needed"
+    return f"URL {str(url)!r} has host {url.host!r}, but a listen URL needs an IP address or localhost"
 
 
 def is_wildcard(url: Url) -> bool:

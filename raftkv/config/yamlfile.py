@@ -1,6 +1,6 @@
 """The --config-file: YAML whose keys are the names of the flags.
 
-Uses YAML's nodes instead of loaded values: only nodes have line numbers, and texts such as `name: 0123` or
+Uses YAML's nodes instead of loaded values: only nodes have line numbers, and strings such as `name: 0123` or
 `auto-compaction-retention: 1:30` must stay as they are written. Unlike etcd, an unknown key is an error. All problems
 are collected, not only the first.
 """
@@ -28,7 +28,7 @@ from raftkv.errors import ConfigError
 _NULL, _INT, _BOOL = (f"tag:yaml.org,2002:{name}" for name in ("null", "int", "bool"))
 _NODE_NAMES: Final[Mapping[type, str]] = {yaml.SequenceNode: "a list", yaml.MappingNode: "a map"}
 _WANTED: Final[Mapping[str, str]] = {
-    "string": "a text",
+    "string": "a string",
     "bool": "true or false",
     "int": "a whole number",
     "duration": "a duration",
@@ -37,25 +37,27 @@ _WANTED: Final[Mapping[str, str]] = {
 }
 """Name of a kind -> its name in messages."""
 _NEVER_EMPTY: Final = frozenset({"bool", "int", "duration"})
-"""For these kinds, and for one of several words, an empty text counts as not set. Templates leave it there."""
+"""For these kinds, and for settings with choices, an empty string means unset. Templates often produce one."""
 _SHORT_NS: Final = 1_000_000
 """A shorter duration without a unit was probably meant in seconds."""
 MAX_FILE_BYTES: Final = 1024 * 1024
 
 
-def _places() -> dict[str, Spelling]:
-    places = {name: spelling for name, spelling in SPELLINGS.items() if name != "config-file"}
+def _yaml_paths() -> dict[str, Spelling]:
+    paths = {name: spelling for name, spelling in SPELLINGS.items() if name != "config-file"}
     for name, spelling in SPELLINGS.items():
         if spelling.setting is not None and name == spelling.setting.name:
-            places |= dict.fromkeys(spelling.setting.yaml, spelling)
-    return places
+            paths |= dict.fromkeys(spelling.setting.yaml, spelling)
+    return paths
 
 
-PLACES: Final[Mapping[str, Spelling]] = _places()
-"""Dotted place in the file -> what it sets: "name", "client-transport-security.cert-file"."""
+YAML_PATHS: Final[Mapping[str, Spelling]] = _yaml_paths()
+"""Dotted path in the file -> what it sets: "name", "client-transport-security.cert-file"."""
 
-_MAPS: Final = frozenset(place[:end] for place in PLACES for end in range(len(place)) if place[end] == ".")
-"""Places that are maps: "client-transport-security", "discovery-config.client"."""
+_MAPS: Final = frozenset(
+    key_path[:end] for key_path in YAML_PATHS for end in range(len(key_path)) if key_path[end] == "."
+)
+"""Paths that are maps: "client-transport-security", "discovery-config.client"."""
 
 
 def read_yaml(path: Path) -> Inputs:
@@ -90,70 +92,74 @@ def _read_map(inputs: Inputs, node: yaml.MappingNode, prefix: str) -> None:
         if not isinstance(key, yaml.ScalarNode):
             inputs.problems.add_parse_error(ConfigError("a key must be the name of a setting"), line=line)
             continue
-        place = prefix + key.value
+        key_path = prefix + key.value
         if key.value in seen:
-            inputs.problems.add_parse_error(ConfigError(f"{place} is given twice", "Keep one of the two."), line=line)
+            inputs.problems.add_parse_error(
+                ConfigError(f"{key_path} is given twice", "Keep one of the two."), line=line
+            )
             continue
         seen.add(key.value)
-        if place in RETIRED:
-            _read_retired(inputs, place, value)
-        elif place not in PLACES and place not in _MAPS:
+        if key_path in RETIRED:
+            _read_retired(inputs, key_path, value)
+        elif key_path not in YAML_PATHS and key_path not in _MAPS:
             _reject_unknown(inputs, key, prefix)
         elif value.tag == _NULL:
             continue
-        elif place in PLACES:
-            _read_setting(inputs, place, value)
+        elif key_path in YAML_PATHS:
+            _read_setting(inputs, key_path, value)
         elif isinstance(value, yaml.MappingNode):
-            _read_map(inputs, value, place + ".")
+            _read_map(inputs, value, key_path + ".")
         else:
-            about = [spelling.about for inner, spelling in PLACES.items() if inner.startswith(place + ".")]
-            inputs.problems.add_parse_error(ConfigError(f"{place} must be a map of settings"), *about, line=line)
+            about = [spelling.about for inner, spelling in YAML_PATHS.items() if inner.startswith(key_path + ".")]
+            inputs.problems.add_parse_error(ConfigError(f"{key_path} must be a map of settings"), *about, line=line)
 
 
 def _reject_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:
-    siblings = {place.removeprefix(prefix).partition(".")[0] for place in PLACES if place.startswith(prefix)}
+    siblings = {
+        key_path.removeprefix(prefix).partition(".")[0] for key_path in YAML_PATHS if key_path.startswith(prefix)
+    }
     where = f" in {prefix.removesuffix('.')}" if prefix else ""
     error = ConfigError(f"unknown setting {key.value!r}{where}", unknown_name_hint(key.value, siblings))
-    meant = PLACES.get(prefix + nearest(key.value, siblings))
+    meant = YAML_PATHS.get(prefix + nearest(key.value, siblings))
     about = () if meant is None else (meant.about,)
     inputs.problems.add_parse_error(error, *about, line=key.start_mark.line + 1)
 
 
-def _read_retired(inputs: Inputs, place: str, node: yaml.Node) -> None:
-    """A setting that no longer exists is ignored, unless ignoring its value would do harm."""
-    gone = RETIRED[place]
+def _read_retired(inputs: Inputs, key_path: str, node: yaml.Node) -> None:
+    """A setting that no longer exists is ignored, unless ignoring its value would be unsafe."""
+    gone = RETIRED[key_path]
     value = tidy(node.value).lower() if isinstance(node, yaml.ScalarNode) else None
     if gone.harmless and node.tag != _NULL and value not in gone.harmless:
-        error = ConfigError(f"{place} no longer exists: {gone.why}", gone.instead)
+        error = ConfigError(f"{key_path} no longer exists: {gone.why}", gone.instead)
         inputs.problems.add_parse_error(error, line=node.start_mark.line + 1)
     elif node.tag != _NULL:
-        inputs.idle[place] = gone.why
+        inputs.no_effect[key_path] = gone.why
 
 
-def _read_setting(inputs: Inputs, place: str, node: yaml.Node) -> None:
-    spelling, line = PLACES[place], node.start_mark.line + 1
+def _read_setting(inputs: Inputs, key_path: str, node: yaml.Node) -> None:
+    spelling, line = YAML_PATHS[key_path], node.start_mark.line + 1
     try:
-        value = _value(inputs, place, node)
+        value = _value(inputs, key_path, node)
         if value is not None:
-            inputs.add(spelling, value, place)
+            inputs.add(spelling, value, key_path)
             inputs.problems.place(spelling.about, line)
     except ValueError as why:
-        inputs.problems.add_parse_error(ConfigError(f"{place}: {why}"), spelling.about, line=line)
+        inputs.problems.add_parse_error(ConfigError(f"{key_path}: {why}"), spelling.about, line=line)
     except ConfigError as why:
         inputs.problems.add_parse_error(why, spelling.about, line=line)
 
 
-def _value(inputs: Inputs, place: str, node: yaml.Node) -> Any:
+def _value(inputs: Inputs, key_path: str, node: yaml.Node) -> Any:
     """None if the text is empty. Raises ValueError."""
-    spelling = PLACES[place]
+    spelling = YAML_PATHS[key_path]
     if spelling.kind is LIST and isinstance(node, yaml.SequenceNode):
         return tuple(dict.fromkeys(tidy(text) for text in _texts(node)))
-    text = inputs.clean(spelling, _text(spelling.kind, node), place)
+    text = inputs.clean(spelling, _text(spelling.kind, node), key_path)
     has_choices = spelling.setting is not None and bool(spelling.setting.choices)
     if not text and (has_choices or spelling.kind.name in _NEVER_EMPTY):
         return None
     if spelling.kind is DURATION and spelling.setting is not None:
-        return spelling.setting.check(_duration(inputs, place, text))
+        return spelling.setting.check(_duration(inputs, key_path, text))
     return spelling.parse(text)
 
 
@@ -184,21 +190,23 @@ def _texts(node: yaml.SequenceNode) -> list[str]:
     return [_scalar(item) for item in node.value if item.tag != _NULL]
 
 
-def _scalar(node: yaml.Node, wanted: str = "a text") -> str:
+def _scalar(node: yaml.Node, wanted: str = "a string") -> str:
     if not isinstance(node, yaml.ScalarNode):
-        raise ValueError(f"{wanted} is needed here, not {_NODE_NAMES[type(node)]}")
+        raise ValueError(f"expected {wanted}, got {_NODE_NAMES[type(node)]}")
     if "\0" in node.value:
         raise ValueError("a setting cannot contain a NUL character")
     return str(node.value)
 
 
-def _duration(inputs: Inputs, place: str, text: str) -> int:
-    """Nanoseconds. As in etcd, a number without a unit counts nanoseconds."""
+def _duration(inputs: Inputs, key_path: str, text: str) -> int:
+    """Nanoseconds. As in etcd, a number without a unit means nanoseconds."""
     try:
         ns = parse_int(text)
     except ValueError:
         return parse_duration(text)
     if 0 < ns < _SHORT_NS:
-        fields = {"setting": place, "value": text, "seconds": f"{text}s"}
-        inputs.notices.append(Notice("a duration without a unit counts nanoseconds in a configuration file", fields))
+        fields = {"setting": key_path, "value": text, "seconds": f"{text}s"}
+        inputs.notices.append(
+            Notice("duration without a unit in the configuration file is read as nanoseconds", fields)
+        )
     return ns

@@ -15,7 +15,7 @@ import yaml
 
 from raftkv.errors import ConfigError
 
-_MARKS: Final = (  # longer marks first: that of UTF-32 begins like that of UTF-16
+_BOMS: Final = (  # longest first: the UTF-32 BOM starts with the UTF-16 BOM
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -38,8 +38,8 @@ class _Loader(yaml.SafeLoader):
 
     def _indents(self) -> bool:
         before = self.buffer[self.pointer - self.column : self.pointer]
-        behind = self.buffer[self.pointer :].lstrip(" \t")
-        return not before.strip() and behind[0] not in "#\r\n\0"
+        after = self.buffer[self.pointer :].lstrip(" \t")
+        return not before.strip() and after[0] not in "#\r\n\0"
 
 
 def compose(path: Path, raw: bytes) -> yaml.Node | None:
@@ -52,11 +52,11 @@ def compose(path: Path, raw: bytes) -> yaml.Node | None:
     except yaml.reader.ReaderError as why:
         line = text.count("\n", 0, why.position) + 1
         raise ConfigError(
-            f"--config-file {path} line {line} is not YAML: it has the character U+{ord(text[why.position]):04X}",
+            f"--config-file {path} line {line} is not YAML: it contains the character U+{ord(text[why.position]):04X}",
             "Delete that character, which most editors do not show.",
         ) from None
     except yaml.MarkedYAMLError as why:
-        # A scanner notices a missing quote or colon lines after it. The context of a parser may be the whole file.
+        # The scanner detects a missing quote or colon only lines later. A parser's context may be the whole file.
         begins_there = isinstance(why, yaml.scanner.ScannerError) and why.context_mark is not None
         mark = why.context_mark if begins_there else why.problem_mark or why.context_mark
         line = 1 if mark is None else mark.line + 1
@@ -65,7 +65,7 @@ def compose(path: Path, raw: bytes) -> yaml.Node | None:
 
 
 def _decode(path: Path, raw: bytes) -> str:
-    encoding = next((name for mark, name in _MARKS if raw.startswith(mark)), None) or _guess(raw)
+    encoding = next((name for mark, name in _BOMS if raw.startswith(mark)), None) or _guess(raw)
     try:
         return raw.decode(encoding)
     except UnicodeDecodeError as why:
@@ -77,7 +77,7 @@ def _decode(path: Path, raw: bytes) -> str:
 
 
 def _guess(raw: bytes) -> str:
-    """For a file without a byte-order mark. It begins with an ASCII character, so the zero bytes show the encoding."""
+    """For a file without a byte-order mark. It starts with an ASCII character, so the zero bytes show the encoding."""
     if raw[1:2] == b"\0" and raw[:1] != b"\0":
         return "utf-32-le" if raw[2:4] == b"\0\0" else "utf-16-le"
     if raw[:1] == b"\0" and len(raw) > 1:
@@ -86,21 +86,21 @@ def _guess(raw: bytes) -> str:
 
 
 def mistake(text: str) -> str:
-    """The correction for the first common mistake in a text that is not a map of settings, or empty."""
+    """A hint for the first common mistake in a file that is not a map of settings, or empty."""
     for number, line in enumerate(text.splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         if _VARIABLE.match(line):
             return (
-                "This is a file of environment variables: give it to systemd as EnvironmentFile=, "
+                "This is a file of environment variables: pass it to systemd as EnvironmentFile=, "
                 "or to Docker as --env-file."
             )
         if "\t" in line[: len(line) - len(line.lstrip())]:
-            return f"Line {number} begins with a tab: indent with spaces."
+            return f"Line {number} starts with a tab: indent with spaces."
         if "\u00a0" in line:
-            return f"Line {number} has a no-break space, which YAML treats as a letter: replace it by a space."
+            return f"Line {number} has a no-break space, which YAML treats as a letter: replace it with a space."
         if line.startswith("```"):
-            return f"Line {number} is Markdown, copied with the text: delete it."
+            return f"Line {number} is a Markdown code fence: delete it."
         if "{{" in line:
             return f"Line {number} is part of a template: render it first."
         if (match := _NO_SPACE.fullmatch(line)) is not None:

@@ -1,10 +1,7 @@
-"""Makes the objects of Kubernetes readable: etcd holds most of them as protobuf, and the others as JSON.
+"""Formats stored values for people to read, including Kubernetes objects (protobuf or JSON).
 
-      text  any value as lines for a person
-  yamltext  a dictionary as YAML
-   objects  a stored object as a dictionary
-    schema  the names of the fields of Kubernetes' own objects
-schemaless  protobuf whose messages are not known
-   secrets  what is hidden
-characters  what may go to a terminal
+text      any value as readable lines
+yamltext  a dictionary as YAML
+escape    makes untrusted text safe for a terminal
+kube      decodes Kubernetes objects, and hides the values of Secrets
 """

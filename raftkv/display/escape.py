@@ -1,4 +1,4 @@
-"""Text from clients that may go to a terminal."""
+"""Makes text from clients safe to print on a terminal."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ import re
 from typing import Any, Final
 
 _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\udc80-\udcff]")
-"""What could move the cursor, change colours or reorder text: all but line feeds and tabs."""
+"""Characters that could move the cursor, change colours or reorder text. Line feeds and tabs are allowed."""
 _SURROGATES: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
-"""What JSON can write as half a character. A pair of them is sound, and found here too."""
+"""Surrogates in JSON, escaped or raw. This also matches valid surrogate pairs."""
 _MAX_SPACES: Final = 16 << 20
-"""Before the lines of a value that is shown with a line for each field."""
+"""Limit on the total indentation of a pretty-printed value."""
 
 
 def visible(data: bytes | str) -> str:
-    """Text that cannot control a terminal. Bytes that are no text are shown as \\x1b."""
+    """Escapes control characters and invalid UTF-8, as in \\x1b, so that the text cannot control a terminal."""
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
     return _CONTROLS.sub(_escape, text)
 
@@ -28,7 +28,7 @@ def _escape(match: re.Match[str]) -> str:
 
 
 def parsed_json(data: bytes) -> Any:
-    """Its texts can be encoded: half a character becomes a question mark.
+    """Parses JSON, and replaces lone surrogates with question marks so that all strings can be encoded.
 
     Raises ValueError, and RecursionError if it is nested too deeply to be shown."""
     found = json.loads(data.decode(errors="surrogatepass"))
@@ -39,7 +39,7 @@ def parsed_json(data: bytes) -> Any:
 
 
 def _check_depth(found: Any) -> None:
-    """Indented, 100 kB of brackets would become gigabytes. Python itself refuses them only before 3.14."""
+    """Indented, 100 kB of brackets would become gigabytes. Python 3.14 no longer rejects such nesting."""
     level, depth, spaces = [found], 0, 0
     while level:
         depth += 1

@@ -1,4 +1,4 @@
-"""Any value as text for a person. It never raises, and the text cannot control a terminal."""
+"""Formats any value as readable text. Never raises, and the text cannot control a terminal."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 
 def readable(key: bytes, value: bytes, mask: Mask) -> str:
-    """Objects of Kubernetes as YAML, other JSON with a line for each field, and all else as it is."""
+    """Kubernetes objects as YAML, other JSON pretty-printed, and anything else unchanged."""
     found = stored_object(key, value, mask)
     if found is not None:
-        # Imported here, because a member whose pages are not used does not need the half megabyte.
+        # Imported lazily: it costs half a megabyte, and most members never display a value.
         import yaml
 
         from raftkv.display.yamltext import as_yaml
@@ -24,7 +24,7 @@ def readable(key: bytes, value: bytes, mask: Mask) -> str:
         try:
             return as_yaml(found)
         except (yaml.YAMLError, RecursionError, ValueError):
-            pass  # too deep, or a text that YAML cannot hold
+            pass  # nested too deeply, or a string that YAML cannot represent
         if not mask.shows_secrets and found.get("kind") == "Secret":
             return mask.value(value)
     if value[:1] in (b"{", b"["):

@@ -1,4 +1,4 @@
-"""A dictionary as YAML for a person."""
+"""Formats a dictionary as readable YAML."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _Base: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 
 class _Dumper(_Base):  # type: ignore[misc]  # which of the two it is depends on how PyYAML was built
     def ignore_aliases(self, _data: Any) -> bool:
-        """Equal parts are written out each time."""
+        """Writes repeated values in full instead of as aliases."""
         return True
 
 

@@ -1,7 +1,7 @@
-"""A histogram: counts how many values fell into each range.
+"""A histogram: counts how many values fell into each bucket.
 
-The part that measures keeps it, and `metrics` reads it at a scrape. An observation costs a bisection and two additions:
-cheap enough once per batch, too much for every request. All packages may import this module; it imports none of them.
+The instrumented component owns it, and `metrics` reads it on each scrape. An observation costs a bisection and two
+additions: cheap enough per batch, too much per request. All packages may import this module; it imports none of them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class Histogram:
         """`bounds`: inclusive upper bounds, ascending. Values above the last one are counted too."""
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
-        """Per range, not cumulative."""
+        """Per bucket, not cumulative."""
         self.total = 0.0
         """Sum of all values."""
 

@@ -1,4 +1,4 @@
-"""The address of a connection's other end, as logs and handlers see it."""
+"""The remote address of a connection, as logs and handlers see it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The client: calls to one address over one HTTP/2 connection, with reconnects.
 
-Owns connecting, backing off, and the calls that wait for a connection. Results come by callback, or by a future from
-`unary_future`. Knows nothing of the called methods.
+Handles connecting, backoff, and calls that wait for a connection. Results are delivered by callback, or through the
+future of `unary_future`. Knows nothing of the methods being called.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ logger = logging.getLogger(__name__)
 
 HOUSEKEEPING_S: Final = 1.0
 MAX_PENDING_CALLS: Final = 10_000
-"""Calls that may wait for a connection or for a free stream, by default. Beyond: they fail at once with UNAVAILABLE."""
-FOUND_S: Final = 10.0
-"""How long the addresses of a name count that were found when no attempt to connect waited for them."""
+"""Default limit on calls waiting for a connection or a free stream. Further calls fail immediately with UNAVAILABLE."""
+LOOKUP_TTL_S: Final = 10.0
+"""How long a DNS result stays usable if it arrived while no connection attempt was waiting for it."""
 
 CHANNEL_LIMITS: Final = Limits(keepalive_interval_s=10.0, keepalive_timeout_s=5.0)
 """Defaults for a channel. Its pings detect a dead peer while calls wait for it."""
@@ -46,7 +46,7 @@ class ChannelState(Enum):
     CONNECTING = "connecting"
     READY = "ready"
     BACKING_OFF = "backing_off"
-    """The last attempt to connect failed: calls fail at once until the next attempt."""
+    """The last connection attempt failed: calls fail immediately until the next attempt."""
     CLOSED = "closed"
 
 
@@ -96,20 +96,20 @@ class Channel:
         self._state_changed = state_changed
         self._state = ChannelState.IDLE
         self._failure = ""
-        """Why the last attempt to connect failed."""
+        """Why the last connection attempt failed."""
         self._target: Final = path or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         authority = authority or ("localhost" if path else self._target)
         self._heads: Final = RequestHeads(authority, user_agent, is_tls=tls is not None)
         self._pending: deque[ClientCall] = deque()
         self._protocol: _ClientProtocol | None = None
-        """The connection for new calls: ready, or being set up. Older ones close when their calls have ended."""
+        """The connection for new calls: ready, or being set up. Older ones close when their calls have finished."""
         self._protocols: dict[_ClientProtocol, None] = {}
-        """All open connections: after a GOAWAY the old one stays open beside the new one until its calls have ended."""
+        """All open connections: after a GOAWAY, the old one stays open alongside the new one until its calls finish."""
         self._connecting: asyncio.Future[object] | None = None
         self._lookup: asyncio.Future[Any] | None = None
-        """Of the addresses of `host`. It may take longer than the attempt to connect that began it."""
-        self._found_until_s = 0.0
-        """Until then the next attempt may use what `_lookup` has found. 0 once an attempt has used it."""
+        """The DNS lookup of `host`. It may outlast the connection attempt that started it."""
+        self._lookup_valid_until_s = 0.0
+        """Until this time the next attempt may use the result of `_lookup`. 0 once an attempt has used it."""
         self._layer: TlsLayer | None = None
         """The TLS handshake of the connection that is being set up."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -120,7 +120,7 @@ class Channel:
 
     @property
     def failure(self) -> str:
-        """Why the last attempt to connect failed. Empty if it succeeded."""
+        """Why the last connection attempt failed. Empty if it succeeded."""
         return self._failure
 
     def connect(self) -> None:
@@ -138,7 +138,7 @@ class Channel:
         metadata: Metadata = (),
     ) -> UnaryCall:
         """Call a unary method. `on_done(ctx, code, text, response)` is called once, never from within this function.
-        `cancel` of the returned call runs it at once."""
+        Cancelling the returned call runs the callback immediately."""
         call = UnaryCall(self, path, metadata, timeout_s, message, on_done, ctx)
         self._start(call)
         return call
@@ -146,12 +146,12 @@ class Channel:
     def unary_now(
         self, path: bytes, message: bytes, on_done: OnDone, ctx: object, timeout_s: float | None, metadata: Metadata
     ) -> UnaryCall:
-        """`unary` for a caller that will wait.
+        """Like `unary`, for a caller that waits for the response.
 
-        If no other call is open, the request is written now and not at the end of this turn of the event loop. That
-        saves a turn. Requests beside others are better written together."""
+        If no other call is open, the request is written immediately, which saves a loop iteration. Concurrent requests
+        are still batched into one write."""
         protocol = self._protocol
-        if protocol is None or protocol.connection.streams or not protocol.begin_sync():
+        if protocol is None or protocol.connection.streams or not protocol.begin_flush():
             return self.unary(path, message, on_done, ctx, timeout_s, metadata)
         try:
             return self.unary(path, message, on_done, ctx, timeout_s, metadata)
@@ -161,7 +161,7 @@ class Channel:
     def unary_future(
         self, path: bytes, message: bytes, timeout_s: float | None = None, metadata: Metadata = ()
     ) -> asyncio.Future[bytes]:
-        """The same with a future, which raises RpcError. To cancel the future cancels the call."""
+        """Like `unary`, but returns a future that raises RpcError. Cancelling the future cancels the call."""
         future: asyncio.Future[bytes] = self._loop.create_future()
         call = self.unary(path, message, settle_call, future, timeout_s, metadata)
         future.add_done_callback(lambda done: call.cancel() if done.cancelled() else None)
@@ -174,19 +174,19 @@ class Channel:
         metadata: Metadata = (),
         timeout_s: float | None = None,
     ) -> StreamCall:
-        """Open a stream. `client.on_closed(code, text)` is called once, never from within this function. `cancel` of
-        the returned call runs it at once."""
+        """Open a stream. `client.on_closed(code, text)` is called once, never from within this function. Cancelling the
+        returned call runs it immediately."""
         call = StreamCall(self, path, metadata, timeout_s, client)
         self._start(call)
         return call
 
     def flush(self) -> None:
-        """Write queued output now instead of at the end of this turn of the event loop."""
+        """Write queued output now instead of at the end of this loop iteration."""
         if self._protocol is not None:
             self._protocol.flush()
 
     def close(self) -> None:
-        """End every call with CANCELLED and close the connection."""
+        """Fail every call with CANCELLED and close the connection."""
         if self._state is ChannelState.CLOSED:
             return
         self._set_state(ChannelState.CLOSED)
@@ -196,7 +196,7 @@ class Channel:
             self._connecting.cancel()
         if self._lookup is not None:
             self._lookup.cancel()
-        self._give_up_handshake()
+        self._abort_handshake()
         self._fail_pending(Code.CANCELLED, TEXT_CLOSING)
         for protocol in list(self._protocols):
             protocol.close()
@@ -215,7 +215,7 @@ class Channel:
             and protocol is not None
             and not self._pending
             and protocol.connection.usable
-            and protocol.connection.has_room
+            and protocol.connection.has_capacity
         ):
             self._open(protocol.connection, call, timeout_s)
         else:
@@ -238,18 +238,18 @@ class Channel:
             self._connect()
 
     def _unavailable_text(self) -> str:
-        # The call was certainly not sent. After this text etcd's clients retry even a put.
-        return f"there is no connection available: {self._failure or 'too many calls wait'}"
+        # The call was definitely not sent. etcd's clients retry even a put after this text.
+        return f"there is no connection available: {self._failure or 'too many pending calls'}"
 
     def _start_pending(self) -> None:
         """Start waiting calls in order, as many as the server allows."""
         protocol = self._protocol
         while self._pending and protocol is not None and self._state is ChannelState.READY:
-            if self._pending[0].done:  # given up while it waited
+            if self._pending[0].done:  # cancelled or expired while it waited
                 self._pending.popleft()
                 continue
             connection = protocol.connection
-            if not connection.usable or not connection.has_room:
+            if not connection.usable or not connection.has_capacity:
                 return
             call = self._pending.popleft()
             left_s = None if call.deadline is None else max(call.deadline - self._loop.time(), 0.0)
@@ -267,7 +267,7 @@ class Channel:
 
     def on_callback_error(self, path: bytes, error: Exception) -> None:
         self.stats.handler_errors += 1
-        logger.error("callback of a call raised an exception", exc_info=error, extra={"kv": {"path": path.decode()}})
+        logger.error("RPC callback raised an exception", exc_info=error, extra={"kv": {"path": path.decode()}})
 
     # --- connecting
 
@@ -279,16 +279,16 @@ class Channel:
         if self._path:
             connecting = self._loop.create_unix_connection(make, self._path)
         elif _is_name(self._host):
-            connecting = self._reach(make)
+            connecting = self._connect_by_name(make)
         else:
             connecting = self._loop.create_connection(make, self._host, self._port)
         self._connecting = cast("asyncio.Future[object]", asyncio.ensure_future(connecting, loop=self._loop))
         self._connecting.add_done_callback(self._on_connected)
 
-    async def _reach(self, make: Callable[[], asyncio.Protocol]) -> None:
-        """Try the addresses of a name in turn. One that is cut off never answers, so each has its part of the time."""
+    async def _connect_by_name(self, make: Callable[[], asyncio.Protocol]) -> None:
+        """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
         found = await self._look_up()
-        failure = OSError("the name has no address")
+        failure = OSError("host name has no addresses")
         for *_, address in found:
             # As text, with the zone that a link-local address needs.
             host, port = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
@@ -301,29 +301,29 @@ class Channel:
         raise failure
 
     async def _look_up(self) -> Any:
-        """The addresses of the name. The next attempt to connect waits for the same lookup: uvloop does two at a time,
-        and goes on with those that were cancelled. While DNS does not answer, they would become more and more, and no
-        name could be found until all of them are done.
+        """The addresses of the host. The next connection attempt reuses a pending lookup: uvloop runs two at a time,
+        and keeps running cancelled ones. While DNS is down they would pile up, and no name could be resolved until all
+        of them had finished.
 
-        An answer between two attempts counts for the next one. If the first name server is down, every lookup takes
-        five seconds, and may always be a little longer than an attempt."""
-        if self._lookup is None or (self._lookup.done() and self._loop.time() >= self._found_until_s):
+        A result that arrives between two attempts is used by the next one. If the first name server is down, every
+        lookup takes five seconds, and may always take slightly longer than an attempt."""
+        if self._lookup is None or (self._lookup.done() and self._loop.time() >= self._lookup_valid_until_s):
             found = self._loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
             self._lookup = asyncio.ensure_future(found, loop=self._loop)
             self._lookup.add_done_callback(self._on_looked_up)
         await asyncio.wait((self._lookup,))
-        self._found_until_s = 0.0
+        self._lookup_valid_until_s = 0.0
         return self._lookup.result()
 
     def _on_looked_up(self, lookup: asyncio.Future[Any]) -> None:
         is_found = not lookup.cancelled() and lookup.exception() is None
-        self._found_until_s = self._loop.time() + FOUND_S if is_found else 0.0
+        self._lookup_valid_until_s = self._loop.time() + LOOKUP_TTL_S if is_found else 0.0
 
     def _make_protocol(self) -> asyncio.Protocol:
         return _ClientProtocol(self, self._loop)
 
     def _make_layer(self) -> asyncio.Protocol:
-        # Imported here because it takes 12 MB of memory, which a channel without TLS does not need.
+        # Imported lazily: it takes 12 MB of memory, which a channel without TLS does not need.
         from raftkv.rpc.tls.layer import TlsLayer
 
         assert self._tls is not None
@@ -346,13 +346,13 @@ class Channel:
         self._on_failure("timed out")
 
     def _on_failure(self, text: str) -> None:
-        """The attempt to connect failed. Wait longer each time, and fail calls meanwhile."""
+        """The connection attempt failed. Back off exponentially, and fail calls in the meantime."""
         if self._state is not ChannelState.CONNECTING:
             return
         self._timers.pop("connect").cancel()
         self._failure = f"connecting to {self._target}: {text}"
         self._set_state(ChannelState.BACKING_OFF)
-        self._give_up_handshake()
+        self._abort_handshake()
         if self._protocol is not None:
             protocol, self._protocol = self._protocol, None
             protocol.close()
@@ -361,10 +361,10 @@ class Channel:
         self._timers["backoff"] = self._loop.call_later(wait_s, self._set_state, ChannelState.IDLE)
         self._fail_pending(Code.UNAVAILABLE, self._unavailable_text())
 
-    def _give_up_handshake(self) -> None:
+    def _abort_handshake(self) -> None:
         layer, self._layer = self._layer, None
         if layer is not None:
-            layer.reject("the attempt to connect was given up")
+            layer.reject("connection attempt aborted")
 
     def _set_state(self, state: ChannelState) -> None:
         if self._state is not state:
@@ -372,7 +372,7 @@ class Channel:
             if self._state_changed is not None:
                 self._state_changed(state)
 
-    # --- what protocols call
+    # --- called by protocols
 
     def on_open(self, protocol: _ClientProtocol) -> bool:
         """False: the channel no longer wants this connection."""
@@ -383,7 +383,7 @@ class Channel:
         return True
 
     def on_ready(self, protocol: _ClientProtocol) -> None:
-        """The server's first SETTINGS have come, or others that may allow more streams."""
+        """The server's first SETTINGS have arrived, or later ones that may allow more streams."""
         if self._protocol is protocol and self._state is ChannelState.CONNECTING:
             self._timers.pop("connect").cancel()
             self._backoff_s = self._backoff_first_s
@@ -409,18 +409,18 @@ class Channel:
     def on_gone(self, protocol: _ClientProtocol, exc: Exception | None) -> None:
         self._protocols.pop(protocol, None)
         if isinstance(exc, SSLError):
-            # A server refuses a client's certificate only after the client has finished its part of the handshake.
+            # A server rejects a client's certificate only after the client has finished its part of the handshake.
             self.leave(protocol, f"TLS: {(exc.reason or str(exc)).lower().replace('_', ' ')}")
         else:
             self.leave(protocol)
 
-    # --- what the TLS layer calls
+    # --- called by the TLS layer
 
     def on_layer(self, layer: TlsLayer) -> bool:
         return self._layer is layer
 
     def on_handshake_due(self, layer: TlsLayer) -> None:
-        layer.shake_hands()
+        layer.do_handshake()
 
     def on_secured(self, layer: TlsLayer) -> None:
         if self._layer is layer:
@@ -429,7 +429,7 @@ class Channel:
     def on_plain(self, layer: TlsLayer) -> None:
         raise AssertionError("only servers accept both TLS and plain text")
 
-    def on_unsecured(self, layer: TlsLayer, why: str) -> None:
+    def on_handshake_failed(self, layer: TlsLayer, why: str) -> None:
         if self._layer is layer:
             self._layer = None
             self._on_failure(f"TLS: {why}")
@@ -461,7 +461,7 @@ def _is_name(host: str) -> bool:
 
 
 def settle_call(future: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
-    """Give the future the result of its call, unless the future was cancelled."""
+    """Resolve the future with the result of its call, unless it was cancelled."""
     if future.done():
         return
     if code is Code.OK:
@@ -510,15 +510,15 @@ class _ClientProtocol(asyncio.Protocol):
         self._close_if_finished()
 
     def close(self) -> None:
-        """Close the connection. Open calls end with CANCELLED."""
+        """Close the connection. Open calls fail with CANCELLED."""
         self.connection.shut_down()
         self.flush()
 
     def _on_ready(self) -> None:
         self._channel.on_ready(self)
 
-    def begin_sync(self) -> bool:
-        """The caller will call `flush` itself. False if that is planned already."""
+    def begin_flush(self) -> bool:
+        """The caller will call `flush` itself. False if a flush is already scheduled."""
         if self._flush_due:
             return False
         self._flush_due = True

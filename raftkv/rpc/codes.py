@@ -1,6 +1,6 @@
 """The seventeen gRPC status codes and the error that carries one.
 
-Whatever makes a call fail, here or at a peer, becomes one of these. Knows nothing of frames or of etcd's texts.
+Every failure of a call, local or remote, maps to one of these. Knows nothing of frames or of etcd's error texts.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ GO_NAMES: Final = {
     Code.DATA_LOSS: "DataLoss",
     Code.UNAUTHENTICATED: "Unauthenticated",
 }
-"""How Go writes the codes, in texts and in metrics. Clients in Go compare whole texts (W-24)."""
+"""Go's names for the codes, used in error texts and metrics. Go clients compare whole texts."""
 
 
 class RpcError(Exception):
-    """A call ended with a status other than OK."""
+    """A call finished with a status other than OK."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(code, text)

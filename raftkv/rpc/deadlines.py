@@ -1,6 +1,6 @@
 """Deadlines of many calls: one coarse sweep instead of a timer for each.
 
-Keeps which call expires in which tick of 10 ms. Has no clock: its owner calls `sweep` with the time.
+Tracks which calls expire in each 10 ms tick. Has no clock: its owner calls `sweep` with the time.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Deadlines:
         return tick
 
     def discard(self, call: Expiring, tick: int) -> None:
-        """The call ended in time. No effect on a call that has expired."""
+        """The call finished in time. No effect on a call that has expired."""
         bucket = self._buckets.get(tick)
         if bucket is not None:
             bucket.pop(call, None)
@@ -53,14 +53,14 @@ class Deadlines:
     def sweep(self, now: float) -> None:
         """Expire all calls that are due, and request the next sweep while others wait."""
         first, due = self._swept + 1, int(now / TICK_S)
-        self._swept = due  # before any call expires: that may add others
+        self._swept = due  # set first: an expiring call may add others
         ticks: Sequence[int] = range(first, due + 1)
-        if len(ticks) > len(self._buckets):  # after a process was stopped for a day there are millions
+        if len(ticks) > len(self._buckets):  # millions of ticks, if the process was suspended for a day
             ticks = sorted(tick for tick in self._buckets if tick <= due)
         for tick in ticks:
             bucket = self._buckets.get(tick, {})
             for call in list(bucket):
-                if call in bucket:  # an expiring call may end others
+                if call in bucket:  # an expiring call may cancel others
                     self.discard(call, tick)
                     call.on_deadline()
         self._armed = bool(self._buckets)

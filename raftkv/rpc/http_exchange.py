@@ -1,8 +1,8 @@
-"""One HTTP request and its answer, the same over HTTP/1.1 and HTTP/2.
+"""One HTTP request and its response, the same over HTTP/1.1 and HTTP/2.
 
-An answer is either complete (`respond`), or has a body of unknown length (`start`, `send`, `finish`), or is a WebSocket
-if the client asked for one (`open_socket`, then `send` and `finish`). Knows neither protocol: the connection receives
-the answer through an Outlet.
+A response is either complete (`respond`), or streamed (`start`, `send`, `finish`), or a WebSocket if the client asked
+for one (`open_socket`, then `send` and `finish`). Independent of both protocols: the connection receives the response
+through a ResponseSink.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ Headers: TypeAlias = Sequence[tuple[str, str]]
 Respond: TypeAlias = Callable[[int, Headers, bytes], None]
 
 
-class Outlet(Protocol):
-    """Where the exchange sends the parts of a streamed answer: its connection."""
+class ResponseSink(Protocol):
+    """The connection, as the destination of a streamed response."""
 
     def start(self, status: int, headers: Headers) -> None: ...
 
@@ -46,8 +46,8 @@ class HttpExchange:
     """Names in `headers` are in lower case. Over HTTP/2 `:authority` appears as `host`."""
 
     __slots__ = (
-        "_outlet",
         "_respond",
+        "_sink",
         "body",
         "cancelled",
         "headers",
@@ -72,7 +72,7 @@ class HttpExchange:
         peer: str,
         tls_common_name: str | None,
         respond: Respond,
-        outlet: Outlet | None = None,
+        sink: ResponseSink | None = None,
         wants_socket: bool = False,
         is_tls: bool = False,
     ) -> None:
@@ -95,11 +95,11 @@ class HttpExchange:
         self.on_writable: Callable[[], None] = _do_nothing
         """Called when `send` may be called again after it returned False."""
         self.on_closed: Callable[[], None] = _do_nothing
-        """Called once if the client disconnects before the end of the answer."""
+        """Called once if the client disconnects before the end of the response."""
         self._respond: Respond | None = respond
-        """None once the answer has begun."""
-        self._outlet = outlet
-        """None: nothing can be sent, or the answer is complete."""
+        """None once the response has started."""
+        self._sink = sink
+        """None: nothing can be sent, or the response is complete."""
 
     def header(self, name: str) -> str | None:
         """First value of a lower-case name."""
@@ -109,47 +109,47 @@ class HttpExchange:
         return None
 
     def respond(self, status: int, headers: Headers = (), body: bytes = b"") -> None:
-        """Send the whole answer, now or later. `content-length` is added. A second answer is ignored, and so is one to
-        a client that has disconnected."""
+        """Send the whole response, now or later. `content-length` is added. A second response is ignored, and so is one
+        to a client that has disconnected."""
         respond, self._respond = self._respond, None
         if respond is not None and not self.cancelled:
-            self._outlet = None
+            self._sink = None
             respond(status, headers, body)
 
     def start(self, status: int, headers: Headers = ()) -> None:
-        """Begin an answer of unknown length, in place of `respond`."""
-        if self._respond is not None and self._outlet is not None and not self.cancelled:
+        """Start a streamed response, instead of `respond`."""
+        if self._respond is not None and self._sink is not None and not self.cancelled:
             self._respond = None
-            self._outlet.start(status, headers)
+            self._sink.start(status, headers)
 
     def open_socket(self, protocol: str | None, on_text: Callable[[str], None]) -> None:
-        """Answer with a WebSocket, in place of `respond`. `protocol` is one of those that the client offers.
+        """Upgrade to a WebSocket, instead of `respond`. `protocol` is one of those that the client offers.
 
         From now on `send` sends its argument, UTF-8 text, as one message, and `on_text` is called with each message
-        that comes.
+        received.
         """
         assert self.wants_socket, "the client did not ask for a WebSocket"
-        if self._respond is not None and self._outlet is not None and not self.cancelled:
+        if self._respond is not None and self._sink is not None and not self.cancelled:
             self._respond = None
-            self._outlet.open_socket(protocol, on_text)
+            self._sink.open_socket(protocol, on_text)
 
     def send(self, data: bytes) -> bool:
-        """Send a part of the body. False: the client reads slowly and much is queued; stop until `on_writable`."""
-        if self._respond is not None or self._outlet is None or self.cancelled:
+        """Send a part of the body. False: the queue is above the high watermark; stop until `on_writable`."""
+        if self._respond is not None or self._sink is None or self.cancelled:
             return True
-        return self._outlet.send(data)
+        return self._sink.send(data)
 
     def finish(self) -> None:
-        """End what `start` or `open_socket` began. Nothing can be sent afterwards."""
-        outlet = self._outlet
-        if self._respond is None and outlet is not None and not self.cancelled:
-            self._outlet = None
-            outlet.finish()
+        """Finish a streamed response or close the WebSocket. Nothing can be sent afterwards."""
+        sink = self._sink
+        if self._respond is None and sink is not None and not self.cancelled:
+            self._sink = None
+            sink.finish()
 
     def disconnect(self) -> None:
         """Called by the connection when the client has disconnected."""
         if not self.cancelled:
-            ended = self._respond is None and self._outlet is None
+            ended = self._respond is None and self._sink is None
             self.cancelled = True
             if not ended:
                 self.on_closed()

@@ -1,6 +1,6 @@
-"""The server's sockets: accepts connections, tells HTTP/2 from HTTP/1.1, and writes once per turn of the event loop.
+"""The server's sockets: accepts connections, detects HTTP/2 or HTTP/1.1, and writes once per loop iteration.
 
-Owns transports and timers. The rules of the protocols are in the connection objects, which receive bytes and the time
+Owns transports and timers. The protocol logic is in the connection objects, which receive bytes and the time
 from here. Works on uvloop and asyncio.
 """
 
@@ -39,7 +39,7 @@ HOUSEKEEPING_S: Final = 1.0
 """Interval between checks of all connections: keepalive, incomplete frames, draining."""
 BACKLOG: Final = 1024
 TCP_KEEPALIVE_S: Final = 30
-"""The kernel probes an idle connection this often, as in etcd, and closes it after nine unanswered probes."""
+"""The kernel probes an idle connection this often, as in etcd, and closes it after nine failed probes."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
 
@@ -64,7 +64,7 @@ class _Connection(Protocol):
 
 
 class Scheduler(Protocol):
-    """Runs long tasks step by step, one step per turn of the event loop, so that urgent work goes first."""
+    """Runs long tasks step by step, one step per loop iteration, so that urgent work goes first."""
 
     def add(self, steps: Steps[None]) -> None: ...
 
@@ -81,7 +81,7 @@ class Listener:
         stats: Stats | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """`scheduler`: connections with much to send take turns there. None: they do not wait for each other."""
+        """With a `scheduler`, connections with much to send share it fairly. Without one, they send independently."""
         self._loop: Final = loop
         self.scheduler: Final = scheduler
         self.limits: Final = limits
@@ -89,13 +89,12 @@ class Listener:
         self._context: Final = ServerContext(routes, http_handler, limits, self.stats, self._request_sweep)
         self._servers: list[asyncio.Server] = []
         self._protocols: dict[_ServerProtocol, None] = {}
-        """Open connections after their TLS handshake, if any. All together at most Limits.max_connections: further ones
-        are closed at once."""
+        """Open connections that are past their TLS handshake, if any. Bounded by Limits.max_connections."""
         self._handshakes: Handshakes | None = None
-        """TLS handshakes under way. None until a socket needs TLS."""
+        """TLS handshakes in progress. None until a socket needs TLS."""
         self._with_output: deque[_ServerProtocol] = deque()
-        """Connections to flush at the end of this turn of the loop. Some may have nothing left by then."""
-        self._is_flush_planned = False
+        """Connections to flush at the end of this loop iteration. Some may have nothing left by then."""
+        self._is_flush_scheduled = False
         self._housekeeping: asyncio.TimerHandle | None = None
         self._sweep: asyncio.TimerHandle | None = None
         self._drained: asyncio.Future[None] | None = None
@@ -109,12 +108,12 @@ class Listener:
     def start(
         self, sock: socket.socket, tls: Tls | None = None, *, allow_plaintext: bool = False
     ) -> asyncio.Future[asyncio.Server]:
-        """Listen on a bound socket. With `tls` connections are TLS. With `allow_plaintext` as well, plain text is
-        accepted too, and the first byte of a connection decides. ALPN should offer `h2` and `http/1.1`."""
+        """Listen on a bound socket, with TLS if `tls` is given. With `allow_plaintext` as well, the first byte of each
+        connection decides between TLS and plaintext. ALPN should offer `h2` and `http/1.1`."""
         if self._housekeeping is None:
             self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
         make_protocol: Callable[[], asyncio.Protocol] = (
-            self._make_protocol if tls is None else self._secured().factory(tls, allow_plaintext)
+            self._make_protocol if tls is None else self._tls_handshakes().factory(tls, allow_plaintext)
         )
         _enable_keepalive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:
@@ -137,7 +136,7 @@ class Listener:
             for protocol in list(self._protocols):
                 protocol.drain(now)
             if self._handshakes is not None:
-                self._handshakes.end("the server is leaving")
+                self._handshakes.end("server is shutting down")
             self._drain_limit = self._loop.call_later(self.limits.drain_timeout_s, self.close)
             self._check_drained()
         return self._drained
@@ -151,18 +150,18 @@ class Listener:
         for protocol in list(self._protocols):
             protocol.abort()
         if self._handshakes is not None:
-            self._handshakes.end("the server is leaving")
+            self._handshakes.end("server is shutting down")
         self._check_drained()
 
-    # --- what protocols call
+    # --- called by protocols
 
     def on_output(self, protocol: _ServerProtocol) -> None:
-        """The connection has output: write it at the end of this turn of the loop, in one write."""
+        """The connection has output: write it at the end of this loop iteration, in one write."""
         self._with_output.append(protocol)
-        self._plan_flush()
+        self._schedule_flush()
 
-    def has_room(self) -> bool:
-        """False if there are too many connections. The refused one is counted."""
+    def has_capacity(self) -> bool:
+        """False if there are too many connections; the rejection is then counted."""
         if self.connections < self.limits.max_connections:
             return True
         self.stats.connections_refused += 1
@@ -170,7 +169,7 @@ class Listener:
 
     def on_open(self, protocol: _ServerProtocol) -> bool:
         """False: there are too many connections."""
-        if not self.has_room():
+        if not self.has_capacity():
             return False
         self.stats.connections_accepted += 1
         self._protocols[protocol] = None
@@ -184,32 +183,32 @@ class Listener:
 
     # --- internal
 
-    def _plan_flush(self) -> None:
-        """Only one: each would write another part of a long answer in the same turn, and plan the next."""
-        if not self._is_flush_planned:
-            self._is_flush_planned = True
+    def _schedule_flush(self) -> None:
+        """At most one flush is scheduled: each would write more of a long response in the same loop iteration."""
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         """Runs at the end of each loop iteration that has output."""
-        self._is_flush_planned = False
+        self._is_flush_scheduled = False
         waiting = self._with_output
         try:
             for _ in range(len(waiting)):  # output that appears meanwhile is written in the next iteration
                 waiting.popleft().flush()
         finally:
             if waiting:
-                self._plan_flush()
+                self._schedule_flush()
 
     def _make_protocol(self) -> _ServerProtocol:
         return _ServerProtocol(self, self._loop, self._context)
 
-    def _secured(self) -> Handshakes:
+    def _tls_handshakes(self) -> Handshakes:
         if self._handshakes is None:
-            # Imported here because it takes 12 MB of memory, which a server without TLS does not need.
+            # Imported lazily: it takes 12 MB of memory, which a server without TLS does not need.
             from raftkv.rpc.tls.handshakes import Handshakes
 
-            self._handshakes = Handshakes(self._loop, self.limits, self.stats, self._make_protocol, self.has_room)
+            self._handshakes = Handshakes(self._loop, self.limits, self.stats, self._make_protocol, self.has_capacity)
         return self._handshakes
 
     def _on_started(self, started: asyncio.Future[asyncio.Server]) -> None:
@@ -270,7 +269,7 @@ class _ServerProtocol(asyncio.Protocol):
         self._connection: _Connection | None = None
         """None until the protocol is known from the first bytes."""
         self._first = b""
-        """Received so far, while it could still become the preface of HTTP/2. Shorter than the preface."""
+        """The bytes received so far, while they are still a prefix of the HTTP/2 preface."""
         self._accepted_at = loop.time()
         self._flush_due = False
         self._is_scheduled = False
@@ -314,7 +313,7 @@ class _ServerProtocol(asyncio.Protocol):
         if self._connection is not None:
             self._connection.resume()
 
-    # --- what the listener calls
+    # --- called by the listener
 
     def on_tick(self, now: float) -> None:
         if self._connection is not None:
@@ -357,8 +356,8 @@ class _ServerProtocol(asyncio.Protocol):
         )
         now = self._loop.time()
         if is_http2:
-            request_turn = None if self._listener.scheduler is None else self._request_turn
-            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now, request_turn)
+            request_step = None if self._listener.scheduler is None else self._request_step
+            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now, request_step)
             self._in_flight = connection.outbox.in_flight
             self._connection = connection
         else:
@@ -373,19 +372,19 @@ class _ServerProtocol(asyncio.Protocol):
             self._flush_due = True
             self._listener.on_output(self)
 
-    def _request_turn(self) -> None:
-        assert self._listener.scheduler is not None, "without a scheduler connections take no turns"
+    def _request_step(self) -> None:
+        assert self._listener.scheduler is not None, "steps are only requested with a scheduler"
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._listener.scheduler.add(self._send_in_turns())
+            self._listener.scheduler.add(self._send_in_steps())
 
-    def _send_in_turns(self) -> Steps[None]:
+    def _send_in_steps(self) -> Steps[None]:
         """Each step sends more of what the connection has queued."""
         while isinstance(self._connection, ServerConnection):
             outbox = self._connection.outbox
-            outbox.begin_turn()
+            outbox.begin_step()
             self.flush()
-            if not outbox.waits_for_turn:
+            if not outbox.waits_for_step:
                 break
             yield
         self._is_scheduled = False
@@ -417,20 +416,20 @@ class _ServerProtocol(asyncio.Protocol):
             transport.abort()
         elif connection.is_interrupted and not transport.is_closing():
             until = self._loop.time() + self._context.limits.handshake_timeout_s
-            self._connection = _Farewell(connection, transport, until)
+            self._connection = _LingeringClose(connection, transport, until)
             transport.write_eof()
         else:
             transport.close()
 
 
-class _Farewell:
-    """Takes the place of a connection whose last bytes are written, until the client closes its side too.
+class _LingeringClose:
+    """Replaces a connection whose last bytes are written, until the client closes its side too.
 
-    It ignores what the client still sends. If the socket were closed, the kernel would answer that with a reset, and
-    the client would lose what it has not read yet.
+    It discards what the client still sends. If the socket were closed, the kernel would respond with a reset, and the
+    client would lose what it has not read yet.
 
-    A program without a call may read nothing, and close nothing, for hours. So a silent client is not waited for once
-    its machine has everything.
+    An idle client may neither read nor close for hours, so we stop waiting for a silent client once its kernel has
+    acknowledged all our output.
     """
 
     __slots__ = ("_connection", "_is_silent", "_transport", "_until", "finished")
@@ -456,7 +455,7 @@ class _Farewell:
         self._connection.connection_lost()
 
     def on_tick(self, now: float) -> None:
-        self.finished = now > self._until or (self._is_silent and _has_arrived(self._transport))
+        self.finished = now > self._until or (self._is_silent and _is_delivered(self._transport))
 
     def drain(self, now: float) -> None: ...
 
@@ -472,8 +471,8 @@ def _enable_keepalive(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, TCP_KEEPALIVE_S)
 
 
-def _has_arrived(transport: asyncio.Transport) -> bool:
-    """The client's machine has all that was written."""
+def _is_delivered(transport: asyncio.Transport) -> bool:
+    """The client's kernel has acknowledged everything that was written."""
     if transport.get_write_buffer_size():
         return False
     sock: Any = transport.get_extra_info("socket")

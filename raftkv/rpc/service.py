@@ -1,4 +1,4 @@
-"""What a service and a call are, for both servers: our own and the one on grpcio.
+"""The interfaces of services and calls, shared by the native server and the grpcio server.
 
 A service is a table from path to handler. Handlers run to completion on the event loop and get messages as bytes. Knows
 nothing of frames, sockets or either server's classes.
@@ -17,24 +17,23 @@ TEXT_CANCELLED: Final = "context canceled"
 """The texts that Go clients know for an expired and a cancelled context. They compare them, so never change them."""
 
 Release: TypeAlias = Callable[[int], None]
-"""release(size_bytes): this many more bytes of a counted message no longer take memory here, because the kernel has
+"""release(size_bytes): this many more bytes of a budgeted message no longer take memory here, because the kernel has
 them or because they will never be sent. May be called while the message is still being sent, even before
-`reply_in_parts` or `send_counted` returns. The sum of all calls is the size of the message, or a little more for the
-framing."""
+`reply_in_parts` or `send_counted` returns. The calls add up to the size of the message, plus perhaps its framing."""
 
 
 class MethodKind(Enum):
     UNARY = "unary"
     SERVER_STREAM = "server_stream"
-    """One request, many replies. The server checks that there is exactly one request."""
+    """One request, many responses. The server checks that there is exactly one request."""
     BIDI = "bidi"
 
 
 class Call(Protocol):
-    """One request being served. Both servers give handlers an object with this surface.
+    """One request being served. Both servers give handlers an object with this interface.
 
-    Once the call has ended, for whatever reason, `reply`, `fail`, `send` and `finish` do nothing: a handler that
-    answers late need not check first.
+    Once the call is over, for whatever reason, `reply`, `fail`, `send` and `finish` do nothing: a handler that responds
+    late need not check first.
     """
 
     identity: Any
@@ -57,7 +56,7 @@ class Call(Protocol):
 
     @property
     def cancelled(self) -> bool:
-        """True once the client no longer waits for the answer: it reset the call, the deadline passed, or the
+        """True once the client no longer waits for the response: it reset the call, the deadline passed, or the
         connection was lost."""
 
     @property
@@ -72,33 +71,33 @@ class Call(Protocol):
         """
 
     def when_closed(self, callback: Callable[[], None]) -> None:
-        """For a unary handler that answers later: call `callback` once if the call ends without a `reply`, or at once
-        if it has already ended.
+        """For a unary handler that responds later: call `callback` once if the call ends without a `reply`, or
+        immediately if it is already over.
 
         A stream has its receiver for that. If the handler itself ends the call, the callback runs inside `fail`.
         """
 
     def reply(self, message: bytes) -> None:
-        """Answer a unary call with OK."""
+        """Respond to a unary call with OK."""
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
-        """The same for a large message in pieces, each of which is freed as soon as it is sent. The call takes over the
-        list and empties it. Each piece must hold whole fields of the message, in the order of their numbers."""
+        """Like `reply`, for a large message in parts, each of which is freed as soon as it is sent. The call takes
+        ownership of the list and empties it. Each part must hold whole protobuf fields, in field number order."""
 
     def fail(self, code: Code, text: str) -> None:
-        """End any call with an error."""
+        """Fail the call with an error."""
 
     def send(self, message: bytes) -> bool:
-        """Queue one stream message. False: more than the high mark is queued, stop until `on_writable`."""
+        """Queue one stream message. False: the queue is above the high watermark; stop until `on_writable`."""
 
     def send_counted(self, message: bytes, release: Release) -> bool:
-        """The same for a message whose bytes count towards a budget."""
+        """Like `send`, for a message whose bytes count towards a memory budget."""
 
     def cut_off(self) -> None:
-        """Give up a client that does not read: the first time end the call, the second time the connection."""
+        """Drop a client that does not read. The first call resets the stream, the second closes the connection."""
 
     def finish(self) -> None:
-        """End a stream with OK, after everything queued."""
+        """Finish a stream with OK, after everything queued."""
 
 
 class StreamReceiver(Protocol):
@@ -116,11 +115,11 @@ class StreamReceiver(Protocol):
         """
 
     def on_writable(self) -> None:
-        """The queue fell below the low mark after `send` had returned False."""
+        """The queue fell below the low watermark after `send` had returned False."""
 
 
 class UnaryWaiter:
-    """Takes the receiver's place in a unary call whose handler answers later: only the end of the call can come."""
+    """Stands in for the receiver of a unary call whose handler responds later: only `on_closed` can occur."""
 
     __slots__ = ("on_closed",)
 
@@ -138,8 +137,8 @@ UnaryHandler = Callable[[Call, bytes], None]
 StreamHandler = Callable[[Call], StreamReceiver]
 
 Admit = Callable[[Callable[[str], str | None]], tuple[Code, str] | None]
-"""admit(metadata): why a call with this metadata (`Call.metadata`) is refused, or None. It must depend on nothing else,
-because the answer is remembered with the request head."""
+"""admit(metadata): why a call with this metadata (`Call.metadata`) is rejected, or None. It must depend on nothing
+else, because the result is cached with the request head."""
 
 
 class Method(NamedTuple):

@@ -12,7 +12,7 @@ from raftkv.observability.histogram import Histogram
 from raftkv.rpc.codes import Code
 
 MAX_VERSIONS: Final = 32
-"""Client versions with counters of their own. Beyond: counted as OTHER_VERSION."""
+"""Client versions with their own counters. Further ones are counted as OTHER_VERSION."""
 MAX_VERSION_CHARS: Final = 32
 UNKNOWN_VERSION: Final = "unknown"
 OTHER_VERSION: Final = "other"
@@ -73,40 +73,40 @@ class Stats:
         self.bytes_sent = 0
         self.connections_accepted = 0
         self.connections_refused = 0
-        """Refused because of Limits.max_connections."""
+        """Rejected because of Limits.max_connections."""
         self.connections_closed = 0
         self.calls_expired = 0
         self.streams_refused = 0
-        """New streams answered REFUSED_STREAM: too many streams, or too much queued for the connection."""
+        """New streams reset with REFUSED_STREAM: too many streams, or too much queued for the connection."""
         self.calls_rejected = 0
-        """Refused because of their head: unknown method or encoding, malformed timeout."""
+        """Rejected because of their head: unknown method or encoding, malformed timeout."""
         self.streams_reset_by_peer = 0
         self.streams_reset_by_us = 0
         self.goaways_sent = 0
         self.goaways_received = 0
         self.protocol_errors = 0
-        """Connections ended because the peer broke a rule of HTTP/2 or HPACK."""
+        """Connections closed because the peer violated HTTP/2 or HPACK."""
         self.floods = 0
-        """Connections ended with ENHANCE_YOUR_CALM for anything but pings."""
+        """Connections closed with ENHANCE_YOUR_CALM for anything but pings."""
         self.ping_strikes = 0
         self.keepalive_timeouts = 0
         self.handshake_timeouts = 0
         self.http_bodies_rejected = 0
-        """Requests answered 413."""
+        """Requests rejected with 413."""
         self.http_pipelining_closes = 0
         """HTTP/1.1 connections closed because the client sent too much while a request was being served."""
         self.http_idle_closes = 0
-        """HTTP/1.1 connections closed because no further request came for too long."""
+        """HTTP/1.1 connections closed because they were idle for too long."""
         self.tls_handshakes = 0
         """Connections whose TLS handshake succeeded and whose certificate was accepted."""
         self.tls_handshakes_failed = 0
-        """Connections whose TLS handshake failed or was too slow, or whose certificate was refused."""
+        """Connections whose TLS handshake failed or was too slow, or whose certificate was rejected."""
         self.handler_errors = 0
-        """Handlers that raised an exception: always a bug of ours."""
+        """Handlers that raised an exception: always a bug."""
         self.methods: Final[dict[bytes, MethodStats]] = {}
         """Counters of clients that do not send their version."""
         self.versions: Final[dict[str, dict[bytes, MethodStats]]] = {}
-        """Counters of the others by version. At most MAX_VERSIONS and OTHER_VERSION."""
+        """Counters of the other clients, by version. At most MAX_VERSIONS, plus OTHER_VERSION."""
 
     def of_method(self, path: bytes, client_version: str | None = None) -> MethodStats:
         """The counters of a method. `path` must be one that is served, so that clients cannot add any; `client_version`

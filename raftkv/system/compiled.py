@@ -1,4 +1,4 @@
-"""Whether this raftkv is compiled. This module is compiled with the others, so its file tells."""
+"""Whether this raftkv is compiled. This module is compiled with the others, so its file name shows it."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Functions of the C library that Python does not have."""
+"""Access to C library functions that Python does not expose."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def find_function(name: str) -> Any:
-    """None where the C library has no such function."""
+    """None if the C library has no such function."""
     try:
         return getattr(ctypes.CDLL(None, use_errno=True), name)
     except (OSError, AttributeError):

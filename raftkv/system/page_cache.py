@@ -1,4 +1,4 @@
-"""What the kernel keeps of files in memory, after a write to the disk may have failed."""
+"""Drops a file from the kernel's page cache after a write to disk may have failed."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import os
 
 
 def drop_page_cache(descriptor: int) -> OSError | None:
-    """Make the kernel read the file from the disk again. Blocks while it writes what it can.
+    """Makes the kernel reread the file from disk. Blocks while dirty pages are written back.
 
-    Call this before writing bytes again whose first write may have failed. On ext4, a reserved block is marked as
+    Call this before rewriting bytes whose first write may have failed. On ext4, a reserved block is marked as
     unwritten until a write to it succeeds. If a write fails and the same cached page is then written again, the data
     reaches the block but the mark stays, and after the next mount the block reads as zeros.
 

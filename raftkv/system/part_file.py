@@ -1,4 +1,4 @@
-"""A file that is written as `FILE.part`, and gets its name when it is complete."""
+"""A file that is written as `FILE.part`, and renamed when it is complete."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from raftkv.system.paths import exists
 
 
 def open_part(path: Path) -> int:
-    """An empty file, locked until it is closed, that only its owner may read. Two writers of one name would take each
-    other's file for their own. Raises BlockingIOError if another process has locked it."""
+    """Opens an empty file that only its owner can read, and locks it until it is closed, so that two writers cannot
+    share it. Raises BlockingIOError if another process holds the lock."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         if not _lock(fd) or not exists(path) or not os.path.samestat(os.fstat(fd), os.stat(path)):
-            # If it is not locked, the other process has finished since it was opened here: it is that snapshot.
-            raise BlockingIOError(errno.EAGAIN, "another snapshot is being written there", str(path))
-        # A snapshot has all keys, and the hashes of all passwords. Others may be able to read a part that was left.
+            # If we did get the lock, the other process finished after our open: the file is its completed snapshot.
+            raise BlockingIOError(errno.EAGAIN, "another snapshot is being written to this file", str(path))
+        # A snapshot contains all keys and password hashes, and a leftover part file may be readable by others.
         os.fchmod(fd, 0o600)
         os.ftruncate(fd, 0)
     except BaseException:

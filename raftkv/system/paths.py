@@ -1,7 +1,7 @@
-"""Whether something is there, what it is, which files a directory has, and how their names become durable.
+"""File system queries that do not hide errors, and fsync for directories.
 
-From Python 3.14 on, `Path.exists`, `is_dir` and `is_file` answer False after any error. So a log that cannot be read
-would be taken for missing, and the member would begin anew. Here only what is missing is False. Errors raise OSError.
+Since Python 3.14, `Path.exists`, `is_dir` and `is_file` return False on any error. An unreadable WAL would look
+missing, and the member would start as a new one. Here only a missing path is False; other errors raise OSError.
 `Path.glob` has hidden all errors since Python 3.13.
 """
 
@@ -28,12 +28,12 @@ def is_file(path: Path) -> bool:
 
 
 def contents(directory: Path) -> list[Path]:
-    """What a directory has, without the lost+found that a new volume comes with. Raises OSError."""
+    """The entries of a directory, except the lost+found of a new volume. Raises OSError."""
     return [directory / name for name in sorted(os.listdir(directory)) if name != "lost+found"]
 
 
 def files_with_suffix(directory: Path, suffix: str) -> list[Path]:
-    """Those whose names end so, in order. Raises OSError, also if there is no such directory."""
+    """The matching entries, sorted. Raises OSError, also if the directory does not exist."""
     return [directory / name for name in sorted(os.listdir(directory)) if name.endswith(suffix)]
 
 

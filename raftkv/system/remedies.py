@@ -1,7 +1,7 @@
-"""Advice for errors of the operating system, such as a full disk or missing permissions.
+"""Advice for operating system errors, such as a full disk or missing permissions.
 
-Such an error does not mean that the data is damaged. So look here first, and advise a backup or a rebuild only if there
-is no entry.
+Such an error does not mean that the data is corrupt. Check here first, and recommend a restore or a rebuild only if
+there is no entry.
 """
 
 from __future__ import annotations
@@ -10,23 +10,23 @@ import errno
 from collections.abc import Mapping
 from typing import Final
 
-_MEMORY: Final = "Raise `ulimit -v`, or the memory limit of the service or container. The data is not damaged"
+_MEMORY: Final = "Raise `ulimit -v`, or the memory limit of the service or container. The data is not corrupt"
 _FORBIDDEN: Final = (
-    "Run raftkv as the owner of the data, or give this user read and write access. The data is not damaged"
+    "Run raftkv as the owner of the data, or give this user read and write access. The data is not corrupt"
 )
-_FULL: Final = "Free space on the disk, or raise the disk quota or `ulimit -f`. The data is not damaged"
+_FULL: Final = "Free space on the disk, or raise the disk quota or `ulimit -f`. The data is not corrupt"
 
 _REMEDIES: Final[Mapping[int, str]] = {
     errno.ENOMEM: _MEMORY,
     errno.EACCES: _FORBIDDEN,
     errno.EPERM: _FORBIDDEN,
-    errno.EROFS: "The file system is mounted read-only, perhaps after errors of the disk: see `dmesg`",
-    errno.EMFILE: "Raise `ulimit -n` for this process. The data is not damaged",
-    errno.ENFILE: "Too many files are open on this machine: raise fs.file-max with sysctl. The data is not damaged",
+    errno.EROFS: "The file system is mounted read-only, perhaps after disk errors: see `dmesg`",
+    errno.EMFILE: "Raise `ulimit -n` for this process. The data is not corrupt",
+    errno.ENFILE: "Too many files are open on this machine: raise fs.file-max with sysctl. The data is not corrupt",
     errno.ENOSPC: _FULL,
     errno.EDQUOT: _FULL,
     errno.EFBIG: _FULL,
-    errno.EIO: "The disk or its connection reports errors: see `dmesg`. Try again before you replace anything",
+    errno.EIO: "The disk reports I/O errors: see `dmesg`. Retry before you replace anything",
 }
 
 

@@ -1,4 +1,4 @@
-"""A temporary file that no crash or kill leaves behind, for code that wants a path."""
+"""A temporary file that cannot be left behind by a crash, for code that needs a path."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ from pathlib import Path
 
 @contextmanager
 def unnamed_file(directory: Path | None) -> Iterator[Path]:
-    """`directory`: whose file system stores it; None: that for temporary files. Raises OSError."""
+    """`directory` selects the file system; None means the default temporary directory. Raises OSError."""
     with tempfile.TemporaryFile(dir=directory) as file:
         yield Path(f"/proc/{os.getpid()}/fd/{file.fileno()}")  # not /proc/self: child processes open it too

@@ -35,7 +35,7 @@ def has_reliable_progress(version: str) -> bool:
 def changes_of(client: Client, key: bytes, timeout_s: float) -> list[Event]:
     """Oldest first. The first change may predate the compact revision, if it was still the key's value then.
     Raises StartError, EtcdError."""
-    found = client.call(RANGE.name, rpc_pb2.RangeRequest(key=key), RANGE.answer, repeatable=True)
+    found = client.call(RANGE.name, rpc_pb2.RangeRequest(key=key), RANGE.response, repeatable=True)
     newest, last = found.header.revision, found.kvs[0].mod_revision if found.kvs else 0
     oldest = 1
     while True:
@@ -83,7 +83,7 @@ def times_of(client: Client, revisions: Sequence[int]) -> dict[int, datetime] | 
         if revision not in found:
             try:
                 request = history_pb2.TimeOfRequest(revision=revision)
-                found[revision] = client.call(TIME_OF.name, request, TIME_OF.answer, repeatable=True).time
+                found[revision] = client.call(TIME_OF.name, request, TIME_OF.response, repeatable=True).time
             except Compacted:
                 found[revision] = 0
         return found[revision]

@@ -74,4 +74,4 @@ def fetch_pages(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float
 
 
 def _call(client: Client, method: Method[R], request: Message) -> R:
-    return client.call(method.name, request, method.answer, repeatable=method.repeatable)
+    return client.call(method.name, request, method.response, repeatable=method.repeatable)

@@ -59,7 +59,6 @@ _REMEDIES: Final = (
     ("no leader", "A majority of the members must run and reach each other: `raftkv endpoint health --cluster`"),
     ("deadline exceeded", _TOO_SLOW),
     ("timed out", _TOO_SLOW),
-    ("did not answer in time", _TOO_SLOW),
     ("did not respond in time", _TOO_SLOW),
     ("could not be reached in time", _TOO_SLOW),
 )

@@ -232,7 +232,7 @@ def test_tls_01_https_needs_a_certificate(subject_program: Program, tmp_path: Pa
     server.client_url = f"https://{server.endpoint}"
     text = start_problem(server)
     if subject_program.kind == "raftkv":
-        assert f"{server.client_url} uses TLS, but no certificate is given" in text
+        assert f"{server.client_url} uses TLS, but no certificate is configured" in text
         assert "Give --cert-file and --key-file, or --auto-tls." in text
 
 
@@ -241,7 +241,7 @@ def test_tls_01_files_that_do_not_fit(new_server: NewServer, subject_program: Pr
     server.pair.key.write_bytes(server.admin.key.read_bytes())
     text = start_problem(server)
     if subject_program.kind == "raftkv":
-        assert f"--key-file {server.pair.key} is not the key of --cert-file {server.pair.cert}" in text
+        assert f"--key-file {server.pair.key} does not match --cert-file {server.pair.cert}" in text
         assert not server.data_dir.exists()
 
 

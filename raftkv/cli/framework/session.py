@@ -68,7 +68,7 @@ class Session:
 
 def call(client: Client, method: Method[R], request: Message) -> R:
     """Raises EtcdError."""
-    return client.call(method.name, request, method.answer, repeatable=method.repeatable)
+    return client.call(method.name, request, method.response, repeatable=method.repeatable)
 
 
 def _form(args: ParsedArgs, formats: frozenset[str]) -> Format:

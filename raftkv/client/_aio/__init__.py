@@ -1,1 +1,1 @@
-"""The client. The modules of `_sync` are made of those of `_aio`: see `_make_sync.py`."""
+"""The client. `_sync` is generated from `_aio`: see `_make_sync.py`."""

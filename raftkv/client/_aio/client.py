@@ -1,4 +1,4 @@
-"""The client: keys and values, and the way to everything else."""
+"""The client: the key-value API, and the entry point to everything else."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ if TYPE_CHECKING:
 
     from raftkv.rpc.tls.contexts import Tls
 
-    Answer = TypeVar("Answer", bound=Message)
+    Response = TypeVar("Response", bound=Message)
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
 DEFAULT_TIMEOUT_S: Final = 5.0
-LONGEST_TIMEOUT_S: Final = 7 * 86400.0
-"""A longer timeout counts as this one: the kernel counts milliseconds, and 25 days are too many for it."""
+MAX_TIMEOUT_S: Final = 7 * 86400.0
+"""Longer timeouts are capped at this: the kernel counts milliseconds, and overflows at 25 days."""
 
 
 class AsyncClient:
-    """A client of raftkv, or of any other etcd v3 server.
+    """A client for raftkv, or for any other etcd v3 server.
 
     >>> async with AsyncClient("127.0.0.1:2379") as client:
     ...     await client.put("greeting", "hello")
@@ -54,16 +54,16 @@ class AsyncClient:
     ...     print(kv.text)
     hello
 
-    `endpoints`: one or more members of one cluster, as `host:port`, `https://host:port` or `unix:///path`, in a list or
-    with commas. The client uses the first one that answers.
-    `user`, `password`: also together as `user="name:password"`.
-    `ca`, `cert`, `key`: PEM files for TLS: whom to trust, and the certificate of this client. With `ca` or `cert`,
-    addresses without a scheme mean https. `verify=False` accepts any certificate of a server.
-    `timeout`: seconds that a call may take, with all its attempts.
-    `connect_timeout`: seconds of that to wait for a connection to one member; by default its share of `timeout`.
-    `token`: a JWT to show instead of logging in.
-    `require_leader=False`: a member without a leader does not refuse calls and end watches, but keeps them until there
-    is a leader. That suits a client that must stay with its only member.
+    `endpoints`: one or more members of a cluster, as `host:port`, `https://host:port` or `unix:///path`, in a list or a
+    comma-separated string. The client uses the first one that responds.
+    `user`, `password`: or combined as `user="name:password"`.
+    `ca`, `cert`, `key`: PEM files for TLS: the trusted CA, and this client's certificate and key. With `ca` or `cert`,
+    addresses without a scheme use https. `verify=False` accepts any server certificate.
+    `timeout`: seconds that a call may take, including retries.
+    `connect_timeout`: seconds to wait for a connection to one member; by default its share of `timeout`.
+    `token`: a JWT to present instead of logging in.
+    `require_leader=False`: a member without a leader holds calls and watches until there is one, instead of failing
+    them. This suits a client that has only one endpoint.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class AsyncClient:
     def _use(self, calls: AsyncCalls) -> None:
         self._calls = calls
         self.leases: AsyncLeases = AsyncLeases(calls)
-        """Leases by their ids. `lease` gives one that keeps itself alive."""
+        """Leases by id. The `lease` method returns one that renews itself."""
         self.auth: AsyncAuth = AsyncAuth(calls)
         """Users and roles."""
         self.members: AsyncMembers = AsyncMembers(calls)
@@ -109,15 +109,16 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. A later call opens them again."""
+        """Close all connections. A later call reopens them."""
         await self._calls.cluster.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
+        """The endpoints as URLs."""
         return tuple(str(each.endpoint) for each in self._calls.cluster.members)
 
     def with_timeout(self, timeout: float) -> Self:
-        """The same client, over the same connections, with another timeout.
+        """A client that shares this one's connections, with a different timeout.
 
         >>> await client.with_timeout(0.5).get("greeting")
         """
@@ -128,13 +129,13 @@ class AsyncClient:
     # --- one key ------------------------------------------------------------------------------------------------------
 
     async def get(self, key: Data, *, revision: int = 0, serializable: bool = False) -> KeyValue | None:
-        """The key with its value; None if it does not exist.
+        """Read one key; None if it does not exist.
 
         >>> kv = await client.get("greeting")
         >>> kv.value, kv.text, kv.mod_revision
 
-        `revision`: as it was at that revision. Raises Compacted if that is gone.
-        `serializable`: the asked member answers alone. That is faster and works without a leader, but may be old.
+        `revision`: read as of that revision. Raises Compacted if it has been compacted.
+        `serializable`: the member reads its local state. This is faster and works without a leader, but may be stale.
         """
         request = get_request(key, revision, serializable)
         return first_kv(await self._calls.call(LOCAL_RANGE if serializable else RANGE, request))
@@ -153,9 +154,9 @@ class AsyncClient:
 
         >>> await client.put("greeting", "hello")
 
-        `lease`: delete the key when this lease ends. `previous`: return what the key held before.
+        `lease`: delete the key when this lease expires. `previous`: return the previous value.
         `keep_value`: change only the lease; pass an empty value. `keep_lease`: change only the value.
-        Both need a key that exists.
+        Both require an existing key.
         """
         request = put_request(key, value, lease, previous, keep_value, keep_lease)
         return put_result(await self._calls.call(PUT, request))
@@ -169,12 +170,12 @@ class AsyncClient:
         end: Data | None = None,
         previous: bool = False,
     ) -> DeleteResult:
-        """Delete one key, or all keys of an interval: see `range`. The result is true if there was something to delete.
+        """Delete one key, or a range of keys. The result is true if anything was deleted.
 
         >>> await client.delete("greeting")
         >>> (await client.delete(prefix="jobs/")).deleted
 
-        `previous`: return what was deleted.
+        Keys are selected as in `range`. `previous`: return the deleted keys and values.
         """
         return delete_result(await self._calls.call(DELETE, delete_request(key, prefix, start, end, previous)))
 
@@ -199,13 +200,13 @@ class AsyncClient:
         min_create_revision: int = 0,
         max_create_revision: int = 0,
     ) -> RangeResult:
-        """Several keys with their values, in the order of the keys.
+        """Read a range of keys, in key order unless `sort` is given.
 
         >>> for kv in await client.range(prefix="jobs/"):
         ...     print(kv.key, kv.text)
 
-        Choose the keys by `prefix`, or from `start` up to, but without, `end`. Without any of these: all keys.
-        For long ranges use `scan` or `pages`, which read piece by piece.
+        Select the keys by `prefix`, or from `start` (inclusive) to `end` (exclusive). The default is all keys.
+        For large ranges use `scan` or `pages`, which paginate.
         """
         request = range_request(
             key,
@@ -235,7 +236,7 @@ class AsyncClient:
         revision: int = 0,
         serializable: bool = False,
     ) -> int:
-        """How many keys there are: see `range`."""
+        """Count the keys in a range."""
         found = await self.range(
             prefix=prefix, start=start, end=end, count_only=True, revision=revision, serializable=serializable
         )
@@ -252,7 +253,7 @@ class AsyncClient:
         revision: int = 0,
         serializable: bool = False,
     ) -> AsyncIterator[RangeResult]:
-        """A long range in pages of `size` keys, all as of one revision, that of the first page.
+        """Iterate over a range in pages of `size` keys, all as of the first page's revision.
 
         >>> async for page in client.pages(prefix="jobs/", size=500):
         ...     print(len(page), page.more)
@@ -287,7 +288,7 @@ class AsyncClient:
         revision: int = 0,
         serializable: bool = False,
     ) -> AsyncIterator[KeyValue]:
-        """The keys of a long range one by one, all as of one revision. They are read in pages.
+        """Iterate over the keys of a range, fetched in pages as of one revision.
 
         >>> async for kv in client.scan(prefix="jobs/"):
         ...     print(kv.key)
@@ -304,7 +305,7 @@ class AsyncClient:
                 yield kv
 
     def txn(self) -> AsyncTxn:
-        """A transaction.
+        """Start building a transaction.
 
         >>> sold = await client.txn().when(Key("stock").value == "1").then(Op.put("stock", "0")).commit()
         >>> if sold: ...
@@ -312,47 +313,49 @@ class AsyncClient:
         return AsyncTxn(self._calls)
 
     async def compact(self, revision: int, *, physical: bool = False) -> None:
-        """Forget what was overwritten or deleted before this revision.
+        """Discard the history before this revision.
 
-        `physical`: return only when the space is free again.
+        `physical`: return only when the space has been freed.
         """
         await self._calls.call(COMPACT, rpc_pb2.CompactionRequest(revision=revision, physical=physical))
 
     async def revision_at(self, time: datetime) -> int:
-        """The newest revision at the end of that second, to read what was stored then. `time` needs a time zone.
+        """The latest revision at the end of that second (raftkv only). `time` needs a time zone.
 
         >>> noon = datetime(2026, 12, 21, 12, tzinfo=UTC)
         >>> await client.get("greeting", revision=await client.revision_at(noon))
 
-        Raises Compacted if that revision is gone, and Refused if the store is younger. Only raftkv knows this: etcd
+        Raises Compacted if that revision has been compacted, and Refused if the store did not exist yet. etcd always
         raises Refused.
         """
         if time.tzinfo is None:
-            raise ValueError(f"{time} has no time zone: it could mean different moments")
+            raise ValueError(f"{time} has no time zone, so it is ambiguous")
         request = history_pb2.RevisionAtRequest(time=int(time.timestamp()))
         return (await self._calls.call(REVISION_AT, request)).revision
 
     async def time_of(self, revision: int) -> datetime | None:
-        """When that revision was written, in UTC; None if the store does not know.
+        """When that revision was written, in UTC, or None if unknown (raftkv only).
 
         >>> await client.time_of(kv.mod_revision)
 
-        It is exact to the second for a week, and then to the minute. Only raftkv knows this: etcd raises Refused.
+        It is accurate to the second for a week, and then to the minute. Only raftkv knows this: etcd raises Refused.
         """
-        answer = await self._calls.call(TIME_OF, history_pb2.TimeOfRequest(revision=revision))
-        return datetime.fromtimestamp(answer.time, UTC) if answer.time else None
+        response = await self._calls.call(TIME_OF, history_pb2.TimeOfRequest(revision=revision))
+        return datetime.fromtimestamp(response.time, UTC) if response.time else None
 
-    async def call(self, method: str, request: Message, answer: type[Answer], *, repeatable: bool = False) -> Answer:
-        """Any other method of etcd's gRPC API that has one answer, with the messages in `raftkv.pb`.
+    async def call(
+        self, method: str, request: Message, answer: type[Response], *, repeatable: bool = False
+    ) -> Response:
+        """Call any other unary gRPC method, with the messages in `raftkv.pb`.
 
         >>> from raftkv.pb import rpc_pb2
         >>> await client.call("etcdserverpb.Maintenance/Hash", rpc_pb2.HashRequest(), rpc_pb2.HashResponse)
 
-        `repeatable`: to do it twice has the same effect as once.
+        `answer`: the response type. `repeatable`: the request is idempotent, so it may be retried.
         """
         return await self._calls.call(Method(f"/{method}".encode(), answer, repeatable, False), request)
 
-    # --- what goes on for a while -------------------------------------------------------------------------------------
+    # --- watches, leases, locks and elections -------------------------------------------------------------------------
 
     def watch(
         self,
@@ -366,33 +369,33 @@ class AsyncClient:
         puts: bool = True,
         deletes: bool = True,
     ) -> AsyncWatch:
-        """Changes of a key or of an interval as they happen: see `range`.
+        """Watch a key or a range for changes. Keys are selected as in `range`.
 
         >>> async with client.watch(prefix="jobs/") as events:
         ...     async for event in events:
         ...         print(event.kind, event.key, event.text)
 
-        `revision`: begin with the changes of this revision; 0: with the next change.
-        `previous`: also what each key held before. `puts`, `deletes`: whether to report these.
+        `revision`: start with the changes of this revision; 0 means the next change.
+        `previous`: include each key's previous value. `puts`, `deletes`: which kinds of events to report.
 
-        A broken connection is replaced, and no event is lost or comes twice. Raises Compacted if the history that is
-        needed for that is gone.
+        The watch reconnects automatically, without losing or duplicating events. Raises Compacted if the history that
+        it needs has been compacted.
         """
         first, last = interval(key, prefix, start, end, everything=True)
         return AsyncWatch(self._calls, first, last, revision, previous, puts, deletes)
 
     def lease(self, ttl: int) -> AsyncLease:
-        """A lease that keeps itself alive inside `with`. Afterwards it is revoked, which deletes its keys.
+        """A lease that renews itself inside `with`, and is then revoked.
 
         >>> async with client.lease(10) as lease:
         ...     await client.put("workers/7", "ready", lease=lease)
 
-        `ttl`: seconds after which the keys vanish if this process dies.
+        `ttl`: seconds after which the keys are deleted if this process dies.
         """
         return AsyncLease(self._calls, ttl)
 
     def lock(self, name: Data, *, ttl: int = 10) -> AsyncLock:
-        """A lock that one client at a time can hold.
+        """A distributed lock.
 
         >>> async with client.lock("reports") as lock:
         ...     write_report(fencing_token=lock.token)
@@ -402,7 +405,7 @@ class AsyncClient:
         return AsyncLock(self._calls, name, ttl)
 
     def election(self, name: Data, *, ttl: int = 10) -> AsyncElection:
-        """An election, in which one candidate at a time leads.
+        """A leader election.
 
         >>> async with client.election("scheduler").campaign("host-1") as leadership:
         ...     run_schedule()
@@ -413,7 +416,7 @@ class AsyncClient:
 def _credentials(user: str | None, password: str | None) -> Credentials | None:
     if user is None:
         if password is not None:
-            raise ValueError("password needs user")
+            raise ValueError("password requires user")
         return None
     if password is None:
         user, colon, password = user.partition(":")
@@ -425,4 +428,4 @@ def _credentials(user: str | None, password: str | None) -> Credentials | None:
 def _usable_timeout(timeout: float) -> float:
     if not timeout > 0:
         raise ValueError(f"timeout is {timeout!r}; it must be a positive number of seconds")
-    return min(timeout, LONGEST_TIMEOUT_S)
+    return min(timeout, MAX_TIMEOUT_S)

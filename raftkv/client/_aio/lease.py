@@ -1,4 +1,4 @@
-"""A lease that keeps itself alive."""
+"""A lease that renews itself."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Self
 from raftkv.client._aio.calls import AsyncCalls
 from raftkv.client._aio.leases import AsyncLeases
 from raftkv.client._errors import EtcdError, LeaseLost, NotFound
-from raftkv.client._io.aio import AsyncBackground, AsyncSignal, to_the_end
+from raftkv.client._io.aio import AsyncBackground, AsyncSignal, run_to_completion
 from raftkv.client._methods import REVOKE
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from raftkv.client._values import LeaseInfo
 
 _REVOKE: Final = REVOKE._replace(repeatable=True)
-"""That a lease is gone already is no error here."""
+"""Safe to retry, because "lease not found" is not an error here."""
 
 _CLOCK: Final = time.CLOCK_BOOTTIME
-"""It goes on while the machine is suspended, as the server's does. Python's monotonic clock stands still."""
+"""Keeps running while the machine is suspended, as the server's clock does. Python's monotonic clock stops."""
 RENEWALS: Final = 3
-"""In the time after which the lease would expire."""
+"""Renewals per TTL."""
 RETRY_S: Final = 0.1
 
 
 class AsyncLease:
-    """A lease that is renewed in the background. Made by `client.lease`.
+    """A lease that is renewed in the background, created by `client.lease`.
 
     If it cannot be renewed in time it is lost: `is_lost` becomes true, `wait_lost` returns, `check` raises LeaseLost,
-    and so does the end of the `with` block.
+    and so does leaving the `with` block.
     """
 
     def __init__(self, calls: AsyncCalls, ttl: int) -> None:
@@ -40,37 +40,37 @@ class AsyncLease:
         self._granted: LeaseInfo | None = None
         self._process = 0
         self._expires_at = 0.0
-        """By this process's clock, which began to count before the server's."""
+        """By this process's clock. Conservative, because it is measured from before the request was sent."""
         self._was_lost = False
         self._is_revoked = False
         self._ended: Final = AsyncSignal()
-        """It was lost or revoked."""
+        """Set when the lease is lost or revoked."""
         self._background: AsyncBackground | None = None
 
     @property
     def id(self) -> int:
-        """Raises LeaseLost before the lease is granted."""
+        """The lease id. Raises LeaseLost before the lease is granted."""
         return self._info.id
 
     @property
     def ttl(self) -> int:
-        """Seconds after which it would expire without a renewal. The server may have raised what was asked for."""
+        """The granted TTL in seconds. It may be longer than the one requested."""
         return self._info.granted_ttl
 
     @property
     def is_lost(self) -> bool:
-        """It ended although it should not have. Its keys are gone, or soon will be."""
+        """Whether the lease has expired or was revoked by someone else. Its keys are then deleted, or soon will be."""
         if not self._ended.is_set() and self._granted is not None and time.clock_gettime(_CLOCK) >= self._expires_at:
             self._lose()
         return self._was_lost
 
     def check(self) -> None:
-        """Raises LeaseLost if the lease is lost."""
+        """Raise LeaseLost if the lease is lost."""
         if self.is_lost:
             raise LeaseLost(f"lease {self.id:x} could not be renewed in time", Code.NOT_FOUND)
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
-        """Wait until the lease is lost. False after `timeout` seconds, or when the lease was revoked."""
+        """Wait until the lease is lost. False after `timeout` seconds, or if the lease was revoked."""
         await self._ended.wait(timeout)
         return self.is_lost
 
@@ -82,25 +82,25 @@ class AsyncLease:
         was_lost = self.is_lost
         await self.revoke()
         if was_lost and kind is None:
-            raise LeaseLost(f"lease {self.id:x} was lost meanwhile", Code.NOT_FOUND)
+            raise LeaseLost(f"lease {self.id:x} was lost inside the `with` block", Code.NOT_FOUND)
 
     async def grant(self) -> None:
-        """Get the lease and begin to renew it. `with` does this."""
+        """Grant the lease and start renewing it, as entering `with` does."""
         if self._background is not None:
-            raise RuntimeError("the lease is granted already")
-        began = time.clock_gettime(_CLOCK)
+            raise RuntimeError("the lease is already granted")
+        started = time.clock_gettime(_CLOCK)
         self._granted = await AsyncLeases(self._calls).grant(self._wanted_ttl)
-        self._expires_at = began + self._granted.granted_ttl
+        self._expires_at = started + self._granted.granted_ttl
         self._process = os.getpid()
         self._background = AsyncBackground(self._renew, f"raftkv-lease-{self._granted.id:x}")
 
     async def revoke(self) -> None:
-        """End the lease and delete its keys. If no member can be reached, it ends by itself after its time."""
+        """Revoke the lease and delete its keys. If no member can be reached, it expires after its TTL."""
         if self._background is None or self._is_revoked or self._process != os.getpid():
             return  # after a fork the lease belongs to the parent process
         self._is_revoked = True
         self._ended.set()
-        await to_the_end(self._revoke)
+        await run_to_completion(self._revoke)
 
     # --- internal
 
@@ -128,17 +128,17 @@ class AsyncLease:
                 await self._ended.wait(RETRY_S)
 
     async def _renew_once(self) -> bool:
-        """False: no member could do it."""
-        began = time.clock_gettime(_CLOCK)
-        left_s = self._expires_at - began
+        """False if no member could renew the lease."""
+        started = time.clock_gettime(_CLOCK)
+        left_s = self._expires_at - started
         if left_s <= 0:
             self._lose()
             return True
-        # A later attempt may succeed at once, over another connection, and leaves more time for the next renewal.
+        # Keep attempts short: a later one may succeed immediately on another connection.
         attempt_s = min(left_s, self._info.granted_ttl / RENEWALS)
         leases = AsyncLeases(AsyncCalls(self._calls.cluster, attempt_s))
         try:
-            self._expires_at = began + await leases.keep_alive(self.id)
+            self._expires_at = started + await leases.keep_alive(self.id)
         except NotFound:
             if not self._is_revoked:
                 self._lose()

@@ -1,4 +1,4 @@
-"""What operators ask of single members, and of the cluster."""
+"""Maintenance calls, for single members and for the cluster."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import Meaning, Unavailable, meaning_of, rejection
+from raftkv.client._errors import Outcome, Unavailable, outcome_of, rejection
 from raftkv.client._io.aio import in_thread
 from raftkv.client._methods import (
     CHANGE_ALARM,
@@ -30,17 +30,18 @@ if TYPE_CHECKING:
     from raftkv.client._io.aio import AsyncMember, AsyncStream
 
 _DEFRAGMENT: Final = DEFRAGMENT._replace(repeatable=False)
-"""A repetition would go to the next member while the first one is still busy."""
+"""Not retried: a retry would go to the next member while the first one is still busy."""
 _OWN_FORMAT: Final = (("raftkv-snapshot-format", "raftkv"),)
 SILENCE_S: Final = 15.0
-"""A member says something about its log every few seconds. After this long it counts as lost."""
+"""A member sends a message on the log stream every few seconds. After this long without one, it is considered lost."""
 SNAPSHOT_SILENCE_S: Final = 600.0
 """For a member that responds to pings but sends no data. Long, because the first byte in etcd's format comes only after
 a pass over the whole store. Pings detect a frozen or unreachable member much sooner."""
 
 
 class AsyncMaintenance:
-    """`client.maintenance`. `endpoint`: the member to ask, one of `client.endpoints`. None: the one in use."""
+    """Operator calls. Available as `client.maintenance`. `endpoint` is one of `client.endpoints`; the default is the
+    one in use."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
@@ -50,42 +51,42 @@ class AsyncMaintenance:
 
     async def status(self, endpoint: str | None = None) -> Status:
         """Version, size and state of one member."""
-        answer = await self._calls.call(STATUS, rpc_pb2.StatusRequest(), self._member(endpoint))
+        response = await self._calls.call(STATUS, rpc_pb2.StatusRequest(), self._member(endpoint))
         return Status(
-            header=header_of(answer.header),
-            version=answer.version,
-            db_size=answer.dbSize,
-            db_size_in_use=answer.dbSizeInUse,
-            db_size_quota=answer.dbSizeQuota,
-            leader=answer.leader,
-            raft_index=answer.raftIndex,
-            raft_applied_index=answer.raftAppliedIndex,
-            raft_term=answer.raftTerm,
-            is_learner=answer.isLearner,
-            errors=tuple(answer.errors),
-            storage_version=answer.storageVersion,
+            header=header_of(response.header),
+            version=response.version,
+            db_size=response.dbSize,
+            db_size_in_use=response.dbSizeInUse,
+            db_size_quota=response.dbSizeQuota,
+            leader=response.leader,
+            raft_index=response.raftIndex,
+            raft_applied_index=response.raftAppliedIndex,
+            raft_term=response.raftTerm,
+            is_learner=response.isLearner,
+            errors=tuple(response.errors),
+            storage_version=response.storageVersion,
         )
 
     async def hash_kv(self, revision: int = 0, endpoint: str | None = None) -> HashKV:
-        """A hash of one member's keys up to a revision, 0 for the newest. Equal members have equal hashes."""
-        answer = await self._calls.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision), self._member(endpoint))
-        return HashKV(header_of(answer.header), answer.hash, answer.compact_revision, answer.hash_revision)
+        """The hash of one member's keys up to a revision, 0 for the latest. Consistent members have equal hashes."""
+        response = await self._calls.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision), self._member(endpoint))
+        return HashKV(header_of(response.header), response.hash, response.compact_revision, response.hash_revision)
 
     async def defragment(self, endpoint: str | None = None) -> None:
-        """Give free space of one member's database back to the file system. etcd answers no other call meanwhile."""
+        """Return the free space in one member's database to the file system. etcd blocks all other calls meanwhile."""
         await self._calls.call(_DEFRAGMENT, rpc_pb2.DefragmentRequest(), self._member(endpoint))
 
     async def move_leader(self, member_id: int, endpoint: str | None = None) -> None:
-        """Let this member lead. Only the present leader can do it: name its endpoint."""
+        """Transfer leadership to this member; `endpoint` must be the current leader."""
         await self._calls.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=member_id), self._member(endpoint))
 
     async def alarms(self) -> tuple[Alarm, ...]:
         """The active alarms."""
-        answer = await self._calls.call(GET_ALARMS, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
-        return tuple(Alarm(each.memberID, rpc_pb2.AlarmType.Name(each.alarm)) for each in answer.alarms)
+        response = await self._calls.call(GET_ALARMS, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
+        return tuple(Alarm(each.memberID, rpc_pb2.AlarmType.Name(each.alarm)) for each in response.alarms)
 
     async def disarm(self, *alarms: Alarm) -> tuple[Alarm, ...]:
-        """Clear these alarms, or all if none is given. Returns what was cleared."""
+        """Clear these alarms, or all if none is given. Returns the cleared alarms."""
         cleared: list[Alarm] = []
         for each in alarms or await self.alarms():
             request = rpc_pb2.AlarmRequest(
@@ -93,19 +94,19 @@ class AsyncMaintenance:
                 memberID=each.member_id,
                 alarm=rpc_pb2.AlarmType.Value(each.kind),
             )
-            answer = await self._calls.call(CHANGE_ALARM, request)
-            cleared += [Alarm(one.memberID, rpc_pb2.AlarmType.Name(one.alarm)) for one in answer.alarms]
+            response = await self._calls.call(CHANGE_ALARM, request)
+            cleared += [Alarm(one.memberID, rpc_pb2.AlarmType.Name(one.alarm)) for one in response.alarms]
         return tuple(cleared)
 
     async def snapshot(
         self, path: str | os.PathLike[str], endpoint: str | None = None, *, own_format: bool = False
     ) -> int:
-        """Save the whole store of one member to a file, and return its size. The file is as `etcdctl snapshot save`
-        writes it. An existing one is replaced only when the new one is complete.
+        """Save a snapshot of one member to a file, and return its size. The format is that of `etcdctl snapshot save`.
+        An existing file is replaced only when the new one is complete.
 
         >>> await client.maintenance.snapshot("backup.db")
 
-        `own_format`: ask a member of raftkv for a file in its own format, whatever it gives to others.
+        `own_format`: request raftkv's native format, whatever the member serves by default.
         """
         with SnapshotFile(path) as file:
             chunks = self.snapshot_chunks(endpoint, own_format=own_format)
@@ -119,10 +120,10 @@ class AsyncMaintenance:
     async def snapshot_chunks(
         self, endpoint: str | None = None, *, own_format: bool = False
     ) -> AsyncGenerator[rpc_pb2.SnapshotResponse]:
-        """What `snapshot` saves, as it arrives: each chunk has a `blob` and the `remaining_bytes`. The last 32 bytes
-        are the SHA-256 of those before, which the caller must verify."""
+        """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
+        of the rest, which the caller must verify."""
         member = self._member(endpoint)
-        # This finds a member that answers, and renews the token if it has ended.
+        # This finds a member that responds, and renews the token if it has expired.
         await self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
         member = member or self._calls.cluster.member
         try:
@@ -138,16 +139,16 @@ class AsyncMaintenance:
                 await stream.close()
         except RpcError as end:
             if end.code is not Code.OK:
-                is_rejected = meaning_of(end) is Meaning.REFUSED
+                is_rejected = outcome_of(end) is Outcome.REJECTED
                 raise (rejection(end) if is_rejected else Unavailable(end.text, end.code)) from end
 
     async def log(self, index: int = 0, term: int = 0) -> AsyncIterator[backup_pb2.LogPiece]:
-        """The applied entries of a member's log behind this position, and then those that follow, for ever. For
-        backups; only raftkv has it, and only for the user root.
+        """Follow the applied Raft log entries after this position (raftkv only). Used for backups; requires the user
+        root.
 
-        Begins with the next entry if no position is given. The first piece has no entries, and says where it begins.
-        Raises Refused if the log does not have that position, and Unavailable when the member is lost. Call it again
-        with the last position, and the next member is asked, whose log may reach back further.
+        Without a position, starts with the next entry. The first message has no entries, and gives the start position.
+        Raises Refused if the log does not have that position, and Unavailable when the member is lost. Calling again
+        with the last position tries the next member, whose log may reach back further.
         """
         cluster = self._calls.cluster
         member = cluster.member
@@ -160,15 +161,15 @@ class AsyncMaintenance:
                 message = await stream.receive(SILENCE_S)
                 if message is None:
                     cluster.leave(member)
-                    raise Unavailable("the member has fallen silent", Code.DEADLINE_EXCEEDED)
+                    raise Unavailable("the member stopped responding", Code.DEADLINE_EXCEEDED)
                 yield backup_pb2.LogPiece.FromString(message)
         except RpcError as end:
-            meaning = meaning_of(end)
-            if meaning is Meaning.LOG_IN and cluster.credentials is not None:
+            outcome = outcome_of(end)
+            if outcome is Outcome.LOG_IN and cluster.credentials is not None:
                 await self._calls.log_in(cluster.metadata)
             else:
                 cluster.leave(member)
-                if meaning in (Meaning.LOG_IN, Meaning.REFUSED):
+                if outcome in (Outcome.LOG_IN, Outcome.REJECTED):
                     raise rejection(end) from end
             raise Unavailable(end.text, end.code) from end
         finally:

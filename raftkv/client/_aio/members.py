@@ -1,4 +1,4 @@
-"""The members of the cluster."""
+"""Cluster membership."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class AsyncMembers:
-    """`client.members`."""
+    """Cluster membership. Available as `client.members`."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
@@ -28,27 +28,27 @@ class AsyncMembers:
     async def list(self, *, serializable: bool = False) -> tuple[Member, ...]:
         """All members.
 
-        `serializable`: as the asked member knows them, which works without a leader but may be old.
+        `serializable`: read the member's local list, which works without a leader but may be stale.
         """
         method = LOCAL_MEMBER_LIST if serializable else MEMBER_LIST
-        answer = await self._calls.call(method, rpc_pb2.MemberListRequest(linearizable=not serializable))
-        return tuple(map(_member, answer.members))
+        response = await self._calls.call(method, rpc_pb2.MemberListRequest(linearizable=not serializable))
+        return tuple(map(_member, response.members))
 
     async def add(self, *peer_urls: str, learner: bool = False) -> Member:
-        """Announce a new member, which must then be started. `learner`: without a vote until it is promoted."""
-        answer = await self._calls.call(MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=peer_urls, isLearner=learner))
-        return _member(answer.member)
+        """Add a member, which must then be started. A `learner` does not vote until it is promoted."""
+        response = await self._calls.call(MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=peer_urls, isLearner=learner))
+        return _member(response.member)
 
     async def remove(self, member_id: int) -> None:
-        """Raises NotFound."""
+        """Remove a member. Raises NotFound."""
         await self._calls.call(MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=member_id))
 
     async def update(self, member_id: int, *peer_urls: str) -> None:
-        """Change the URLs at which other members reach it. Raises NotFound."""
+        """Change a member's peer URLs. Raises NotFound."""
         await self._calls.call(MEMBER_UPDATE, rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls))
 
     async def promote(self, member_id: int) -> None:
-        """Give a learner a vote. Raises Refused until it has caught up."""
+        """Promote a learner to a voter. Raises Refused until it has caught up."""
         await self._calls.call(MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=member_id))
 
 

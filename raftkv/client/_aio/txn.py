@@ -1,4 +1,4 @@
-"""The builder of a transaction."""
+"""The transaction builder."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ if TYPE_CHECKING:
 
 
 class AsyncTxn:
-    """A transaction: if all comparisons hold, one list of operations is done, otherwise another one, all at one
-    revision.
+    """An atomic if/then/else, created by `client.txn`. All its writes share one revision.
 
     >>> result = await (
     ...     client.txn()
@@ -31,19 +30,21 @@ class AsyncTxn:
         self._plan = TxnPlan()
 
     def when(self, *comparisons: Compare) -> Self:
-        """All of them must hold. Without any, `then` is done."""
+        """Add comparisons, all of which must hold. Without any, `then` runs."""
         self._plan.when += comparisons
         return self
 
     def then(self, *operations: Op) -> Self:
+        """Add operations to run if all comparisons hold."""
         self._plan.then += operations
         return self
 
     def otherwise(self, *operations: Op) -> Self:
+        """Add operations to run if a comparison fails."""
         self._plan.otherwise += operations
         return self
 
     async def commit(self) -> TxnResult:
-        """Send it. Raises EtcdError."""
+        """Execute the transaction. Raises EtcdError."""
         method = READ_TXN if self._plan.reads_only else TXN
         return self._plan.result(await self._calls.call(method, self._plan.request()))

@@ -22,11 +22,11 @@ T = TypeVar("T")
 sleep: Final = asyncio.sleep
 
 MAX_QUEUED_BYTES: Final = 4 << 20
-"""Messages of one stream that wait to be taken. Beyond it, the server is asked to wait."""
+"""Limit on the unread messages of one stream. Above it, flow control pauses the server."""
 
 
 class AsyncMember:
-    """One endpoint: its connection is made at the first call, and made again when it was lost."""
+    """One endpoint. It connects on the first call, and reconnects after losing the connection."""
 
     def __init__(self, endpoint: Endpoint, tls: Tls | None, connect_timeout_s: float) -> None:
         self.endpoint: Final = endpoint
@@ -36,17 +36,17 @@ class AsyncMember:
         self._channel: Channel | None = None
 
     async def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
-        """Raises RpcError. Its text begins with TEXT_NOT_SENT if the request has not left this process."""
+        """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
         loop = asyncio.get_running_loop()
         channel = self._channel
         if channel is None or loop is not self._loop:
             channel = self._open(loop)
-        answer: asyncio.Future[bytes] = loop.create_future()
-        call = channel.unary_now(path, message, settle_call, answer, timeout_s, metadata)
+        response: asyncio.Future[bytes] = loop.create_future()
+        call = channel.unary_now(path, message, settle_call, response, timeout_s, metadata)
         if not call.id:
             self._limit_waiting(loop, call)
         try:
-            return await answer
+            return await response
         except asyncio.CancelledError:
             call.cancel()
             raise
@@ -67,12 +67,12 @@ class AsyncMember:
         return stream
 
     def _limit_waiting(self, loop: asyncio.AbstractEventLoop, call: ClientCall) -> None:
-        """If there is no connection soon, another member is tried. Connecting goes on meanwhile: a busy server would
-        have to begin the TLS handshake anew."""
+        """If there is no connection soon, the call moves on to another member. The connection attempt continues, so
+        that a busy server does not have to restart the TLS handshake."""
         loop.call_later(self._connect_timeout_s, _cancel_unsent, call)
 
     def _open(self, loop: asyncio.AbstractEventLoop) -> Channel:
-        """A channel on this loop. That of an earlier loop, which no longer runs, is forgotten."""
+        """Open a channel on this loop, and drop the channel of any earlier loop, which no longer runs."""
         self._loop = loop
         self._channel = open_channel(loop, self.endpoint, self._tls)
         return self._channel
@@ -81,7 +81,7 @@ class AsyncMember:
         channel, self._channel = self._channel, None
         if channel is not None and self._loop is asyncio.get_running_loop():
             channel.close()
-            await asyncio.sleep(0)  # the transport closes its socket in the next turn
+            await asyncio.sleep(0)  # the transport closes its socket in the next loop iteration
 
 
 def _cancel_unsent(call: ClientCall) -> None:
@@ -90,7 +90,7 @@ def _cancel_unsent(call: ClientCall) -> None:
 
 
 class AsyncStream:
-    """A stream in both directions."""
+    """A bidirectional stream."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, channel: Channel, path: bytes, metadata: Metadata) -> None:
         self._loop = loop
@@ -107,9 +107,9 @@ class AsyncStream:
         self.call.half_close()
 
     async def receive(self, timeout_s: float | None = None) -> bytes | None:
-        """The next message, or None if none came in time.
+        """The next message, or None if none arrived in time.
 
-        Raises RpcError when the stream has ended, with the code OK if the server ended it without an error."""
+        Raises RpcError when the stream has closed, with the code OK if the server closed it without an error."""
         if not self._messages and self._end is None:
             self._waiter = self._loop.create_future()
             timer = None if timeout_s is None else self._loop.call_later(timeout_s, self._wake)
@@ -130,7 +130,7 @@ class AsyncStream:
         return None
 
     def cancel(self) -> None:
-        """End the stream. Whoever waits for a message gets an RpcError."""
+        """Cancel the stream. A pending `receive` raises RpcError."""
         self.call.cancel()
 
     async def close(self) -> None:
@@ -156,7 +156,7 @@ class AsyncStream:
 
 
 class AsyncMutex:
-    """One task at a time. Unlike asyncio.Lock it may be used on one loop after another."""
+    """Unlike asyncio.Lock, it can be reused on a later event loop."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -178,7 +178,7 @@ class AsyncMutex:
 
 
 class AsyncSignal:
-    """Tasks wait until it is set."""
+    """An event with the interface of threading.Event."""
 
     def __init__(self) -> None:
         self._event: Final = asyncio.Event()
@@ -200,8 +200,8 @@ class AsyncSignal:
         return True
 
 
-async def to_the_end(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Do this work, also if the caller is cancelled meanwhile."""
+async def run_to_completion(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run `work` to completion, even if the caller is cancelled."""
     task = asyncio.get_running_loop().create_task(work())
     try:
         await asyncio.shield(task)
@@ -211,7 +211,7 @@ async def to_the_end(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 async def in_thread(work: Callable[[], T]) -> T:
-    """Do work that waits for the disk, while the event loop goes on. To its end, also if the caller is cancelled."""
+    """Run blocking `work` in a thread, to completion even if the caller is cancelled."""
     done = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(done)
@@ -221,12 +221,12 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 class AsyncBackground:
-    """Work that goes on beside the caller's, until it ends by itself or is cancelled."""
+    """A background task that runs until it returns or is cancelled."""
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
         self._task: Final = asyncio.get_running_loop().create_task(work(), name=name)
 
     async def cancel(self) -> None:
-        """End the work, wherever it waits."""
+        """Cancel the task and wait for it."""
         self._task.cancel()
         await asyncio.wait([self._task])

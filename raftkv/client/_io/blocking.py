@@ -1,6 +1,6 @@
 """Connections, waiting and background work for threads.
 
-A call is driven by the thread that makes it: no event loop and no other thread takes part. Each connection serves one
+A call is driven by the thread that makes it: no event loop or other thread is involved. Each connection serves one
 thread at a time, and waits in a pool between calls.
 """
 
@@ -39,16 +39,16 @@ sleep: Final = time.sleep
 Signal: Final = threading.Event
 
 MAX_IDLE: Final = 64
-"""Connections to one member that stay open between calls, so that a burst does not use up file descriptors for good."""
+"""Idle connections kept per member, so that a burst does not hold file descriptors forever."""
 READ_BYTES: Final = 16 * 1024
-"""Asked for at first. A larger buffer would cost more than the whole call."""
+"""Size of the first read. Allocating a larger buffer would cost more than the whole call."""
 LONG_READ_BYTES: Final = 256 * 1024
-"""Asked for when an answer is long."""
+"""Size of further reads of a large response."""
 QUICK_S: Final = 0.001
-"""Most answers come in this time. After it a read waits with `poll`. That takes a system call more, but ends in time
-also if signals come all the while: with each of them the socket's own timeout begins anew."""
+"""Most responses arrive within this time. After it, a read waits with `poll`. That costs an extra system call, but
+times out even under a stream of signals, each of which restarts the socket's own timeout."""
 TICK_S: Final = 5.0
-"""How often a stream that waits looks whether its connection still lives."""
+"""How often a waiting stream checks that its connection is alive."""
 
 _LIMITS: Final = Limits(keepalive_interval_s=10.0, keepalive_timeout_s=5.0)
 _TIMEVAL: Final = struct.Struct("@ll")
@@ -56,11 +56,11 @@ _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.T
 
 
 class Connection:
-    """One socket with HTTP/2 on it. Only one thread at a time may use it."""
+    """One HTTP/2 socket. Only one thread at a time may use it."""
 
     def __init__(self, endpoint: Endpoint, tls: Tls | None, heads: RequestHeads, timeout_s: float) -> None:
         """Connects. Raises OSError, which includes ssl.SSLError and TimeoutError."""
-        # What calls use of their channel: see CallOwner.
+        # The CallOwner interface.
         self.limits: Final = _LIMITS
         self.deadlines: Final = Deadlines(_nothing)
         self.max_message_bytes: Final = 2**31 - 1
@@ -83,7 +83,7 @@ class Connection:
 
     @property
     def is_usable(self) -> bool:
-        """Whether it takes another call. Looks at what came since the last one, such as the server's farewell."""
+        """Whether it accepts another call. First processes what has arrived since the last one, such as a GOAWAY."""
         while self._http2.usable and self._poll.poll(0):
             self._set_timeout(0.001)
             try:
@@ -104,34 +104,34 @@ class Connection:
         self._write()
         self._read()
         if not call.done:
-            self._go_on(call, time.monotonic() + timeout_s)
-        code, text, answer = self._outcome
+            self._read_rest(call, time.monotonic() + timeout_s)
+        code, text, response = self._outcome
         if code is not Code.OK:
             raise RpcError(code, text)
-        return answer
+        return response
 
     def open_stream(self, path: bytes, client: Stream, metadata: Metadata) -> StreamCall:
-        """It leaves with what is written next."""
+        """The request is sent with the next write."""
         call = StreamCall(self, path, metadata, None, client)
         self._http2.open(call, self._heads.block(self._http2.writer, path, metadata, None))
         return call
 
     def wait(self, timeout_s: float) -> bool:
-        """Whether there is something to read. What a signal handler raises meanwhile does no harm to the connection."""
+        """Whether there is something to read. An exception from a signal handler leaves the connection intact."""
         return bool(self._poll.poll(timeout_s * 1000))
 
     def read(self, timeout_s: float) -> None:
-        """Once, after `wait`. Raises OSError."""
+        """Read once, after `wait`. Raises OSError."""
         self._set_timeout(timeout_s)
         try:
             self._read(LONG_READ_BYTES)
         except TimeoutError as error:
-            if not self._is_tls or _is_of_handler(error):
+            if not self._is_tls or _is_from_signal_handler(error):
                 raise
-            # It was a part of a TLS record, or a record without data.
+            # Only part of a TLS record arrived, or a record without data.
 
     def tick(self) -> None:
-        """Ping a silent server, or give it up."""
+        """Ping an idle server, or disconnect if it has not responded."""
         self._http2.on_tick(time.monotonic())
         self._write()
 
@@ -140,7 +140,7 @@ class Connection:
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # it is closed already
+            pass  # already closed
 
     def close(self) -> None:
         self._socket.close()
@@ -150,11 +150,11 @@ class Connection:
         """Nothing waits for a free stream: one call at a time uses the connection."""
 
     def on_callback_error(self, path: bytes, error: Exception) -> None:
-        """A signal handler of the program has raised it, for example to end the call."""
+        """Raised by a signal handler of the program, for example to interrupt the call."""
         raise error
 
-    def keep(self, code: Code, text: str, answer: bytes) -> None:
-        self._outcome = (code, text, answer)
+    def keep(self, code: Code, text: str, response: bytes) -> None:
+        self._outcome = (code, text, response)
 
     # --- internal
 
@@ -171,10 +171,10 @@ class Connection:
         while not self._is_ready:
             self._read()
             if not self._is_ready and (not self._http2.usable or time.monotonic() > deadline):
-                raise ConnectionError("the server does not answer as a gRPC server does")
+                raise ConnectionError("the server did not respond as a gRPC server")
 
-    def _go_on(self, call: UnaryCall, deadline: float) -> None:
-        """The answer, or what the server allows to send, comes in several parts."""
+    def _read_rest(self, call: UnaryCall, deadline: float) -> None:
+        """Keep reading: the response, or the window updates for the request, need several reads."""
         while not call.done:
             left_s = deadline - time.monotonic()
             if left_s <= 0:
@@ -183,14 +183,14 @@ class Connection:
             self._read(LONG_READ_BYTES)
 
     def _set_timeout(self, timeout_s: float) -> None:
-        """Of one read or write."""
+        """Set the timeout of each read and write."""
         if timeout_s == self._timeout_s:
             return
         self._timeout_s = timeout_s
         if self._is_tls:
             self._socket.settimeout(timeout_s)
             return
-        # Python's own timeout would cost a system call more for each read.
+        # Python's own timeout would cost an extra system call for each read.
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _timeval(min(timeout_s, QUICK_S)))
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(timeout_s))
 
@@ -220,8 +220,8 @@ class Connection:
             self._http2.connection_lost()
 
 
-def _keep(connection: Connection, code: Code, text: str, answer: bytes) -> None:
-    connection.keep(code, text, answer)
+def _keep(connection: Connection, code: Code, text: str, response: bytes) -> None:
+    connection.keep(code, text, response)
 
 
 def _nothing() -> None: ...
@@ -242,9 +242,9 @@ def _connect(endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> socket.so
             plain.close()
             raise
     else:
-        plain = _reach(endpoint, timeout_s)
+        plain = _connect_tcp(endpoint, timeout_s)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # The kernel looks after connections that wait in the pool, so that a write does not go to a dead one.
+        # TCP keepalive for pooled connections, so that a write does not go to a dead one.
         plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, seconds in _KEEPALIVE.items():
             plain.setsockopt(socket.IPPROTO_TCP, option, seconds)
@@ -258,25 +258,25 @@ def _connect(endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> socket.so
         raise
 
 
-def _reach(endpoint: Endpoint, timeout_s: float) -> socket.socket:
-    """Try the addresses of the host in turn. One that is cut off never answers, so each has its part of the time."""
+def _connect_tcp(endpoint: Endpoint, timeout_s: float) -> socket.socket:
+    """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
     found = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
-    failure = OSError("the name has no address")
+    failure = OSError("host name has no addresses")
     for *_, address in found:
         # As text, with the zone that a link-local address needs.
         host, port = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
         try:
             return socket.create_connection((host, int(port)), timeout_s / len(found))
         except OSError as error:
-            if _is_of_handler(error):
+            if _is_from_signal_handler(error):
                 raise
             failure = error
     raise failure
 
 
-def _is_of_handler(error: OSError) -> bool:
-    """Whether a signal handler of the program has raised it, to end the call. The usual exception for that is also what
-    sockets raise, but not in the handler's module."""
+def _is_from_signal_handler(error: OSError) -> bool:
+    """Whether a signal handler raised the error to interrupt the call. Handlers usually raise TimeoutError, as sockets
+    do, so the module that raised it decides."""
     trace = error.__traceback__ if isinstance(error, TimeoutError) else None
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
@@ -284,7 +284,7 @@ def _is_of_handler(error: OSError) -> bool:
 
 
 class Member:
-    """One endpoint, with the connections to it that no thread uses now."""
+    """One endpoint, with its pool of idle connections."""
 
     def __init__(self, endpoint: Endpoint, tls: Tls | None, connect_timeout_s: float) -> None:
         self.endpoint: Final = endpoint
@@ -294,21 +294,21 @@ class Member:
         self._heads: Final = RequestHeads(authority, "raftkv-client", is_tls=endpoint.is_tls)
         self._idle: list[Connection] = []
         self._closed = 0
-        """How often `close` was called."""
-        _of_this_process.add(self)
+        """How many times `close` was called."""
+        _fork_sensitive.add(self)
 
     def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
-        """Raises RpcError. Its text begins with TEXT_NOT_SENT if the request has not left this process."""
+        """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
         closed = self._closed
         connection = self._borrow(timeout_s)
         try:
-            answer = connection.unary(path, message, timeout_s, metadata)
+            response = connection.unary(path, message, timeout_s, metadata)
         except RpcError:
-            self._give_back(connection, closed)
+            self._release(connection, closed)
             raise
         except TimeoutError as error:
             connection.close()
-            if _is_of_handler(error):
+            if _is_from_signal_handler(error):
                 raise
             raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE) from None
         except OSError as error:
@@ -317,18 +317,18 @@ class Member:
         except BaseException:
             connection.close()
             raise
-        self._give_back(connection, closed)
-        return answer
+        self._release(connection, closed)
+        return response
 
     def stream(self, path: bytes, metadata: Metadata) -> Stream:
         """Raises RpcError."""
         return Stream(self._connect(self._connect_timeout_s), path, metadata)
 
-    def forget(self) -> None:
+    def reset_after_fork(self) -> None:
         self._close_idle()
 
     def close(self) -> None:
-        """Close what no thread uses now. Threads close the others after their calls."""
+        """Close the idle connections. Threads close the others after their calls."""
         self._closed += 1
         self._close_idle()
 
@@ -340,8 +340,8 @@ class Member:
             connection.close()
         return self._connect(timeout_s)
 
-    def _give_back(self, connection: Connection, closed: int) -> None:
-        """`closed`: as it was before the call."""
+    def _release(self, connection: Connection, closed: int) -> None:
+        """Return a connection to the pool. `closed`: the value of `_closed` before the call."""
         self._idle.append(connection)
         if len(self._idle) > MAX_IDLE and (surplus := self._take()) is not None:
             surplus.close()
@@ -363,7 +363,7 @@ class Member:
         try:
             return Connection(self.endpoint, self._tls, self._heads, min(timeout_s, self._connect_timeout_s))
         except OSError as error:
-            if _is_of_handler(error):
+            if _is_from_signal_handler(error):
                 raise
             why = f"connecting to {self.endpoint}: {_reason(error)}"
             raise RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: {why}") from error
@@ -382,30 +382,30 @@ def _reason(error: OSError) -> str:
 
 
 class _Inherited(Protocol):
-    def forget(self) -> None:
-        """After a fork: the sockets belong to the parent process, and its other threads are not here."""
+    def reset_after_fork(self) -> None:
+        """After a fork: the sockets belong to the parent process, and its other threads do not exist here."""
 
 
-_of_this_process: Final[weakref.WeakSet[_Inherited]] = weakref.WeakSet()
+_fork_sensitive: Final[weakref.WeakSet[_Inherited]] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    for each in list(_of_this_process):
-        each.forget()
+    for each in list(_fork_sensitive):
+        each.reset_after_fork()
 
 
 os.register_at_fork(after_in_child=_after_fork)
 
 
 class Stream:
-    """A stream in both directions, on a connection of its own. The thread that receives drives it."""
+    """A bidirectional stream on its own connection, driven by the receiving thread."""
 
     def __init__(self, connection: Connection, path: bytes, metadata: Metadata) -> None:
         self._connection: Final = connection
         self._messages: deque[bytes] = deque()
         self._end: RpcError | None = None
         self._call: Final = connection.open_stream(path, self, metadata)
-        _of_this_process.add(self)
+        _fork_sensitive.add(self)
 
     def send(self, message: bytes) -> None:
         self._call.send(message)
@@ -416,9 +416,9 @@ class Stream:
         self._drive(self._connection._write)
 
     def receive(self, timeout_s: float | None = None) -> bytes | None:
-        """The next message, or None if none came in time.
+        """The next message, or None if none arrived in time.
 
-        Raises RpcError when the stream has ended, with the code OK if the server ended it without an error."""
+        Raises RpcError when the stream has closed, with the code OK if the server closed it without an error."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         left_s = TICK_S if timeout_s is None else min(timeout_s, TICK_S)
         while not self._messages:
@@ -434,13 +434,13 @@ class Stream:
         return self._messages.popleft()
 
     def cancel(self) -> None:
-        """End the stream. Whoever waits for a message gets an RpcError. Any thread may call it."""
+        """Cancel the stream from any thread. A pending `receive` raises RpcError."""
         self._connection.shut_down()
 
     def close(self) -> None:
         self._connection.close()
 
-    forget = close
+    reset_after_fork = close
 
     def on_message(self, message: bytes) -> None:
         self._messages.append(message)
@@ -455,28 +455,28 @@ class Stream:
         try:
             step()
         except OSError as error:
-            self._give_up(f"error reading from server: {error.strerror or error}")
-            if _is_of_handler(error):
+            self._fail(f"error reading from server: {error.strerror or error}")
+            if _is_from_signal_handler(error):
                 raise
         except BaseException:
-            # A signal handler has raised it, and what was just read may be lost.
-            self._give_up("interrupted")
+            # Raised by a signal handler; what was just read may be lost.
+            self._fail("interrupted")
             raise
 
-    def _give_up(self, why: str) -> None:
+    def _fail(self, why: str) -> None:
         self._connection.close()
         if self._end is None:
             self._end = RpcError(Code.UNAVAILABLE, why)
 
 
 class Mutex:
-    """One thread at a time."""
+    """A lock that is reset after a fork."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        _of_this_process.add(self)
+        _fork_sensitive.add(self)
 
-    def forget(self) -> None:
+    def reset_after_fork(self) -> None:
         self._lock = threading.Lock()
 
     def acquire(self, timeout_s: float) -> bool:
@@ -487,22 +487,22 @@ class Mutex:
         self._lock.release()
 
 
-def to_the_end(work: Callable[[], None]) -> None:
-    """Do this work. A thread cannot be cancelled."""
+def run_to_completion(work: Callable[[], None]) -> None:
+    """Run `work`. A thread cannot be cancelled, so it always completes."""
     work()
 
 
 def in_thread(work: Callable[[], T]) -> T:
-    """Do this work. Here the caller is a thread already."""
+    """Run `work` directly: the caller is allowed to block."""
     return work()
 
 
 class Background:
-    """Work that goes on beside the caller's, until it ends by itself."""
+    """A background thread that runs until `work` returns."""
 
     def __init__(self, work: Callable[[], None], name: str) -> None:
         self._thread: Final = threading.Thread(target=work, name=name, daemon=True)
         self._thread.start()
 
     def cancel(self) -> None:
-        """The caller has told the work to end. A thread cannot be interrupted: it notices when its call returns."""
+        """Nothing to do: the caller has signalled the thread to stop, and it notices when its call returns."""

@@ -1,4 +1,4 @@
-"""How the client reaches a member from an event loop."""
+"""Opens the channel to a member from an event loop."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
 
 CONNECT_TIMEOUT_S: Final = 5.0
-LONGEST_BACKOFF_S: Final = 0.5
-"""Between two attempts to connect. A member that has started again is soon found."""
+MAX_BACKOFF_S: Final = 0.5
+"""Maximum backoff between connection attempts, so that a restarted member is found quickly."""
 
 
 def open_channel(
     loop: asyncio.AbstractEventLoop, endpoint: Endpoint, tls: Tls | None, connect_timeout_s: float = CONNECT_TIMEOUT_S
 ) -> Channel:
-    """The simulator puts its own network in the place of this function."""
+    """The simulator replaces this function with its own network."""
     return Channel(
         loop,
         endpoint.host,
@@ -30,6 +30,6 @@ def open_channel(
         tls=tls,
         user_agent="raftkv-client",
         connect_timeout_s=connect_timeout_s,
-        backoff_max_s=LONGEST_BACKOFF_S,
-        max_pending=sys.maxsize,  # the program itself decides how many calls it makes at once
+        backoff_max_s=MAX_BACKOFF_S,
+        max_pending=sys.maxsize,  # the application limits its own concurrency
     )

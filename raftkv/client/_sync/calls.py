@@ -1,5 +1,5 @@
-# Made of _aio/calls.py by _make_sync.py: change that file instead.
-"""Calls to a cluster: which member is asked, what is repeated, and which token goes along."""
+# Generated from _aio/calls.py by _make_sync.py: edit that file instead.
+"""Calls to a cluster: endpoint selection, retries, and auth tokens."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from raftkv.client._errors import (
     TEXT_NO_USER,
     TEXT_NOT_SENT,
     EtcdError,
-    Meaning,
+    Outcome,
     OutcomeUnknown,
     Refused,
     Unavailable,
-    meaning_of,
+    outcome_of,
     rejection,
 )
 from raftkv.client._io.blocking import Member, Mutex, sleep
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
 
     R = TypeVar("R", bound=Message)
 
-FIRST_PAUSE_S: Final = 0.02
-LONE_CONNECT_S: Final = 5.0
-"""How long a call waits at least for a connection to the only endpoint, if it has that time."""
-LONGEST_PAUSE_S: Final = 0.5
-"""Between two rounds in which no member could answer."""
-SHORTEST_ATTEMPT_S: Final = 0.5
+MIN_BACKOFF_S: Final = 0.02
+SINGLE_ENDPOINT_CONNECT_S: Final = 5.0
+"""Minimum time to wait for a connection to the only endpoint, if the call's timeout allows it."""
+MAX_BACKOFF_S: Final = 0.5
+"""Maximum backoff between two rounds in which no member responded."""
+MIN_ATTEMPT_S: Final = 0.5
 MAX_LOGINS: Final = 3
-"""For one call. Permissions may change while it runs, which makes its token too old."""
+"""Per call. Permissions may change while it runs, which invalidates its token."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
-_AUTH_IS_OFF: Final = "etcdserver: authentication is not enabled"
+_AUTH_NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 
 
 class Credentials(NamedTuple):
@@ -52,7 +52,7 @@ class Credentials(NamedTuple):
 
 
 class Cluster:
-    """The members that a client knows, shared by all that was made from it."""
+    """The members and the auth state, shared by a client and all objects derived from it."""
 
     def __init__(
         self,
@@ -63,23 +63,23 @@ class Cluster:
         require_leader: bool,
         connect_timeout_s: float | None,
     ) -> None:
-        shortest_s = LONE_CONNECT_S if len(endpoints) == 1 else SHORTEST_ATTEMPT_S
-        connect_timeout_s = connect_timeout_s or max(timeout_s / len(endpoints), shortest_s)
+        min_s = SINGLE_ENDPOINT_CONNECT_S if len(endpoints) == 1 else MIN_ATTEMPT_S
+        connect_timeout_s = connect_timeout_s or max(timeout_s / len(endpoints), min_s)
         self.members: Final = tuple(Member(each, tls, connect_timeout_s) for each in endpoints)
         self.member = self.members[0]
-        """The one that is asked first. It answered last, or has not been tried yet."""
+        """The member to try first: it responded last, or has not been tried yet."""
         self.was_reached = False
-        """Some member has answered. Until then a call fails as soon as none can be reached."""
+        """Some member has responded. Until then a call fails as soon as none can be reached."""
         self.credentials: Final = credentials
         self.must_log_in = credentials is not None
         self.metadata: Metadata = ()
         """The token."""
         self._requirement: Final = _NEEDS_LEADER if require_leader else ()
         self.leader_metadata: Metadata = self._requirement
-        """For calls that a member without a leader shall refuse at once."""
+        """For calls that a member without a leader should reject immediately."""
         self.login: Final = Mutex()
         self.closed_at = 0.0
-        """Calls that began before are not repeated: they would open connections that stay open."""
+        """Calls that started before this are not retried: they would open connections that nobody closes."""
 
     def set_token(self, token: str) -> None:
         self.metadata = (("token", token),) if token else ()
@@ -87,7 +87,7 @@ class Cluster:
         self.must_log_in = False
 
     def leave(self, member: Member) -> None:
-        """This member did not answer: ask the next one first."""
+        """This member did not respond: try the next one first."""
         if self.member is member:
             self.member = self.members[(self.members.index(member) + 1) % len(self.members)]
 
@@ -106,38 +106,38 @@ class Cluster:
 
 
 class Calls:
-    """Calls with one timeout."""
+    """Calls that share one timeout setting."""
 
     def __init__(self, cluster: Cluster, timeout_s: float) -> None:
         self.cluster: Final = cluster
         self.timeout_s: Final = timeout_s
-        self._attempt_s: Final = max(timeout_s / len(cluster.members), min(SHORTEST_ATTEMPT_S, timeout_s))
-        """After this long without an answer, a call that may be repeated asks another member."""
+        self._attempt_s: Final = max(timeout_s / len(cluster.members), min(MIN_ATTEMPT_S, timeout_s))
+        """After this long without a response, an idempotent call moves on to another member."""
 
     def call(self, method: Method[R], request: Message, member: Member | None = None) -> R:
-        """`member`: only this one. Raises EtcdError."""
+        """Call `method`, on `member` only if one is given. Raises EtcdError."""
         cluster = self.cluster
         if cluster.must_log_in:
             self.log_in()
         message = request.SerializeToString()
-        asked = cluster.member if member is None else member
+        target = cluster.member if member is None else member
         metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
         timeout_s = self._attempt_s if method.repeatable and member is None else self.timeout_s
-        began = time.monotonic()
+        started = time.monotonic()
         try:
-            answer = asked.unary(method.path, message, timeout_s, metadata)
+            response = target.unary(method.path, message, timeout_s, metadata)
         except RpcError as error:
-            attempt = _Attempt(error, asked, metadata)
-            answer = self._repeat(method, message, member, attempt, began + self.timeout_s)
+            attempt = _Attempt(error, target, metadata)
+            response = self._retry(method, message, member, attempt, started + self.timeout_s)
         cluster.was_reached = True
-        return method.answer.FromString(answer)
+        return method.response.FromString(response)
 
     def log_in(self, stale: Metadata | None = None) -> None:
-        """Get a token, unless another call has replaced the `stale` one meanwhile. None: unless another call has logged
-        in, which gives no token where authentication is off. Raises EtcdError."""
+        """Get a token, unless another call has already replaced the `stale` one. Without `stale`: unless another call
+        has logged in, which yields no token if authentication is disabled. Raises EtcdError."""
         login = self.cluster.login
         if not login.acquire(self.timeout_s):
-            raise Unavailable("another call has not got a token in time", Code.DEADLINE_EXCEEDED)
+            raise Unavailable("timed out waiting for another call to log in", Code.DEADLINE_EXCEEDED)
         try:
             self._log_in(stale)
         finally:
@@ -158,70 +158,70 @@ class Calls:
             return
         user, password = cluster.credentials
         request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
-        began = time.monotonic()
-        asked = cluster.member
+        started = time.monotonic()
+        target = cluster.member
         try:
             try:
-                answer = asked.unary(AUTHENTICATE.path, request, self._attempt_s, _NEEDS_LEADER)
+                response = target.unary(AUTHENTICATE.path, request, self._attempt_s, _NEEDS_LEADER)
             except RpcError as error:
-                attempt = _Attempt(error, asked, _NEEDS_LEADER)
-                answer = self._repeat(AUTHENTICATE, request, None, attempt, began + self.timeout_s)
-        except Refused as refused:
-            if refused.text != _AUTH_IS_OFF:
+                attempt = _Attempt(error, target, _NEEDS_LEADER)
+                response = self._retry(AUTHENTICATE, request, None, attempt, started + self.timeout_s)
+        except Refused as rejected:
+            if rejected.text != _AUTH_NOT_ENABLED:
                 raise
             cluster.set_token("")
         else:
-            cluster.set_token(AUTHENTICATE.answer.FromString(answer).token)
+            cluster.set_token(AUTHENTICATE.response.FromString(response).token)
 
-    def _repeat(
+    def _retry(
         self, method: Method[R], message: bytes, member: Member | None, failed: _Attempt, deadline: float
     ) -> bytes:
-        """Go on after a first attempt that failed."""
+        """Retry after the first attempt has failed."""
         cluster = self.cluster
-        pause_s = FIRST_PAUSE_S
-        tried = tried_in_vain = logins = 0
-        given_up: type[EtcdError] = Unavailable
+        pause_s = MIN_BACKOFF_S
+        tried = not_here = logins = 0
+        error_type: type[EtcdError] = Unavailable
         while True:
             error = failed.error
-            meaning = failed.meaning(method)
-            if meaning is Meaning.LOG_IN and cluster.credentials is not None:
+            outcome = failed.outcome(method)
+            if outcome is Outcome.LOG_IN and cluster.credentials is not None:
                 if logins == MAX_LOGINS:
-                    raise given_up(failed.text, error.code) from error
+                    raise error_type(failed.text, error.code) from error
                 logins += 1
                 self.log_in(failed.token)
-            elif meaning in (Meaning.LOG_IN, Meaning.REFUSED):
+            elif outcome in (Outcome.LOG_IN, Outcome.REJECTED):
                 raise rejection(error) from error
             else:
                 cluster.leave(failed.member)
-                if meaning is Meaning.UNCLEAR and not method.repeatable:
+                if outcome is Outcome.UNKNOWN and not method.repeatable:
                     raise OutcomeUnknown(failed.text, error.code) from error
-                if meaning is Meaning.UNCLEAR and method.changes:
-                    given_up = OutcomeUnknown
-                cluster.was_reached = cluster.was_reached or failed.was_answered
+                if outcome is Outcome.UNKNOWN and method.changes:
+                    error_type = OutcomeUnknown
+                cluster.was_reached = cluster.was_reached or failed.is_from_server
                 tried += 1
-                tried_in_vain += meaning is Meaning.NOT_HERE
+                not_here += outcome is Outcome.NOT_HERE
                 if member is not None or tried % len(cluster.members) == 0:
-                    if tried_in_vain == tried:
+                    if not_here == tried:
                         raise rejection(error) from error
                     if not cluster.was_reached or time.monotonic() + pause_s > deadline:
-                        raise given_up(failed.text, error.code) from error
+                        raise error_type(failed.text, error.code) from error
                     sleep(pause_s)
-                    pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
-            asked = cluster.member if member is None else member
+                    pause_s = min(2 * pause_s, MAX_BACKOFF_S)
+            target = cluster.member if member is None else member
             metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
             left_s = deadline - time.monotonic()
             if left_s <= 0 or cluster.closed_at > deadline - self.timeout_s:
-                raise given_up(failed.text, error.code) from error
+                raise error_type(failed.text, error.code) from error
             if method.repeatable and member is None:
                 left_s = min(left_s, self._attempt_s)
             try:
-                return asked.unary(method.path, message, left_s, metadata)
+                return target.unary(method.path, message, left_s, metadata)
             except RpcError as again:
-                failed = _Attempt(again, asked, metadata)
+                failed = _Attempt(again, target, metadata)
 
 
 class _Attempt(NamedTuple):
-    """A call that failed."""
+    """A failed attempt at a call."""
 
     error: RpcError
     member: Member
@@ -231,21 +231,21 @@ class _Attempt(NamedTuple):
     def token(self) -> Metadata:
         return tuple(field for field in self.metadata if field[0] == "token")
 
-    def meaning(self, method: Method[Any]) -> Meaning:
+    def outcome(self, method: Method[Any]) -> Outcome:
         if self.error.text == TEXT_FUTURE and method is LOCAL_RANGE:
-            return Meaning.NOT_HERE  # a member that answers alone may be behind the others
+            return Outcome.NOT_HERE  # a member that serves a read locally may be behind the others
         if self.error.text == TEXT_NO_USER and self.token:
-            return Meaning.REFUSED  # the request has an empty name, not its sender
-        return meaning_of(self.error)
+            return Outcome.REJECTED  # the empty user name is in the request, not the caller's
+        return outcome_of(self.error)
 
     @property
-    def was_answered(self) -> bool:
-        """The member itself said what is wrong."""
+    def is_from_server(self) -> bool:
+        """The error came from the member itself."""
         return not self.error.text.startswith(TEXT_NOT_SENT) and self.error.code is not Code.DEADLINE_EXCEEDED
 
     @property
     def text(self) -> str:
-        """For people: the member's own text, or what happened instead."""
+        """The member's error text, or a description of what happened instead."""
         if self.error.code is Code.DEADLINE_EXCEEDED:
-            return f"{self.member.endpoint} did not answer in time"
+            return f"{self.member.endpoint} did not respond in time"
         return self.error.text.removeprefix(f"{TEXT_NOT_SENT}: ")

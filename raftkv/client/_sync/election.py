@@ -1,5 +1,5 @@
-# Made of _aio/election.py by _make_sync.py: change that file instead.
-"""Elections: one candidate at a time leads, and everybody can see which."""
+# Generated from _aio/election.py by _make_sync.py: edit that file instead.
+"""Leader elections."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftkv.client._errors import Compacted, LeaseLost, NotLeader
 from raftkv.client._interval import Data, after_prefix, encoded
 from raftkv.client._methods import RANGE, TXN
 from raftkv.client._requests import range_request
-from raftkv.client._sync.place import Place
+from raftkv.client._sync.waiter import Waiter
 from raftkv.client._sync.watch import Watch
 from raftkv.client._txn import Op, TxnPlan
 from raftkv.client._values import KeyValue, first_kv
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Election:
-    """An election by name. Made by `client.election`. etcd's own elections with the same name are the same."""
+    """A named election, created by `client.election`. It interoperates with etcd's elections of the same name."""
 
     def __init__(self, calls: Calls, name: Data, ttl: int) -> None:
         self._calls = calls
@@ -30,56 +30,56 @@ class Election:
         self._ttl = ttl
 
     def campaign(self, value: Data = b"") -> Leadership:
-        """Stand for election. `with` waits until this candidate leads, and resigns at the end.
+        """Create a candidate: `with` waits until it is elected, and resigns on exit.
 
-        `value`: what others see of the leader, such as its address.
+        `value`: published while this candidate leads, for example its address.
         """
         return Leadership(self._calls, self._name, value, self._ttl)
 
     def leader(self) -> KeyValue | None:
-        """The leader: `value` is what it proclaims. None if there is none."""
+        """The current leader's key and value, or None if there is no leader."""
         return (self._leader())[0]
 
     def observe(self) -> Iterator[KeyValue]:
-        """The leader, and then each new leader and each new value. It goes on until the caller stops.
+        """Yield the current leader, then every change of leader or value.
 
         >>> for leader in client.election("scheduler").observe():
         ...     print(leader.text)
         """
         first = self._name + b"/"
-        last_told: KeyValue | None = None
+        last_yielded: KeyValue | None = None
         while True:
             leader, revision = self._leader()
-            if leader is not None and leader != last_told:
-                last_told = leader
+            if leader is not None and leader != last_yielded:
+                last_yielded = leader
                 yield leader
-            # A leader is followed by its own key, and without one any new key matters.
+            # Watch the leader's own key or, without a leader, the whole prefix.
             key, last = (first, after_prefix(first)) if leader is None else (leader.key, b"")
             watch = Watch(self._calls, key, last, revision + 1, False, True, True)
             try:
                 for event in watch:
                     if leader is None or event.kind == "delete":
                         break
-                    last_told = event.kv
+                    last_yielded = event.kv
                     yield event.kv
             except Compacted:
-                pass  # begin anew with what is there now
+                pass  # start over from the current state
             finally:
                 watch.close()
 
     def _leader(self) -> tuple[KeyValue | None, int]:
         request = range_request(prefix=self._name + b"/", sort="create_revision", limit=1)
-        answer = self._calls.call(RANGE, request)
-        return first_kv(answer), answer.header.revision
+        response = self._calls.call(RANGE, request)
+        return first_kv(response), response.header.revision
 
 
 class Leadership:
-    """One candidate. Made by `election.campaign`."""
+    """A candidate in an election, created by `election.campaign`."""
 
     def __init__(self, calls: Calls, name: bytes, value: Data, ttl: int) -> None:
         self._calls = calls
         self._value = value
-        self._place = Place(calls, name, ttl)
+        self._waiter = Waiter(calls, name, ttl)
 
     def __enter__(self) -> Self:
         self.win()
@@ -89,57 +89,59 @@ class Leadership:
         was_lost = self.is_lost
         self.resign()
         if was_lost and kind is None:
-            raise LeaseLost("the leadership was lost meanwhile", Code.NOT_FOUND)
+            raise LeaseLost("leadership was lost inside the `with` block", Code.NOT_FOUND)
 
     def win(self, timeout: float | None = None) -> bool:
-        """Wait until this candidate leads. False if it does not after `timeout` seconds: then it no longer stands."""
-        if self._place.key:
-            raise RuntimeError("this candidate has stood already: call campaign again")
+        """Wait until elected; after `timeout` seconds, withdraw and return False."""
+        if self._waiter.key:
+            raise RuntimeError("this candidate has already campaigned: call campaign() for a new one")
         leads = False
         try:
-            self._place.join(self._value)
-            leads = self._place.wait(timeout)
+            self._waiter.join(self._value)
+            leads = self._waiter.wait(timeout)
         finally:
             if not leads:
-                self._place.leave()
+                self._waiter.leave()
         return leads
 
     def resign(self) -> None:
-        self._place.leave()
+        """Give up leadership, or withdraw from the election."""
+        self._waiter.leave()
 
     def proclaim(self, value: Data) -> None:
-        """Change the value that others see. Raises NotLeader if this candidate no longer leads."""
+        """Update the published value. Raises NotLeader if this candidate no longer leads."""
         plan = TxnPlan()
         plan.when.append(self.guard)
-        plan.then.append(Op.put(self._place.key, value, lease=self._place.lease))
+        plan.then.append(Op.put(self._waiter.key, value, lease=self._waiter.lease))
         if not self._calls.call(TXN, plan.request()).succeeded:
             raise _not_leader()
 
     @property
     def key(self) -> bytes:
-        """The key that stands for this candidate."""
-        return self._place.key
+        """This candidate's key."""
+        return self._waiter.key
 
     @property
     def token(self) -> int:
-        """Greater than that of every earlier leader: see `Lock.token`."""
-        return self._place.revision
+        """The fencing token, greater than that of every earlier leader. See `Lock.token`."""
+        return self._waiter.revision
 
     @property
     def guard(self) -> Compare:
-        """For a transaction that may only happen while this candidate leads: see `Lock.guard`. Raises NotLeader before
-        it leads."""
-        if not self._place.is_first:
+        """A comparison that holds only while this candidate leads. See `Lock.guard`. Raises NotLeader if it has not
+        been elected yet."""
+        if not self._waiter.is_first:
             raise _not_leader()
-        return self._place.guard
+        return self._waiter.guard
 
     @property
     def is_lost(self) -> bool:
-        return self._place.lease.is_lost
+        """Whether this candidate's lease was lost."""
+        return self._waiter.lease.is_lost
 
     def check(self) -> None:
-        """Raises LeaseLost if this candidate no longer leads."""
-        self._place.lease.check()
+        """Raise LeaseLost if this candidate no longer leads."""
+        self._waiter.lease.check()
 
 
 def _not_leader() -> NotLeader:

@@ -1,5 +1,5 @@
-# Made of _aio/leases.py by _make_sync.py: change that file instead.
-"""Leases by their ids, one call at a time."""
+# Generated from _aio/leases.py by _make_sync.py: edit that file instead.
+"""Low-level lease calls, by lease id."""
 
 from __future__ import annotations
 
@@ -20,41 +20,41 @@ _TEXT_NOT_FOUND: Final = "etcdserver: requested lease not found"
 
 
 class Leases:
-    """`client.leases`. For most purposes `client.lease` is easier: it keeps a lease alive."""
+    """Low-level lease calls. Available as `client.leases`; `client.lease` also renews a lease automatically."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
 
     def grant(self, ttl: int, *, id: int = 0) -> LeaseInfo:  # noqa: A002
-        """A new lease, which expires after `ttl` seconds unless it is renewed. The server may raise a short `ttl`.
+        """Grant a lease that expires after `ttl` seconds unless it is renewed. The server may increase a short `ttl`.
 
-        `id`: the id that it shall have; 0: the server chooses one.
+        `id`: the lease id; 0 lets the server choose.
         """
-        # A lease that was granted without an answer expires. So without an id the call may be repeated.
+        # A lease whose response was lost simply expires, so without an id the call is safe to retry.
         method = GRANT if id else _REPEATABLE_GRANT
-        answer = self._calls.call(method, rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=id))
-        return LeaseInfo(answer.ID, answer.TTL, answer.TTL, ())
+        response = self._calls.call(method, rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=id))
+        return LeaseInfo(response.ID, response.TTL, response.TTL, ())
 
     def revoke(self, lease: LeaseLike) -> None:
-        """End the lease and delete its keys. Raises NotFound."""
+        """Revoke the lease and delete its keys. Raises NotFound."""
         self._calls.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id(lease)))
 
     def keep_alive(self, lease: LeaseLike) -> int:
-        """Renew the lease once. Returns the seconds after which it now expires. Raises NotFound if it has ended."""
-        answer = self._calls.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease_id(lease)))
-        if answer.TTL <= 0:
+        """Renew the lease once, and return its TTL in seconds. Raises NotFound if it has expired."""
+        response = self._calls.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease_id(lease)))
+        if response.TTL <= 0:
             raise NotFound(_TEXT_NOT_FOUND, Code.NOT_FOUND)
-        return answer.TTL
+        return response.TTL
 
     def info(self, lease: LeaseLike, *, keys: bool = False) -> LeaseInfo:
-        """The time that is left, and with `keys` also the keys of the lease. Raises NotFound."""
+        """The remaining TTL and, with `keys`, the attached keys. Raises NotFound."""
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id(lease), keys=keys)
-        answer = self._calls.call(TIME_TO_LIVE, request)
-        if answer.grantedTTL <= 0:
+        response = self._calls.call(TIME_TO_LIVE, request)
+        if response.grantedTTL <= 0:
             raise NotFound(_TEXT_NOT_FOUND, Code.NOT_FOUND)
-        return LeaseInfo(answer.ID, answer.TTL, answer.grantedTTL, tuple(sorted(answer.keys)))
+        return LeaseInfo(response.ID, response.TTL, response.grantedTTL, tuple(sorted(response.keys)))
 
     def list(self) -> tuple[int, ...]:
         """The ids of all leases."""
-        answer = self._calls.call(LEASES, rpc_pb2.LeaseLeasesRequest())
-        return tuple(each.ID for each in answer.leases)
+        response = self._calls.call(LEASES, rpc_pb2.LeaseLeasesRequest())
+        return tuple(each.ID for each in response.leases)

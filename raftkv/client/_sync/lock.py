@@ -1,5 +1,5 @@
-# Made of _aio/lock.py by _make_sync.py: change that file instead.
-"""A lock for processes on several machines."""
+# Generated from _aio/lock.py by _make_sync.py: edit that file instead.
+"""A distributed lock."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Self
 
 from raftkv.client._errors import LeaseLost
 from raftkv.client._interval import Data
-from raftkv.client._sync.place import Place
+from raftkv.client._sync.waiter import Waiter
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
 
 class Lock:
-    """A lock that lives as long as its holder. Made by `client.lock`. Those who wait get it in the order in which they
-    came; etcd's own locks with the same name are in the same line.
+    """A distributed lock, created by `client.lock`. Waiters acquire it in order of arrival, and it interoperates with
+    etcd's locks of the same name.
 
-    A process that stands still for longer than `ttl` loses the lock without noticing. Whatever it then writes must be
-    refused: pass on `token`, or add `guard` to a transaction.
+    A process that is paused for longer than `ttl` loses the lock without noticing. Its later writes must be rejected:
+    pass `token` along, or add `guard` to a transaction.
     """
 
     def __init__(self, calls: Calls, name: Data, ttl: int) -> None:
         self._calls = calls
         self._name = name
         self._ttl = ttl
-        self._place: Place | None = None
+        self._waiter: Waiter | None = None
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -37,42 +37,43 @@ class Lock:
         was_lost = self.is_lost
         self.release()
         if was_lost and kind is None:
-            raise LeaseLost("the lock was lost meanwhile", Code.NOT_FOUND)
+            raise LeaseLost("lock was lost inside the `with` block", Code.NOT_FOUND)
 
     def acquire(self, timeout: float | None = None) -> bool:
-        """Wait for the lock. False if another client still has it after `timeout` seconds."""
-        if self._place is not None:
-            raise RuntimeError("this lock object is in use: make one for each holder")
-        place = self._place = Place(self._calls, self._name, self._ttl)
-        has_it = False
+        """Wait for the lock; False if it is still held after `timeout` seconds."""
+        if self._waiter is not None:
+            raise RuntimeError("this lock object is in use: create one for each holder")
+        waiter = self._waiter = Waiter(self._calls, self._name, self._ttl)
+        acquired = False
         try:
-            place.join(b"")
-            has_it = place.wait(timeout)
+            waiter.join(b"")
+            acquired = waiter.wait(timeout)
         finally:
-            if not has_it:
-                self._place = None
-                place.leave()
-        return has_it
+            if not acquired:
+                self._waiter = None
+                waiter.leave()
+        return acquired
 
     def release(self) -> None:
-        place, self._place = self._place, None
-        if place is not None:
-            place.leave()
+        """Release the lock, if it is held."""
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            waiter.leave()
 
     @property
     def token(self) -> int:
-        """The fencing token: greater than that of every earlier holder. A service that remembers the greatest token it
-        has seen, and refuses smaller ones, is safe from a holder that has lost the lock."""
+        """The fencing token, greater than that of every earlier holder. A service that tracks the greatest token it has
+        seen, and rejects smaller ones, is safe from a holder that has lost the lock."""
         return self._held.revision
 
     @property
     def key(self) -> bytes:
-        """The key that stands for the lock."""
+        """The key that represents this holder."""
         return self._held.key
 
     @property
     def guard(self) -> Compare:
-        """For a transaction that may only happen while the lock is held.
+        """A comparison that holds only while the lock is held.
 
         >>> client.txn().when(lock.guard).then(Op.put("report", "done")).commit()
         """
@@ -80,15 +81,15 @@ class Lock:
 
     @property
     def is_lost(self) -> bool:
-        """It was held, and ended although it was not released."""
-        return self._place is not None and self._place.lease.is_lost
+        """Whether the lock was lost before it was released."""
+        return self._waiter is not None and self._waiter.lease.is_lost
 
     def check(self) -> None:
-        """Raises LeaseLost if the lock is lost."""
+        """Raise LeaseLost if the lock is lost."""
         self._held.lease.check()
 
     @property
-    def _held(self) -> Place:
-        if self._place is None or not self._place.is_first:
+    def _held(self) -> Waiter:
+        if self._waiter is None or not self._waiter.is_first:
             raise LeaseLost("the lock is not held", Code.FAILED_PRECONDITION)
-        return self._place
+        return self._waiter

@@ -1,5 +1,5 @@
-# Made of _aio/maintenance.py by _make_sync.py: change that file instead.
-"""What operators ask of single members, and of the cluster."""
+# Generated from _aio/maintenance.py by _make_sync.py: edit that file instead.
+"""Maintenance calls, for single members and for the cluster."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import Meaning, Unavailable, meaning_of, rejection
+from raftkv.client._errors import Outcome, Unavailable, outcome_of, rejection
 from raftkv.client._io.blocking import in_thread
 from raftkv.client._methods import (
     CHANGE_ALARM,
@@ -31,17 +31,18 @@ if TYPE_CHECKING:
     from raftkv.client._sync.calls import Calls
 
 _DEFRAGMENT: Final = DEFRAGMENT._replace(repeatable=False)
-"""A repetition would go to the next member while the first one is still busy."""
+"""Not retried: a retry would go to the next member while the first one is still busy."""
 _OWN_FORMAT: Final = (("raftkv-snapshot-format", "raftkv"),)
 SILENCE_S: Final = 15.0
-"""A member says something about its log every few seconds. After this long it counts as lost."""
+"""A member sends a message on the log stream every few seconds. After this long without one, it is considered lost."""
 SNAPSHOT_SILENCE_S: Final = 600.0
 """For a member that responds to pings but sends no data. Long, because the first byte in etcd's format comes only after
 a pass over the whole store. Pings detect a frozen or unreachable member much sooner."""
 
 
 class Maintenance:
-    """`client.maintenance`. `endpoint`: the member to ask, one of `client.endpoints`. None: the one in use."""
+    """Operator calls. Available as `client.maintenance`. `endpoint` is one of `client.endpoints`; the default is the
+    one in use."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
@@ -51,42 +52,42 @@ class Maintenance:
 
     def status(self, endpoint: str | None = None) -> Status:
         """Version, size and state of one member."""
-        answer = self._calls.call(STATUS, rpc_pb2.StatusRequest(), self._member(endpoint))
+        response = self._calls.call(STATUS, rpc_pb2.StatusRequest(), self._member(endpoint))
         return Status(
-            header=header_of(answer.header),
-            version=answer.version,
-            db_size=answer.dbSize,
-            db_size_in_use=answer.dbSizeInUse,
-            db_size_quota=answer.dbSizeQuota,
-            leader=answer.leader,
-            raft_index=answer.raftIndex,
-            raft_applied_index=answer.raftAppliedIndex,
-            raft_term=answer.raftTerm,
-            is_learner=answer.isLearner,
-            errors=tuple(answer.errors),
-            storage_version=answer.storageVersion,
+            header=header_of(response.header),
+            version=response.version,
+            db_size=response.dbSize,
+            db_size_in_use=response.dbSizeInUse,
+            db_size_quota=response.dbSizeQuota,
+            leader=response.leader,
+            raft_index=response.raftIndex,
+            raft_applied_index=response.raftAppliedIndex,
+            raft_term=response.raftTerm,
+            is_learner=response.isLearner,
+            errors=tuple(response.errors),
+            storage_version=response.storageVersion,
         )
 
     def hash_kv(self, revision: int = 0, endpoint: str | None = None) -> HashKV:
-        """A hash of one member's keys up to a revision, 0 for the newest. Equal members have equal hashes."""
-        answer = self._calls.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision), self._member(endpoint))
-        return HashKV(header_of(answer.header), answer.hash, answer.compact_revision, answer.hash_revision)
+        """The hash of one member's keys up to a revision, 0 for the latest. Consistent members have equal hashes."""
+        response = self._calls.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision), self._member(endpoint))
+        return HashKV(header_of(response.header), response.hash, response.compact_revision, response.hash_revision)
 
     def defragment(self, endpoint: str | None = None) -> None:
-        """Give free space of one member's database back to the file system. etcd answers no other call meanwhile."""
+        """Return the free space in one member's database to the file system. etcd blocks all other calls meanwhile."""
         self._calls.call(_DEFRAGMENT, rpc_pb2.DefragmentRequest(), self._member(endpoint))
 
     def move_leader(self, member_id: int, endpoint: str | None = None) -> None:
-        """Let this member lead. Only the present leader can do it: name its endpoint."""
+        """Transfer leadership to this member; `endpoint` must be the current leader."""
         self._calls.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=member_id), self._member(endpoint))
 
     def alarms(self) -> tuple[Alarm, ...]:
         """The active alarms."""
-        answer = self._calls.call(GET_ALARMS, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
-        return tuple(Alarm(each.memberID, rpc_pb2.AlarmType.Name(each.alarm)) for each in answer.alarms)
+        response = self._calls.call(GET_ALARMS, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
+        return tuple(Alarm(each.memberID, rpc_pb2.AlarmType.Name(each.alarm)) for each in response.alarms)
 
     def disarm(self, *alarms: Alarm) -> tuple[Alarm, ...]:
-        """Clear these alarms, or all if none is given. Returns what was cleared."""
+        """Clear these alarms, or all if none is given. Returns the cleared alarms."""
         cleared: list[Alarm] = []
         for each in alarms or self.alarms():
             request = rpc_pb2.AlarmRequest(
@@ -94,17 +95,17 @@ class Maintenance:
                 memberID=each.member_id,
                 alarm=rpc_pb2.AlarmType.Value(each.kind),
             )
-            answer = self._calls.call(CHANGE_ALARM, request)
-            cleared += [Alarm(one.memberID, rpc_pb2.AlarmType.Name(one.alarm)) for one in answer.alarms]
+            response = self._calls.call(CHANGE_ALARM, request)
+            cleared += [Alarm(one.memberID, rpc_pb2.AlarmType.Name(one.alarm)) for one in response.alarms]
         return tuple(cleared)
 
     def snapshot(self, path: str | os.PathLike[str], endpoint: str | None = None, *, own_format: bool = False) -> int:
-        """Save the whole store of one member to a file, and return its size. The file is as `etcdctl snapshot save`
-        writes it. An existing one is replaced only when the new one is complete.
+        """Save a snapshot of one member to a file, and return its size. The format is that of `etcdctl snapshot save`.
+        An existing file is replaced only when the new one is complete.
 
         >>> client.maintenance.snapshot("backup.db")
 
-        `own_format`: ask a member of raftkv for a file in its own format, whatever it gives to others.
+        `own_format`: request raftkv's native format, whatever the member serves by default.
         """
         with SnapshotFile(path) as file:
             chunks = self.snapshot_chunks(endpoint, own_format=own_format)
@@ -118,10 +119,10 @@ class Maintenance:
     def snapshot_chunks(
         self, endpoint: str | None = None, *, own_format: bool = False
     ) -> Generator[rpc_pb2.SnapshotResponse]:
-        """What `snapshot` saves, as it arrives: each chunk has a `blob` and the `remaining_bytes`. The last 32 bytes
-        are the SHA-256 of those before, which the caller must verify."""
+        """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
+        of the rest, which the caller must verify."""
         member = self._member(endpoint)
-        # This finds a member that answers, and renews the token if it has ended.
+        # This finds a member that responds, and renews the token if it has expired.
         self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
         member = member or self._calls.cluster.member
         try:
@@ -137,16 +138,16 @@ class Maintenance:
                 stream.close()
         except RpcError as end:
             if end.code is not Code.OK:
-                is_rejected = meaning_of(end) is Meaning.REFUSED
+                is_rejected = outcome_of(end) is Outcome.REJECTED
                 raise (rejection(end) if is_rejected else Unavailable(end.text, end.code)) from end
 
     def log(self, index: int = 0, term: int = 0) -> Iterator[backup_pb2.LogPiece]:
-        """The applied entries of a member's log behind this position, and then those that follow, for ever. For
-        backups; only raftkv has it, and only for the user root.
+        """Follow the applied Raft log entries after this position (raftkv only). Used for backups; requires the user
+        root.
 
-        Begins with the next entry if no position is given. The first piece has no entries, and says where it begins.
-        Raises Refused if the log does not have that position, and Unavailable when the member is lost. Call it again
-        with the last position, and the next member is asked, whose log may reach back further.
+        Without a position, starts with the next entry. The first message has no entries, and gives the start position.
+        Raises Refused if the log does not have that position, and Unavailable when the member is lost. Calling again
+        with the last position tries the next member, whose log may reach back further.
         """
         cluster = self._calls.cluster
         member = cluster.member
@@ -159,15 +160,15 @@ class Maintenance:
                 message = stream.receive(SILENCE_S)
                 if message is None:
                     cluster.leave(member)
-                    raise Unavailable("the member has fallen silent", Code.DEADLINE_EXCEEDED)
+                    raise Unavailable("the member stopped responding", Code.DEADLINE_EXCEEDED)
                 yield backup_pb2.LogPiece.FromString(message)
         except RpcError as end:
-            meaning = meaning_of(end)
-            if meaning is Meaning.LOG_IN and cluster.credentials is not None:
+            outcome = outcome_of(end)
+            if outcome is Outcome.LOG_IN and cluster.credentials is not None:
                 self._calls.log_in(cluster.metadata)
             else:
                 cluster.leave(member)
-                if meaning in (Meaning.LOG_IN, Meaning.REFUSED):
+                if outcome in (Outcome.LOG_IN, Outcome.REJECTED):
                     raise rejection(end) from end
             raise Unavailable(end.text, end.code) from end
         finally:

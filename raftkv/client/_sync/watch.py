@@ -1,5 +1,5 @@
-# Made of _aio/watch.py by _make_sync.py: change that file instead.
-"""A watch: an iterator of events that survives its connections."""
+# Generated from _aio/watch.py by _make_sync.py: edit that file instead.
+"""A watch: an iterator of events that survives reconnects."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
-from raftkv.client._errors import Compacted, Meaning, Unavailable, meaning_of, rejection
+from raftkv.client._errors import Compacted, Outcome, Unavailable, outcome_of, rejection
 from raftkv.client._events import WatchReader
 from raftkv.client._io.blocking import sleep
 from raftkv.client._methods import LOCAL_RANGE, RANGE, WATCH
 from raftkv.client._requests import range_request
-from raftkv.client._sync.calls import FIRST_PAUSE_S, LONGEST_PAUSE_S
+from raftkv.client._sync.calls import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._values import WatchAnswer, header_of
 from raftkv.rpc.codes import Code, RpcError
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from raftkv.client._values import Event
 
 IDLE_S: Final = 60.0
-"""After this long without a change, the server is asked how far the watch has come. So a new stream never begins where
-history was compacted long ago."""
+"""After this long without a change, request a progress notification, so that a new stream does not resume from a
+revision that was compacted long ago."""
 
 
 class Watch:
-    """The events of one watch, in the order of their revisions. Made by `client.watch`.
+    """An iterator of events in revision order, created by `client.watch`.
 
-    It begins at `with`, or else with the first event that is asked for. A change after that is never missed.
+    It starts on entering `with`, or else when the first event is requested. No later change is missed.
     """
 
     def __init__(
@@ -41,21 +41,21 @@ class Watch:
         self._member: Member | None = None
         self._stream: Stream | None = None
         self._pause_s = 0.0
-        self._has_begun = False
+        self._has_started = False
         self._is_closed = False
         self._wants_progress = False
         self._is_quiet = True
-        """The last look has found no message."""
+        """The last poll found no message."""
         self._idle_at = 0.0
-        """When the server will be asked for progress, if it says nothing before."""
+        """When to request a progress notification, unless a message arrives first."""
 
     @property
     def revision(self) -> int:
-        """The next change will have this revision or a later one. A new watch from here goes on where this one is."""
+        """The revision from which a new watch would resume this one."""
         return self._events[0].revision if self._events else self._reader.next_revision
 
     def __enter__(self) -> Self:
-        self._begin()
+        self._start()
         try:
             self._open()
         except RpcError as end:
@@ -75,44 +75,45 @@ class Watch:
         return event
 
     def next(self, timeout: float | None = None) -> Event | None:
-        """The next event. None after `timeout` seconds without one, or after the watch was closed.
+        """The next event; None after `timeout` seconds, or once the watch is closed.
 
-        Raises Compacted if the history that is needed is gone, and PermissionDenied.
+        Raises Compacted if the required history has been compacted, and PermissionDenied.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
-        left_s = timeout  # with 0 it only looks for what has come
+        left_s = timeout  # 0 only polls
         while not self._events:
             if self._is_closed or (left_s is not None and left_s < 0 and self._is_quiet):
                 return None
-            answer = self._advance(left_s)
-            if answer is not None:
-                self._events.extend(answer.events)
+            response = self._advance(left_s)
+            if response is not None:
+                self._events.extend(response.events)
             left_s = _left_s(deadline)
         return self._events.popleft()
 
     def next_answer(self, timeout: float | None = None) -> WatchAnswer | None:
-        """Like `next`, with all that the server says at once: its header, and also answers without events."""
+        """Like `next`, but returns a whole response, including progress notifications."""
         deadline = None if timeout is None else time.monotonic() + timeout
         left_s = timeout
         while not self._is_closed and (left_s is None or left_s >= 0 or not self._is_quiet):
-            answer = self._advance(left_s)
-            if answer is not None:
-                return answer
+            response = self._advance(left_s)
+            if response is not None:
+                return response
             left_s = _left_s(deadline)
         return None
 
     def request_progress(self) -> None:
-        """Ask for an answer without events, which says up to which revision all changes are known. The request leaves
-        with the next call of `next_answer`."""
+        """Request a progress notification, which `next_answer` returns. It is a response without events, and confirms
+        that all changes up to its revision were delivered. The request is sent by the next call of `next_answer`."""
         self._wants_progress = True
 
     def cancel(self) -> None:
-        """End the watch: whoever waits for an event gets none. It may be called from anywhere."""
+        """Stop the watch and wake its reader; safe to call from anywhere."""
         self._is_closed = True
         if self._stream is not None:
             self._stream.cancel()
 
     def close(self) -> None:
+        """Stop the watch and close its stream."""
         self._is_closed = True
         stream, self._stream = self._stream, None
         if stream is not None:
@@ -120,29 +121,29 @@ class Watch:
 
     # --- internal
 
-    def _begin(self) -> None:
-        """Find out which change is the next one. Raises EtcdError, also if no member can be reached: a watch that has
-        begun tries for ever."""
-        if not self._has_begun:
-            # If the revision is given, any member that answers will do, also one that is behind.
+    def _start(self) -> None:
+        """Determine the start revision. Raises EtcdError, also if no member can be reached; once started, a watch
+        retries forever."""
+        if not self._has_started:
+            # If the revision is given, any member that responds will do, even a lagging one.
             is_given = self._reader.next_revision > 0
             request = range_request(self._reader.first, keys_only=True, serializable=is_given)
-            answer = self._calls.call(LOCAL_RANGE if is_given else RANGE, request)
-            self._reader.next_revision = self._reader.next_revision or answer.header.revision + 1
-            self._has_begun = True
+            response = self._calls.call(LOCAL_RANGE if is_given else RANGE, request)
+            self._reader.next_revision = self._reader.next_revision or response.header.revision + 1
+            self._has_started = True
 
     def _advance(self, timeout_s: float | None) -> WatchAnswer | None:
-        """Wait for one message of the server, or do one step towards a new stream."""
+        """Wait for one message from the server, or make one attempt to open a new stream."""
         self._is_quiet = True
         try:
             stream = self._stream
             if stream is None:
-                self._begin()
+                self._start()
                 stream = self._open()
-            if self._wants_progress and self._reader.is_known:
-                answer = self._ask_progress(stream)
-                if answer is not None:
-                    return answer
+            if self._wants_progress and self._reader.is_created:
+                response = self._request_progress(stream)
+                if response is not None:
+                    return response
             idle_s = max(self._idle_at - time.monotonic(), 0.0)
             message = stream.receive(idle_s if timeout_s is None else min(max(timeout_s, 0.0), idle_s))
         except RpcError as end:
@@ -158,24 +159,24 @@ class Watch:
             return None
         self._pause_s = 0.0
         try:
-            answer = self._reader.read(message)
+            response = self._reader.read(message)
         except BaseException:
-            # A signal handler has raised it: a new stream brings these changes again.
+            # Raised by a signal handler: a new stream will deliver these changes again.
             self._stream = None
             stream.close()
             raise
         if self._reader.rejection is not None:
             self._on_rejection(self._reader.rejection)
-        return answer
+        return response
 
-    def _ask_progress(self, stream: Stream) -> WatchAnswer | None:
-        """The answer, if the server would give none: it says nothing of revisions before the first one that was asked
-        for."""
-        if not self._reader.has_news:
+    def _request_progress(self, stream: Stream) -> WatchAnswer | None:
+        """Returns a progress response if the server would send none: it stays silent until it reaches the start
+        revision."""
+        if not self._reader.has_reached_start:
             try:
                 newest = self._calls.call(RANGE, range_request(self._reader.first, keys_only=True)).header
             except Unavailable:
-                return None  # asked again after the next message
+                return None  # retried after the next message
             if newest.revision < self._reader.next_revision:
                 self._wants_progress = False
                 return WatchAnswer(header_of(newest), ())
@@ -187,27 +188,27 @@ class Watch:
         self._member = self._calls.cluster.member
         stream = self._calls.open_stream(WATCH, self._member)
         stream.send(self._reader.create_request())
-        self._stream = stream  # not before: a signal handler may end this function, and the server would know no watch
+        self._stream = stream  # only now: a signal handler may interrupt us before the server knows of the watch
         self._idle_at = time.monotonic() + IDLE_S
         if self._is_closed:
             stream.cancel()  # another thread called `cancel` before it could see this stream
         return stream
 
     def _recover(self, end: RpcError) -> None:
-        """The stream has ended: go on with another member."""
+        """The stream has closed: continue on another member."""
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.close()
-        meaning = meaning_of(end)
-        if meaning is Meaning.REFUSED and end.code is not Code.OK:
+        outcome = outcome_of(end)
+        if outcome is Outcome.REJECTED and end.code is not Code.OK:
             raise rejection(end) from end
-        if meaning is Meaning.LOG_IN:
+        if outcome is Outcome.LOG_IN:
             self._log_in(end)
             return
         if self._member is not None:
             self._calls.cluster.leave(self._member)
         sleep(self._pause_s)
-        self._pause_s = min(max(2 * self._pause_s, FIRST_PAUSE_S), LONGEST_PAUSE_S)
+        self._pause_s = min(max(2 * self._pause_s, MIN_BACKOFF_S), MAX_BACKOFF_S)
 
     def _log_in(self, end: RpcError) -> None:
         cluster = self._calls.cluster
@@ -216,10 +217,10 @@ class Watch:
         try:
             self._calls.log_in(cluster.metadata)
         except Unavailable:
-            sleep(LONGEST_PAUSE_S)
+            sleep(MAX_BACKOFF_S)
 
     def _on_rejection(self, reason: RpcError | Compacted) -> None:
-        """The server has ended this watch, though not the stream."""
+        """The server has cancelled this watch, but not the stream."""
         self._reader.rejection = None
         if isinstance(reason, Compacted):
             self.close()
@@ -228,5 +229,5 @@ class Watch:
 
 
 def _left_s(deadline: float | None) -> float | None:
-    """Until the deadline; less than 0 from then on."""
+    """Seconds until the deadline; negative once it is reached."""
     return None if deadline is None else deadline - time.monotonic() or -1.0

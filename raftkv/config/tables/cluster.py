@@ -1,4 +1,4 @@
-"""Settings of the cluster: its members at the first start, and how to discover them."""
+"""Cluster settings: the initial members, and how to discover them."""
 
 from typing import Final
 
@@ -12,8 +12,8 @@ CLUSTERING: Final = (
         COMMAS,
         "",
         Group.CLUSTER,
-        "Members of a new cluster: name=peer-url,name=peer-url. Repeat the name of a member that has several "
-        "URLs. Used on the first start only.",
+        "Members of a new cluster: name=peer-url,name=peer-url. Repeat the name for a member with several URLs. Used "
+        "on the first start only.",
         default_note="<name>=<initial-advertise-peer-urls>",
     ),
     Setting(
@@ -21,7 +21,7 @@ CLUSTERING: Final = (
         STRING,
         "new",
         Group.CLUSTER,
-        "new: make a new cluster. existing: join a running one. Used on the first start only.",
+        "new: create a new cluster. existing: join a running one. Used on the first start only.",
         choices=("new", "existing"),
     ),
     Setting(
@@ -29,29 +29,28 @@ CLUSTERING: Final = (
         STRING,
         "etcd-cluster",
         Group.CLUSTER,
-        "Part of the cluster id. Give each cluster its own token, so that members of two clusters never mix.",
+        "Seeds the cluster ID. Give each cluster its own token, so that members of different clusters cannot mix.",
     ),
     Setting(
         "strict-reconfig-check",
         BOOL,
         "true",
         Group.CLUSTER,
-        "Refuse membership changes that would leave the cluster without a quorum.",
+        "Reject membership changes that would leave the cluster without a quorum.",
     ),
     Setting(
         "pre-vote",
         BOOL,
         "true",
         Group.CLUSTER,
-        "Before an election, ask the other members whether it can be won. A returning member then does not depose a "
-        "working leader.",
+        "Use Raft's pre-vote phase, so that a member that rejoins does not depose a healthy leader.",
     ),
     Setting(
         "max-learners",
         INT,
         "1",
         Group.CLUSTER,
-        "Largest number of learners (members without a vote) at a time.",
+        "Maximum number of learners (non-voting members).",
         minimum=0,
         experimental=True,
     ),
@@ -60,23 +59,23 @@ CLUSTERING: Final = (
         BOOL,
         "false",
         Group.CLUSTER,
-        "Make a learner a voter as soon as it has caught up, without `member promote`. Only the leader's setting "
-        "counts, so use the same for all members. raftkv only.",
+        "Promote a learner as soon as it has caught up, without `member promote`. Only the leader's value applies, "
+        "so set it on all members. raftkv only.",
     ),
     Setting(
         "v2-deprecation",
         STRING,
         "write-only",
         Group.CLUSTER,
-        "Stage of the removal of etcd's v2 store.",
+        "Deprecation stage of etcd's v2 store.",
         choices=("not-yet", "write-only", "write-only-drop-data", "gone"),
         no_effect="raftkv has no v2 store",
     ),
 )
 
 
-def _discovery_places(*names: str) -> tuple[str, ...]:
-    """etcd nests the client part of `discovery-config` one level deeper than it documents. Both places work."""
+def _discovery_paths(*names: str) -> tuple[str, ...]:
+    """etcd nests the client part of `discovery-config` one level deeper than it documents. Both paths work."""
     flat = tuple(f"discovery-config.{name}" for name in names)
     return flat + tuple(f"discovery-config.client.{name}" for name in names)
 
@@ -96,7 +95,7 @@ DISCOVERY: Final = (
         "",
         Group.DISCOVERY,
         "Client URLs of the etcd cluster that serves as the discovery service.",
-        yaml=_discovery_places("endpoints"),
+        yaml=_discovery_paths("endpoints"),
     ),
     Setting(
         "discovery-dial-timeout",
@@ -105,7 +104,7 @@ DISCOVERY: Final = (
         Group.DISCOVERY,
         "Timeout for connecting to the discovery service.",
         minimum=0,
-        yaml=_discovery_places("dial-timeout"),
+        yaml=_discovery_paths("dial-timeout"),
     ),
     Setting(
         "discovery-request-timeout",
@@ -114,33 +113,33 @@ DISCOVERY: Final = (
         Group.DISCOVERY,
         "Timeout for a request to the discovery service.",
         minimum=0,
-        yaml=_discovery_places("request-timeout"),
+        yaml=_discovery_paths("request-timeout"),
     ),
     Setting(
         "discovery-keepalive-time",
         DURATION,
         "2s",
         Group.DISCOVERY,
-        "Time between pings to the discovery service.",
+        "Interval between keepalive pings to the discovery service.",
         minimum=0,
-        yaml=_discovery_places("keepalive-time"),
+        yaml=_discovery_paths("keepalive-time"),
     ),
     Setting(
         "discovery-keepalive-timeout",
         DURATION,
         "6s",
         Group.DISCOVERY,
-        "Timeout for the answer to such a ping.",
+        "Timeout for a keepalive ping to the discovery service.",
         minimum=0,
-        yaml=_discovery_places("keepalive-timeout"),
+        yaml=_discovery_paths("keepalive-timeout"),
     ),
     Setting(
         "discovery-insecure-transport",
         BOOL,
         "true",
         Group.DISCOVERY,
-        "Connect to the discovery service without TLS. Counts only for endpoints without http:// or https://.",
-        yaml=_discovery_places("secure.insecure-transport"),
+        "Connect to the discovery service without TLS. Applies only to endpoints without http:// or https://.",
+        yaml=_discovery_paths("secure.insecure-transport"),
     ),
     Setting(
         "discovery-insecure-skip-tls-verify",
@@ -148,48 +147,48 @@ DISCOVERY: Final = (
         "false",
         Group.DISCOVERY,
         "Skip verification of the discovery service's certificate (tests only: allows man-in-the-middle attacks).",
-        yaml=_discovery_places("secure.insecure-skip-verify", "secure.insecure-skip-tls-verify"),
+        yaml=_discovery_paths("secure.insecure-skip-verify", "secure.insecure-skip-tls-verify"),
     ),
     Setting(
         "discovery-cert",
         STRING,
         "",
         Group.DISCOVERY,
-        "Client certificate for the discovery service: a file.",
-        yaml=_discovery_places("secure.cert"),
+        "Client certificate file for the discovery service.",
+        yaml=_discovery_paths("secure.cert"),
     ),
     Setting(
         "discovery-key",
         STRING,
         "",
         Group.DISCOVERY,
-        "Private key of that certificate: a file.",
-        yaml=_discovery_places("secure.key"),
+        "Private key file for --discovery-cert.",
+        yaml=_discovery_paths("secure.key"),
     ),
     Setting(
         "discovery-cacert",
         STRING,
         "",
         Group.DISCOVERY,
-        "CA certificates to verify the discovery service with: a file.",
-        yaml=_discovery_places("secure.cacert"),
+        "CA file for verifying the discovery service.",
+        yaml=_discovery_paths("secure.cacert"),
     ),
     Setting(
         "discovery-user",
         STRING,
         "",
         Group.DISCOVERY,
-        "User at the discovery service: name or name:password.",
-        yaml=_discovery_places("auth.username"),
+        "User for the discovery service: name or name:password.",
+        yaml=_discovery_paths("auth.username"),
     ),
     Setting(
         "discovery-password",
         STRING,
         "",
         Group.DISCOVERY,
-        "Password of that user.",
+        "Password for --discovery-user.",
         verbatim=True,
-        yaml=_discovery_places("auth.password"),
+        yaml=_discovery_paths("auth.password"),
     ),
     Setting(
         "discovery-srv",

@@ -8,34 +8,34 @@ GATES: Final = (
     FeatureGate(
         "CompactHashCheck",
         False,
-        "At each compaction the leader compares the hashes of all members.",
+        "Have the leader compare the hashes of all members at each compaction.",
         alias="experimental-compact-hash-check-enabled",
-        no_effect="members compare a hash of their state with every message",
+        no_effect="members compare state hashes on every message",
     ),
     FeatureGate(
         "InitialCorruptCheck",
         False,
-        "Compare the data with that of the other members before serving clients.",
+        "Compare this member's data with its peers' before serving clients.",
         alias="experimental-initial-corrupt-check",
-        no_effect="members compare a hash of their state with every message",
+        no_effect="members compare state hashes on every message",
     ),
     FeatureGate(
         "LeaseCheckpoint",
         False,
-        "The leader replicates the remaining time of leases, so that a new leader does not restart it in full.",
+        "Replicate the remaining TTL of leases, so that a leader change does not reset it.",
         alias="experimental-enable-lease-checkpoint",
     ),
     FeatureGate(
         "LeaseCheckpointPersist",
         False,
-        "Keep these times over a restart. Needs LeaseCheckpoint.",
+        "Persist the remaining TTL of leases across restarts. Requires LeaseCheckpoint.",
         alias="experimental-enable-lease-checkpoint-persist",
-        no_effect="LeaseCheckpoint always keeps them",
+        no_effect="LeaseCheckpoint always persists it",
     ),
     FeatureGate(
         "SetMemberLocalAddr",
         False,
-        "Connect to other members from the address that is advertised to them.",
+        "Connect to peers from the advertised peer address.",
         no_effect="the kernel chooses the local address of a connection",
     ),
     FeatureGate(
@@ -43,7 +43,7 @@ GATES: Final = (
         False,
         "Stop serving while defragmenting.",
         alias="experimental-stop-grpc-service-on-defrag",
-        no_effect="defragmentation does not interrupt service",
+        no_effect="a member keeps serving reads while it defragments; its writes block until it is done",
     ),
     FeatureGate(
         "TxnModeWriteWithSharedBuffer",
@@ -51,7 +51,7 @@ GATES: Final = (
         "How etcd reads inside write transactions.",
         stage="beta",
         alias="experimental-txn-mode-write-with-shared-buffer",
-        no_effect="raftkv has only one way to do it",
+        no_effect="raftkv has no read buffer",
     ),
     FeatureGate(
         "FastLeaseKeepAlive",
@@ -63,7 +63,7 @@ GATES: Final = (
     FeatureGate(
         "PriorityRequest",
         False,
-        "Accept lease revocations when other requests are refused because of overload (etcd 3.7).",
-        no_effect="under overload, revocations are refused like all requests",
+        "Accept lease revocations when other requests are rejected because of overload (etcd 3.7).",
+        no_effect="under overload, revocations are rejected like any other request",
     ),
 )

@@ -6,7 +6,7 @@ from raftkv.config.kinds import BOOL, BYTES, COMMAS, DURATION, INT, MILLISECONDS
 from raftkv.config.settings import Group, Setting
 
 _UINT32_MAX: Final = 2**32 - 1
-_COMMITS: Final = "the database commits before each checkpoint and long read"
+_COMMITS: Final = "the database is committed before each checkpoint and long read"
 
 MEMBER: Final = (
     Setting(
@@ -33,7 +33,7 @@ MEMBER: Final = (
         STRING,
         "",
         Group.MEMBER,
-        "Directory for the write-ahead log, if it should be on its own disk.",
+        "Directory for the write-ahead log (WAL). Set it to put the WAL on a dedicated disk.",
         default_note="<data-dir>/member/wal",
         directory="{}",
     ),
@@ -42,8 +42,8 @@ MEMBER: Final = (
         BOOL,
         "false",
         Group.MEMBER,
-        "If the data directory is that of a one-member etcd, convert it in place at start. etcd's files are kept "
-        "aside. On by default when the program is started under the name etcd.",
+        "Convert the data directory of a single-node etcd in place at startup. etcd's files are moved aside and "
+        "kept. Enabled by default if the executable is named etcd.",
     ),
     Setting(
         "snapshot-count",
@@ -52,14 +52,14 @@ MEMBER: Final = (
         Group.MEMBER,
         "Number of applied entries after which the Raft log in memory is truncated.",
         minimum=0,
-        no_effect="every checkpoint of the database truncates the log",
+        no_effect="every database checkpoint truncates the Raft log",
     ),
     Setting(
         "snapshot-catchup-entries",
         INT,
         "5000",
         Group.MEMBER,
-        "Entries to keep in memory for slow followers, so that they can catch up without a snapshot.",
+        "Raft log entries to keep in memory for slow followers, so that they can catch up without a snapshot.",
         minimum=0,
         experimental=True,
         yaml=("experimental-snapshot-catch-up-entries",),
@@ -69,7 +69,7 @@ MEMBER: Final = (
         MILLISECONDS,
         "100",
         Group.MEMBER,
-        "Milliseconds between heartbeats of the leader. Use about one round trip between members.",
+        "Heartbeat interval in milliseconds. Set it to about the round-trip time between members.",
     ),
     Setting(
         "election-timeout",
@@ -83,23 +83,23 @@ MEMBER: Final = (
         BOOL,
         "true",
         Group.MEMBER,
-        "Skip the first election timeout after a start. A single member then becomes leader at once.",
+        "Skip the first election timeout at startup, so that a single-node cluster has a leader immediately.",
     ),
     Setting(
         "quota-backend-bytes",
         BYTES,
         "0",
         Group.MEMBER,
-        "Size of the database at which the NOSPACE alarm stops writes. Free pages in the file do not count. 0 means "
-        "2 GiB. A negative value, or more than 64 TiB, means no quota. Other values must not be more than this machine "
-        "can map into memory.",
+        "Database size at which the NOSPACE alarm is raised and writes are rejected. Free pages do not count. 0 "
+        "means 2 GiB. A negative value, or more than 64 TiB, disables the quota. Other values must not exceed what "
+        "this machine can memory-map.",
     ),
     Setting(
         "auto-disarm",
         BOOL,
         "true",
         Group.MEMBER,
-        "Clear the NOSPACE alarm as soon as there is space again. With false it stays until `etcdctl alarm disarm`, as "
+        "Clear the NOSPACE alarm as soon as space is available. If false, it stays until `raftkv alarm disarm`, as "
         "in etcd. raftkv only.",
     ),
     Setting(
@@ -107,8 +107,8 @@ MEMBER: Final = (
         STRING,
         "zstd",
         Group.MEMBER,
-        "How to store large values from now on. zstd: compressed, if that makes them at least a quarter smaller. none: "
-        "unchanged. Values already stored stay readable, and members may use different settings. raftkv only.",
+        "Compression of large values. zstd is used only if it saves at least a quarter. The setting affects new "
+        "writes only, and may differ between members. raftkv only.",
         choices=("zstd", "none"),
     ),
     Setting(
@@ -125,16 +125,16 @@ MEMBER: Final = (
         INT,
         "5",
         Group.MEMBER,
-        "Number of write-ahead log files to keep.",
+        "Number of WAL files to keep.",
         minimum=0,
-        no_effect="log files are kept as long as they are needed",
+        no_effect="WAL files are kept as long as they are needed",
     ),
     Setting(
         "backend-batch-interval",
         DURATION,
         "0s",
         Group.MEMBER,
-        "Time between commits of the database.",
+        "Maximum time between database commits.",
         minimum=0,
         no_effect=_COMMITS,
     ),
@@ -143,7 +143,7 @@ MEMBER: Final = (
         INT,
         "0",
         Group.MEMBER,
-        "Operations between commits of the database.",
+        "Maximum number of operations between database commits.",
         minimum=0,
         no_effect=_COMMITS,
     ),
@@ -152,9 +152,9 @@ MEMBER: Final = (
         STRING,
         "map",
         Group.MEMBER,
-        "How etcd's database stores its list of free pages.",
+        "Freelist type of etcd's bbolt database.",
         choices=("array", "map"),
-        no_effect="raftkv uses LMDB, which has only one way",
+        no_effect="raftkv uses LMDB",
     ),
     Setting(
         "memory-mlock",
@@ -170,15 +170,15 @@ MEMBER: Final = (
         COMMAS,
         "",
         Group.MEMBER,
-        "Features to switch on or off: Name=true,Other=false. The list is at the end, under Feature gates.",
+        "Features to enable or disable: Name=true,Other=false. See Feature gates below.",
     ),
     Setting(
         "rpc-server",
         STRING,
         "native",
         Group.MEMBER,
-        "gRPC server for clients: raftkv's own (native), or the grpcio library (slower; `pip install grpcio`). "
-        "raftkv only.",
+        "gRPC server for clients: raftkv's own (native), or grpcio, a slower reference implementation that needs "
+        "`pip install grpcio`. raftkv only.",
         choices=("native", "grpcio"),
     ),
     Setting(
@@ -199,44 +199,44 @@ ADDRESSES: Final = (
         URLS,
         "http://localhost:2379",
         Group.LISTEN,
-        "Addresses to listen on for clients: gRPC, /health and /version on one port. IP addresses or localhost. With "
-        "port 0 the system chooses a port, and the log shows it.",
+        "URLs to listen on for client traffic; gRPC and HTTP share a port. Hosts must be IP addresses or localhost. "
+        "With port 0 the system picks a port, which is logged.",
     ),
     Setting(
         "advertise-client-urls",
         URLS,
         "http://localhost:2379",
         Group.LISTEN,
-        "Client URLs of this member, as clients reach them. Required with --listen-client-urls.",
+        "Client URLs that this member advertises. Required with --listen-client-urls.",
     ),
     Setting(
         "listen-client-http-urls",
         URLS,
         "",
         Group.LISTEN,
-        "Separate addresses for everything but gRPC. --listen-client-urls then serve gRPC only.",
+        "URLs to listen on for HTTP traffic. If set, --listen-client-urls serve gRPC only.",
     ),
     Setting(
         "listen-metrics-urls",
         URLS,
         "",
         Group.LISTEN,
-        "Additional addresses for /metrics, /health, /livez, /readyz and /raftkv/member alone. They answer already "
-        "during the start.",
+        "Additional URLs that serve only /metrics, /health, /livez, /readyz and /raftkv/member. They are available "
+        "during startup.",
     ),
     Setting(
         "listen-peer-urls",
         URLS,
         "http://localhost:2380",
         Group.LISTEN,
-        "Addresses to listen on for other members. IP addresses or localhost.",
+        "URLs to listen on for peer traffic. Hosts must be IP addresses or localhost.",
     ),
     Setting(
         "initial-advertise-peer-urls",
         URLS,
         "http://localhost:2380",
         Group.LISTEN,
-        "Peer URLs of this member, as other members reach them. Used on the first start only.",
+        "Peer URLs that this member advertises to the cluster. Used on the first start only.",
     ),
     Setting(
         "socket-reuse-port",
@@ -263,7 +263,7 @@ REQUESTS: Final = (
         INT,
         "128",
         Group.REQUESTS,
-        "Largest number of operations in one branch of a transaction, and of compares in a transaction.",
+        "Maximum number of compares in a transaction, and of operations in each of its branches.",
         minimum=1,
     ),
     Setting(
@@ -271,7 +271,7 @@ REQUESTS: Final = (
         BYTES,
         "1572864",
         Group.REQUESTS,
-        "Largest size of a write request in bytes. Above 10 MiB a warning is logged at the start.",
+        "Maximum size of a write request in bytes. Values above 10 MiB log a warning at startup.",
         minimum=1,
         maximum=2**31 - 1 - 524288,
     ),
@@ -280,9 +280,9 @@ REQUESTS: Final = (
         BYTES,
         "268435456",
         Group.REQUESTS,
-        "Memory for all large answers together, from reading until they are sent. When it is used up, further large "
-        "answers wait. A larger Range is served alone; a Txn or prev_kv response may use half. 0 means no limit. "
-        "raftkv only.",
+        "Memory budget for all large responses in flight. When it is exhausted, further large responses wait. A "
+        "Range that exceeds the budget is served alone; a Txn or prev_kv response may use half of it. 0 means no "
+        "limit. raftkv only.",
         minimum=0,
     ),
     Setting(
@@ -290,7 +290,7 @@ REQUESTS: Final = (
         BYTES,
         "67108864",
         Group.REQUESTS,
-        "Memory for objects that lists have read, for the next list of the same keys. 0 means no cache. raftkv only.",
+        "Size of the cache that speeds up repeated Range requests over the same keys. 0 disables it. raftkv only.",
         minimum=0,
     ),
     Setting(
@@ -298,7 +298,7 @@ REQUESTS: Final = (
         INT,
         "4294967295",
         Group.REQUESTS,
-        "Largest number of requests and watches on one connection at a time.",
+        "Maximum number of concurrent streams (requests and watch streams) per client connection.",
         minimum=1,
         maximum=_UINT32_MAX,
     ),
@@ -307,7 +307,7 @@ REQUESTS: Final = (
         DURATION,
         "5s",
         Group.REQUESTS,
-        "Shortest time between two pings of a client. A client that pings more often is disconnected.",
+        "Minimum interval between a client's pings. A client that pings more often is disconnected.",
         minimum=0,
     ),
     Setting(
@@ -315,7 +315,7 @@ REQUESTS: Final = (
         DURATION,
         "2h",
         Group.REQUESTS,
-        "Time without traffic after which the server pings a client. 0 means no pings.",
+        "Idle time after which the server pings a client. 0 disables pings.",
         minimum=0,
     ),
     Setting(
@@ -323,7 +323,7 @@ REQUESTS: Final = (
         DURATION,
         "20s",
         Group.REQUESTS,
-        "Time after which a client that does not answer a ping is disconnected. 0 means no pings.",
+        "Time to wait for a ping response before the client is disconnected. 0 disables pings.",
         minimum=0,
     ),
     Setting(
@@ -338,38 +338,38 @@ REQUESTS: Final = (
         BOOL,
         "false",
         Group.REQUESTS,
-        "Describe services and messages to gRPC tools such as grpcurl. raftkv only.",
+        "Enable gRPC reflection, for tools such as grpcurl. raftkv only.",
     ),
     Setting(
         "cors",
         COMMAS,
         "*",
         Group.REQUESTS,
-        "Origins whose web pages may call the HTTP API, comma-separated. Empty or * allows all.",
+        "Comma-separated origins that may call the HTTP API from a browser (CORS). Empty or * allows all.",
     ),
     Setting(
         "host-whitelist",
         COMMAS,
         "*",
         Group.REQUESTS,
-        "Host names that plain HTTP requests may name, as a protection against DNS rebinding. Empty or * allows all.",
+        "Allowed Host headers of plaintext HTTP requests, to prevent DNS rebinding. Empty or * allows all.",
     ),
     Setting(
         "raft-read-timeout",
         DURATION,
         "5s",
         Group.CLUSTER,
-        "Timeout for reading from another member. Less than 5s counts as 5s.",
+        "Read timeout on peer connections. Values below 5s are raised to 5s.",
         minimum=0,
-        no_effect="a connection to a member that does not answer is always closed after 3 s",
+        no_effect="a connection to an unresponsive peer is always closed after 3 s",
     ),
     Setting(
         "raft-write-timeout",
         DURATION,
         "5s",
         Group.CLUSTER,
-        "Timeout for writing to another member. Less than 5s counts as 5s.",
+        "Write timeout on peer connections. Values below 5s are raised to 5s.",
         minimum=0,
-        no_effect="a connection to a member that does not answer is always closed after 3 s",
+        no_effect="a connection to an unresponsive peer is always closed after 3 s",
     ),
 )

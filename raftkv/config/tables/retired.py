@@ -11,7 +11,7 @@ class Retired:
 
     why: str
     harmless: tuple[str, ...] = ()
-    """The only values, in lower case, that a file may still have. Empty: any value, ignoring it does no harm."""
+    """The only values, in lower case, that a file may still have. Empty: any value is safe to ignore."""
     instead: str = ""
     """What to do about any other value."""
 
@@ -19,13 +19,15 @@ class Retired:
 _PROXY: Final = "etcd removed its v2 proxy"
 _V2: Final = "etcd removed its v2 API"
 _CA_FILE: Final = Retired(
-    "etcd replaced it by trusted-ca-file",
+    "etcd replaced it with trusted-ca-file",
     ("",),
-    "Ignoring it would let in clients without a certificate. Use trusted-ca-file and client-cert-auth: true.",
+    "Ignoring it would admit clients without a certificate. Use trusted-ca-file and client-cert-auth: true.",
 )
 
 RETIRED: Final[Mapping[str, Retired]] = {
-    "proxy": Retired(_PROXY, ("", "off", "false"), "Use `etcd grpc-proxy`, or give clients all members."),
+    "proxy": Retired(
+        _PROXY, ("", "off", "false"), "Use `etcd grpc-proxy`, or give clients the endpoints of all members."
+    ),
     "proxy-failure-wait": Retired(_PROXY),
     "proxy-refresh-interval": Retired(_PROXY),
     "proxy-dial-timeout": Retired(_PROXY),
@@ -41,4 +43,4 @@ RETIRED: Final[Mapping[str, Retired]] = {
     "client-transport-security.ca-file": _CA_FILE,
     "peer-transport-security.ca-file": _CA_FILE,
 }
-"""Flag name, or dotted place in the file -> what happened to it."""
+"""Flag name, or dotted path in the file -> what happened to it."""

@@ -14,7 +14,7 @@ _TLS_SYNONYMS: Final = {
 """TLS versions as OpenSSL, nginx and Kubernetes write them."""
 
 
-_NO_CALLS_TO_ITSELF: Final = "a member calls its own services without a connection"
+_NO_CALLS_TO_ITSELF: Final = "a member calls its own services in-process"
 
 
 def _client(name: str, kind: Kind, default: str, text: str, key: str = "", no_effect: str = "") -> Setting:
@@ -40,15 +40,15 @@ SECURITY: Final = (
         "cert-file",
         STRING,
         "",
-        "Server certificate for clients. A changed file is used without a restart.",
+        "Server certificate for client connections. Reloaded automatically when the file changes.",
         "cert-file",
     ),
-    _client("key-file", STRING, "", "Private key of that certificate.", "key-file"),
+    _client("key-file", STRING, "", "Private key for --cert-file.", "key-file"),
     _client(
         "trusted-ca-file",
         STRING,
         "",
-        "CA to verify client certificates with. If it is given, every client needs a certificate.",
+        "CA file for verifying client certificates. If set, every client must present a certificate.",
         "trusted-ca-file",
     ),
     _client("client-cert-auth", BOOL, "false", "Require a certificate from every client.", "client-cert-auth"),
@@ -57,49 +57,52 @@ SECURITY: Final = (
         "client-cert-allowed-hostname",
         LIST,
         "",
-        "Host names of which a client certificate must have one.",
+        "If set, a client certificate must be valid for one of these host names.",
         "allowed-hostname",
     ),
     _client(
         "client-cert-file",
         STRING,
         "",
-        "Client certificate for the member's calls to itself, if it is not --cert-file.",
+        "Client certificate for the member's calls to itself, if different from --cert-file.",
         "client-cert-file",
         _NO_CALLS_TO_ITSELF,
     ),
-    _client("client-key-file", STRING, "", "Private key of that certificate.", "client-key-file", _NO_CALLS_TO_ITSELF),
+    _client(
+        "client-key-file", STRING, "", "Private key for --client-cert-file.", "client-key-file", _NO_CALLS_TO_ITSELF
+    ),
     _client(
         "auto-tls",
         BOOL,
         "false",
-        "Create a self-signed server certificate for clients at the first start.",
+        "Generate a self-signed certificate for client connections on the first start.",
         "auto-tls",
     ),
-    _peer("peer-cert-file", STRING, "", "Server certificate for other members.", "cert-file"),
-    _peer("peer-key-file", STRING, "", "Private key of that certificate.", "key-file"),
+    _peer("peer-cert-file", STRING, "", "Server certificate for peer connections.", "cert-file"),
+    _peer("peer-key-file", STRING, "", "Private key for --peer-cert-file.", "key-file"),
     _peer(
         "peer-trusted-ca-file",
         STRING,
         "",
-        "CA to verify the certificates of other members with.",
+        "CA file for verifying peer certificates.",
         "trusted-ca-file",
     ),
     _peer(
         "peer-client-cert-auth",
         BOOL,
         "false",
-        "Require a certificate from every other member.",
+        "Require a certificate from every peer.",
         "client-cert-auth",
         # Its name in the sample file of etcd 3.3.
         "peer-client-cert-auth",
     ),
-    _peer("peer-crl-file", STRING, "", "Revocation list for certificates of members."),
+    _peer("peer-crl-file", STRING, "", "Revocation list for peer certificates."),
     _peer(
         "peer-cert-allowed-cn",
         LIST,
         "",
-        "Common names of which a member's certificate must have one. Not together with allowed host names.",
+        "If set, a peer certificate must have one of these common names. Cannot be combined with "
+        "--peer-cert-allowed-hostname.",
         "allowed-cn",
         "allowed-cns",
     ),
@@ -107,7 +110,7 @@ SECURITY: Final = (
         "peer-cert-allowed-hostname",
         LIST,
         "",
-        "Host names of which a member's certificate must have one.",
+        "If set, a peer certificate must be valid for one of these host names.",
         "allowed-hostname",
         "allowed-hostnames",
     ),
@@ -115,22 +118,22 @@ SECURITY: Final = (
         "peer-client-cert-file",
         STRING,
         "",
-        "Client certificate for calls to other members, if it is not --peer-cert-file.",
+        "Client certificate for outgoing peer connections, if different from --peer-cert-file.",
         "client-cert-file",
     ),
-    _peer("peer-client-key-file", STRING, "", "Private key of that certificate.", "client-key-file"),
+    _peer("peer-client-key-file", STRING, "", "Private key for --peer-client-cert-file.", "client-key-file"),
     _peer(
         "peer-auto-tls",
         BOOL,
         "false",
-        "Create a self-signed certificate for other members at the first start.",
+        "Generate a self-signed certificate for peer connections on the first start.",
         "auto-tls",
     ),
     _peer(
         "peer-skip-client-san-verification",
         BOOL,
         "false",
-        "Do not compare the address of a member with the names in its certificate.",
+        "Do not check a peer's address against the subject alternative names in its certificate.",
         "skip-client-san-verification",
         experimental=True,
     ),
@@ -139,7 +142,7 @@ SECURITY: Final = (
         INT,
         "1",
         Group.SECURITY,
-        "Validity in years of certificates that --auto-tls and --peer-auto-tls create.",
+        "Validity in years of certificates that --auto-tls and --peer-auto-tls generate.",
         minimum=1,
     ),
     Setting(
@@ -147,14 +150,14 @@ SECURITY: Final = (
         LIST,
         "",
         Group.SECURITY,
-        "TLS 1.2 cipher suites, by their names in Go. If empty, OpenSSL chooses.",
+        "TLS 1.2 cipher suites, by their Go names. If empty, OpenSSL chooses.",
     ),
     Setting(
         "listen-curve-preferences",
         LIST,
         "",
         Group.SECURITY,
-        "Curves for the key exchange of TLS (etcd 3.7).",
+        "Elliptic curves for the TLS key exchange (etcd 3.7).",
         no_effect="OpenSSL chooses the curve",
     ),
     Setting(
@@ -162,7 +165,7 @@ SECURITY: Final = (
         STRING,
         "TLS1.2",
         Group.SECURITY,
-        "Lowest TLS version to accept.",
+        "Minimum TLS version to accept.",
         choices=TLS_VERSIONS,
         synonyms=_TLS_SYNONYMS,
     ),
@@ -171,7 +174,7 @@ SECURITY: Final = (
         STRING,
         "",
         Group.SECURITY,
-        "Highest TLS version to accept. Empty means the highest available.",
+        "Maximum TLS version to accept. Empty means the highest available.",
         choices=("", *TLS_VERSIONS),
         synonyms=_TLS_SYNONYMS,
     ),
@@ -183,7 +186,7 @@ AUTH: Final = (
         STRING,
         "simple",
         Group.AUTH,
-        "Kind of authentication tokens: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m. With "
+        "Type of auth token: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m. With "
         "jwt, only members that have a priv-key can issue tokens.",
     ),
     Setting(
@@ -199,7 +202,7 @@ AUTH: Final = (
         INT,
         "10",
         Group.AUTH,
-        "Cost of password hashes. Each step doubles the time to compute one.",
+        "bcrypt cost factor for password hashes. Each increment doubles the hashing time.",
         minimum=4,
         maximum=31,
     ),

@@ -1,4 +1,4 @@
-"""An object as Kubernetes stores it -> a dictionary with the names that `kubectl get -o yaml` has."""
+"""Decodes a stored Kubernetes object into a dictionary, with the field names of `kubectl get -o yaml`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 _PROTOBUF: Final = b"k8s\x00"
 _ENCRYPTED: Final = b"k8s:enc:"
 _SECRETS: Final = b"/secrets/"
-"""In the key of every Secret."""
+"""Part of the key of every Secret."""
 
 
 def stored_object(key: bytes, value: bytes, mask: Mask) -> dict[str, Any] | None:
-    """None if it is no object of Kubernetes, or a damaged one."""
+    """None if the value is not a Kubernetes object, or is corrupt."""
     if value.startswith(_ENCRYPTED):
         return _encrypted(value)
     try:
@@ -35,7 +35,7 @@ def stored_object(key: bytes, value: bytes, mask: Mask) -> dict[str, Any] | None
 
 
 def last_manager(value: bytes) -> str:
-    """Which program has changed an object last, according to its managed fields. Empty: unknown."""
+    """The field manager that last changed the object, or empty if unknown."""
     try:
         if value.startswith(_PROTOBUF):
             envelope = kubernetes_pb2.Envelope.FromString(value[len(_PROTOBUF) :])
@@ -80,7 +80,7 @@ def _from_json(value: bytes, mask: Mask) -> dict[str, Any] | None:
 
 
 def _with_paths(entry: dict[str, Any]) -> dict[str, Any]:
-    """The fields as a list of paths: as Kubernetes writes them, they are hard to read."""
+    """Rewrites the managed fields as a list of paths, because the fieldsV1 format is hard to read."""
     kept = {name: value for name, value in entry.items() if name not in ("fieldsV1", "fieldsType")}
     return kept | {"fields": _paths(entry.get("fieldsV1"))}
 
@@ -92,7 +92,7 @@ def _paths(fields: Any, before: str = "") -> list[str]:
     found: list[str] = []
     for name, inner in fields.items():
         if name == ".":
-            continue  # the field itself, beside what is in it
+            continue  # the field itself, as opposed to its children
         kind, _, rest = name.partition(":")
         part = f"[{rest}]" if kind in ("k", "v", "i") else f".{rest}" if before else rest
         found += _paths(inner, before + part)
@@ -120,8 +120,8 @@ def _from_protobuf(value: bytes, mask: Mask) -> dict[str, Any]:
 
 
 def _other_fields(api_version: str, kind: str, found: kubernetes_pb2.Object) -> dict[str, Any]:
-    """With their names if this release knows them, else with their numbers."""
-    # Imported here, because few values need the names.
+    """The remaining fields: by name if this release knows the type, otherwise by number."""
+    # Imported lazily, because few values need the schema.
     from raftkv.display.kube.schema import message_type, named_fields
 
     known = message_type(api_version, kind)
@@ -153,8 +153,8 @@ def _secret(secret: kubernetes_pb2.Secret, mask: Mask) -> dict[str, Any]:
 
 
 def _metadata(found: kubernetes_pb2.Metadata) -> dict[str, Any]:
-    """Without what is not set."""
-    all_of_it = {
+    """The metadata, without unset fields."""
+    fields = {
         "name": found.name,
         "generateName": found.generate_name,
         "namespace": found.namespace,
@@ -170,7 +170,7 @@ def _metadata(found: kubernetes_pb2.Metadata) -> dict[str, Any]:
         "finalizers": list(found.finalizers),
         "managedFields": list(_managers(found.managed_fields)),
     }
-    return {name: value for name, value in all_of_it.items() if value}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _managers(entries: Iterable[kubernetes_pb2.Manager]) -> Iterable[dict[str, Any]]:

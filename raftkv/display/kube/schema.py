@@ -1,4 +1,4 @@
-"""The fields of Kubernetes' own objects by name. protos/kubernetes_names.py writes the file with the names."""
+"""Field names of the built-in Kubernetes types. protos/kubernetes_names.py generates the descriptor file."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ _INLINE: Final = frozenset(
         "volumeSource",
     }
 )
-"""Messages whose fields Kubernetes shows as those of the message around them."""
+"""Messages whose fields Kubernetes inlines into the parent message."""
 _MAX_BYTES: Final = 8 << 20
 
 
 @cache
 def _pool() -> DescriptorPool:
-    """A pool of its own, because a program may have other code for the same messages."""
+    """A separate pool, because the process may have loaded other definitions of the same messages."""
     packed = Path(__file__).with_name("kubernetes.binpb.zst").read_bytes()
     descriptors = zstandard.ZstdDecompressor().decompress(packed, max_output_size=_MAX_BYTES)
     pool = DescriptorPool()
@@ -69,7 +69,7 @@ def message_type(api_version: str, kind: str) -> type[Message] | None:
 
 
 def named_fields(message: Message) -> dict[str, Any]:
-    """As `kubectl get -o yaml` names them, without empty ones. Fields that this release does not know have numbers."""
+    """The non-empty fields, named as in `kubectl get -o yaml`. Unknown fields are shown by number."""
     found: dict[str, Any] = {}
     for field, value in message.ListFields():
         plain = _plain(field, value)

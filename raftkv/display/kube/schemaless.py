@@ -1,7 +1,7 @@
 """Protobuf without its .proto file: fields have numbers instead of names.
 
-The encoding does not say whether a field is a text, a message or just bytes. What looks like text is shown as text. So
-a short message may be taken for a text, which only matters to the reader.
+The encoding does not distinguish strings, messages and bytes, so anything that looks like text is shown as text. A
+short message may be mistaken for a string, which affects only the display.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftkv.pb import kubernetes_pb2
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-DEEPEST: Final = 40
+MAX_DEPTH: Final = 40
 _BYTES: Final = 2
 _GROUP: Final = 3
 """Wire types."""
@@ -25,7 +25,7 @@ _MAX_SHOWN: Final = 200
 
 
 def unknown_fields(message: Message, depth: int = 0) -> dict[str, Any]:
-    """The fields of `message` that its type does not know. One that comes several times is a list."""
+    """The unknown fields of `message`. A repeated field becomes a list."""
     found: dict[str, list[Any]] = {}
     fields: Any = UnknownFieldSet(message)
     for field in fields:
@@ -40,10 +40,10 @@ def unknown_fields(message: Message, depth: int = 0) -> dict[str, Any]:
 
 
 def _value(data: bytes, depth: int) -> Any:
-    # A message often begins with field 1, whose tag is a line feed. Texts rarely do.
+    # A message often starts with field 1, whose tag is a line feed. Strings rarely do.
     if data[:1] != b"\n" and _is_text(data):
         return data.decode()
-    inner = _message(data, depth + 1) if data and depth < DEEPEST else None
+    inner = _message(data, depth + 1) if data and depth < MAX_DEPTH else None
     if inner:
         return inner
     return data_text(data)
@@ -65,12 +65,12 @@ def _is_text(data: bytes) -> bool:
 
 
 def data_text(data: bytes) -> str:
-    """The text that they are, or how they begin."""
+    """The bytes as text if they are printable, otherwise a hex preview."""
     return data.decode() if _is_text(data) else bytes_text(data)
 
 
 def time_text(seconds: int) -> str:
-    """As Kubernetes writes a time in JSON. Empty for 0, which means that it is not set."""
+    """A timestamp in the JSON format of Kubernetes. Empty for 0, which means unset."""
     try:
         return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ") if seconds else ""
     except (ValueError, OverflowError, OSError):

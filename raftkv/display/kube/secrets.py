@@ -7,12 +7,12 @@ from hashlib import blake2b
 from typing import Any, Final
 
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-"""An annotation that repeats the whole object, as kubectl was given it."""
+"""An annotation in which kubectl stores a copy of the whole object."""
 
 
 class Mask:
     def __init__(self, shows_secrets: bool, salt: bytes = b"") -> None:
-        """`salt`: masks with the same one can be compared. They give hashes instead of numbers."""
+        """With a `salt`, values are labelled by hash instead of number, so masks with the same salt are comparable."""
         self.shows_secrets: Final = shows_secrets
         self._salt = salt
         self._numbers: dict[bytes, int] = {}

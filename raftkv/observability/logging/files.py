@@ -1,7 +1,7 @@
 """Log files: a plain one, which tools such as logrotate may rename, and one that rotates itself.
 
-Old files are called `name-2026-05-01T12-00-00.000.log`, with `.gz` at the end if compressed, as in etcd. Only files
-with such names are ever deleted.
+Rotated files are named `name-2026-05-01T12-00-00.000.log`, plus `.gz` if compressed, as in etcd. Only files with such
+names are ever deleted.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _CLOSE_WAIT_S: Final = 4.0
 
 
 def backups_of(path: Path) -> list[Path]:
-    """The old files of a log, oldest first, by the time in their names."""
+    """The rotated files of a log, oldest first by the timestamp in their names."""
     form = re.compile(rf"{re.escape(path.stem)}-{_STAMP_FORM}{re.escape(path.suffix)}(\.gz)?")
     return sorted(each for each in path.parent.iterdir() if form.fullmatch(each.name))
 
@@ -38,8 +38,8 @@ class LogFile:
     def __init__(self, filename: str) -> None:
         self._path = Path(os.path.abspath(filename))
         self._mode = 0o666
-        self._torn = False
-        """The last line was written only in part, because the disk was full."""
+        self._partial_line = False
+        """The last line was only partially written, because the disk was full."""
         self._fd = self._open()
 
     def _open(self) -> int:
@@ -48,7 +48,7 @@ class LogFile:
     def write(self, line: bytes) -> None:
         """Raises OSError."""
         if self._fd < 0 or self._was_moved():
-            self._end_file()
+            self._close_file()
             self._fd = self._open()
         self._append(line)
 
@@ -61,23 +61,23 @@ class LogFile:
         return (there.st_dev, there.st_ino) != (ours.st_dev, ours.st_ino)
 
     def _append(self, line: bytes) -> None:
-        rest = b"\n" + line if self._torn else line
+        rest = b"\n" + line if self._partial_line else line
         while rest:
             written = os.write(self._fd, rest)
             rest = rest[written:]
-            self._torn = bool(rest)
+            self._partial_line = bool(rest)
 
-    def _end_file(self) -> None:
-        fd, self._fd, self._torn = self._fd, -1, False
+    def _close_file(self) -> None:
+        fd, self._fd, self._partial_line = self._fd, -1, False
         if fd >= 0:
-            self._mode = stat.S_IMODE(os.fstat(fd).st_mode)  # no more users may read the next file than this one
+            self._mode = stat.S_IMODE(os.fstat(fd).st_mode)  # the next file must not be more widely readable
             os.close(fd)
 
     def close(self) -> None:
-        self._end_file()
+        self._close_file()
 
     def abandon(self) -> None:
-        """Nothing to do: no other part writes to this file."""
+        """Nothing to do: nothing else writes to this file."""
 
 
 class RotatingFile(LogFile):
@@ -87,8 +87,8 @@ class RotatingFile(LogFile):
         super().__init__(filename)
         self._rotation = rotation
         self._size_bytes = os.fstat(self._fd).st_size
-        self._tidier: threading.Thread | None = None
-        """Compresses and deletes old files. Only one runs at a time; the next rotation does what it missed."""
+        self._cleaner: threading.Thread | None = None
+        """Compresses and deletes rotated files. Only one runs at a time; the next rotation does what it missed."""
 
     def write(self, line: bytes) -> None:
         if self._size_bytes and self._size_bytes + len(line) > self._rotation.max_size_bytes:
@@ -99,12 +99,12 @@ class RotatingFile(LogFile):
         self._size_bytes += len(line)
 
     def close(self) -> None:
-        if self._tidier is not None:
-            self._tidier.join(_CLOSE_WAIT_S)
+        if self._cleaner is not None:
+            self._cleaner.join(_CLOSE_WAIT_S)
         super().close()
 
     def _rotate(self) -> None:
-        self._end_file()
+        self._close_file()
         # Reset even if the rename fails, for example in a read-only directory. Otherwise every line would try to
         # rename again; now the old file is used for another max_size_bytes.
         self._size_bytes = 0
@@ -113,25 +113,25 @@ class RotatingFile(LogFile):
         except OSError:
             pass
         self._fd = self._open()
-        if self._tidier is None or not self._tidier.is_alive():
-            self._tidier = threading.Thread(target=self._tidy, name="log-rotation", daemon=True)
-            self._tidier.start()
+        if self._cleaner is None or not self._cleaner.is_alive():
+            self._cleaner = threading.Thread(target=self._clean_up, name="log-rotation", daemon=True)
+            self._cleaner.start()
 
     def _backup_name(self, now_s: float) -> Path:
-        moment = datetime.fromtimestamp(now_s, UTC)
+        when = datetime.fromtimestamp(now_s, UTC)
         if self._rotation.local_time:
-            moment = moment.astimezone()
+            when = when.astimezone()
         while True:
-            stamp = f"{moment.strftime(_STAMP)}.{moment.microsecond // 1000:03}"
+            stamp = f"{when.strftime(_STAMP)}.{when.microsecond // 1000:03}"
             path = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
             if not exists(path) and not exists(_compressed(path)):
                 return path
-            moment += timedelta(milliseconds=1)
+            when += timedelta(milliseconds=1)
 
     def backups(self) -> list[Path]:
         return backups_of(self._path)
 
-    def _tidy(self) -> None:
+    def _clean_up(self) -> None:
         try:
             keep = self.backups()
             if self._rotation.max_backups:
@@ -149,8 +149,8 @@ class RotatingFile(LogFile):
                     if path.suffix != ".gz":
                         _compress(path)
         except OSError:
-            # The disk is full, or the directory is read-only. The next rotation tries again.
-            logging.getLogger(__name__).warning("old log files could not be compressed or deleted", exc_info=True)
+            # The disk is full, or the directory is read-only. The next rotation retries.
+            logging.getLogger(__name__).warning("failed to compress or delete rotated log files", exc_info=True)
 
 
 def _compressed(path: Path) -> Path:

@@ -1,8 +1,8 @@
 """Writes log lines in a background thread, one thread for each output.
 
-So logging never blocks the caller, even if a pipe is not read, a disk is slow or full, or a mount hangs. Lines that do
-not fit into the queue or cannot be written are dropped and counted. As soon as writing works again, a line reports how
-many were lost.
+Logging therefore never blocks the caller, even if a pipe is not read, a disk is slow or full, or a mount hangs. Lines
+that do not fit into the queue or cannot be written are dropped and counted. As soon as writing works again, a warning
+reports how many were lost.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ from typing import Final, Protocol, TextIO
 MAX_QUEUED_BYTES: Final = 4 << 20
 """Limit of the queue: about ten thousand lines. Further lines are dropped."""
 OPEN_WAIT_S: Final = 5.0
-"""How long a start waits for a log file to open. If the mount hangs, the member starts, and uses the file later."""
+"""How long startup waits for a log file to open. If the mount hangs, the member starts anyway and uses the file
+later."""
 CLOSE_WAIT_S: Final = 5.0
 """How long `close` waits for the lines in the queue."""
-TELL_AGAIN_S: Final = 1.0
-"""Time between two attempts to report lost lines, if nothing else is logged."""
+REPORT_RETRY_S: Final = 1.0
+"""Interval between attempts to report lost lines, if nothing else is logged."""
 
 
 class LogOutput(Protocol):
@@ -35,7 +36,7 @@ class LogOutput(Protocol):
     def close(self) -> None: ...
 
     def abandon(self) -> None:
-        """The last call, from another thread, while `write` hangs: nothing may wait for this output any more."""
+        """Called from another thread if `write` hangs at shutdown. Nothing may block on this output afterwards."""
 
 
 class StreamOutput:
@@ -66,7 +67,7 @@ class StreamOutput:
         """Nothing to do: the stream belongs to the process."""
 
     def abandon(self) -> None:
-        """Points the descriptor to /dev/null, so that later output of the process cannot block either."""
+        """Redirects the descriptor to /dev/null, so that later output of the process cannot block either."""
         if self._fd >= 0:
             nowhere = os.open(os.devnull, os.O_WRONLY)
             os.dup2(nowhere, self._fd)
@@ -83,12 +84,12 @@ class BackgroundHandler(logging.Handler):
         self._failure: OSError | None = None
         self._opened = threading.Event()
         self._queue: SimpleQueue[bytes | None] = SimpleQueue()
-        self._taken_bytes = 0
+        self._queued_bytes = 0
         """All bytes ever queued. Only `emit` changes it, and only the thread changes `_done_bytes`: no lock needed."""
         self._done_bytes = 0
-        self._refused = 0
+        self._overflowed = 0
         self._unwritten = 0
-        self._told = 0
+        self._reported = 0
         """Number of lost lines that have been reported."""
         self._closed = False
         # A daemon thread, so that a write that hangs cannot keep the process alive.
@@ -101,20 +102,20 @@ class BackgroundHandler(logging.Handler):
     @property
     def lost(self) -> int:
         """Number of lines that were dropped."""
-        return self._refused + self._unwritten
+        return self._overflowed + self._unwritten
 
     # --- the caller ---------------------------------------------------------------------------------------------------
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
             line = self._line(record)
-        except Exception as failure:  # a bug of the caller; logging's `handleError` could block on stderr
+        except Exception as failure:  # a bug in the caller; logging's `handleError` could block on stderr
             fields = {"logger": record.name, "sentence": str(record.msg), "error": repr(failure)}
-            line = self._line(_notice("a log line could not be formatted", fields))
-        if self._closed or self._taken_bytes - self._done_bytes + len(line) > MAX_QUEUED_BYTES:
-            self._refused += 1
+            line = self._line(_notice("failed to format log line", fields))
+        if self._closed or self._queued_bytes - self._done_bytes + len(line) > MAX_QUEUED_BYTES:
+            self._overflowed += 1
             return
-        self._taken_bytes += len(line)
+        self._queued_bytes += len(line)
         self._queue.put(line)
 
     def _line(self, record: logging.LogRecord) -> bytes:
@@ -145,16 +146,16 @@ class BackgroundHandler(logging.Handler):
             if line:
                 self._write(output, line)
                 self._done_bytes += len(line)
-            if self.lost != self._told and self._queue.empty():
-                self._tell_of_lost(output)
-        if self.lost != self._told:
-            self._tell_of_lost(output)
+            if self.lost != self._reported and self._queue.empty():
+                self._report_lost(output)
+        if self.lost != self._reported:
+            self._report_lost(output)
         output.close()
 
     def _next(self) -> bytes | None:
         """The next line. None at the end; empty if it is time to report lost lines."""
         try:
-            return self._queue.get(timeout=TELL_AGAIN_S if self.lost != self._told else None)
+            return self._queue.get(timeout=REPORT_RETRY_S if self.lost != self._reported else None)
         except Empty:
             return b""
 
@@ -164,17 +165,17 @@ class BackgroundHandler(logging.Handler):
         except (OSError, ValueError):  # ValueError: the stream is closed
             self._unwritten += 1
 
-    def _tell_of_lost(self, output: LogOutput) -> None:
+    def _report_lost(self, output: LogOutput) -> None:
         lost = self.lost
-        notice = _notice("log lines were lost, because they could not be written in time", {"lines": lost - self._told})
+        notice = _notice("dropped log lines that could not be written in time", {"lines": lost - self._reported})
         try:
             output.write(self._line(notice))
         except (OSError, ValueError):
             return
-        self._told = lost
+        self._reported = lost
 
 
 def _notice(sentence: str, fields: Mapping[str, object]) -> logging.LogRecord:
-    """A record about the log itself, for this output only."""
+    """A record about logging itself, for this output only."""
     record = {"name": __name__, "levelno": logging.WARNING, "msg": sentence, "kv": fields, "created": time.time()}
     return logging.makeLogRecord(record)

@@ -1,6 +1,6 @@
 """Format and destination of log records.
 
-Modules log a constant sentence and put the variable part into `extra={"kv": {"member": …}}`. These fields become
+Modules log a constant message and put the variable part into `extra={"kv": {"member": …}}`. These fields become
 `key=value` on the console, and members of the object in JSON.
 """
 
@@ -46,7 +46,7 @@ _COLOURS: Final[Mapping[str, str]] = {
     "error": "\x1b[31m",
     "fatal": "\x1b[1;31m",
 }
-_BREAKS_A_WORD: Final = re.compile(r"[ \"=\\]")
+_NEEDS_QUOTING: Final = re.compile(r"[ \"=\\]")
 _DIM: Final = "\x1b[2m"
 _RESET: Final = "\x1b[0m"
 
@@ -58,8 +58,8 @@ def level_name(record: logging.LogRecord) -> str:
 
 def timestamp(record: logging.LogRecord) -> str:
     """UTC, RFC 3339, milliseconds: 2026-05-01T12:00:00.000Z."""
-    moment = datetime.fromtimestamp(record.created, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    when = datetime.fromtimestamp(record.created, UTC)
+    return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _fields(record: logging.LogRecord) -> Mapping[str, Any]:
@@ -68,7 +68,7 @@ def _fields(record: logging.LogRecord) -> Mapping[str, Any]:
 
 
 def _plain(value: object) -> object:
-    """Converts values that JSON does not have. Bytes are usually keys of users, and are shown as text if possible."""
+    """Converts values that JSON cannot represent. Bytes are usually user keys, and are shown as text if possible."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value).decode("utf-8", "backslashreplace")
     if isinstance(value, (set, frozenset)):
@@ -79,7 +79,7 @@ def _plain(value: object) -> object:
 class JsonFormatter(logging.Formatter):
     """One object per line: level, ts, logger, msg, the fields of the record, and error and stacktrace of an exception.
 
-    A field with one of these names gets an underscore at its end.
+    A field with one of these names gets a trailing underscore.
     """
 
     def format(self, record: logging.LogRecord) -> str:
@@ -98,7 +98,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """`2026-05-01T12:00:00.000Z  INFO   raftkv.server  sentence  key=value other="two words"`"""
+    """`2026-05-01T12:00:00.000Z  INFO   raftkv.server  message  key=value other="two words"`"""
 
     def __init__(self, colour: bool) -> None:
         super().__init__()
@@ -125,8 +125,9 @@ class ConsoleFormatter(logging.Formatter):
 
 
 def _show(value: object) -> str:
-    """A plain word unchanged, other values as JSON. So no value can imitate a field or a line, or move the cursor."""
-    if isinstance(value, str) and value and value.isprintable() and not _BREAKS_A_WORD.search(value):
+    """A plain word unchanged, anything else as JSON, so that no value can forge a field or a line, or move the
+    cursor."""
+    if isinstance(value, str) and value and value.isprintable() and not _NEEDS_QUOTING.search(value):
         return value
     text = json.dumps(value, ensure_ascii=False, default=_plain)
     return text if text.isprintable() else json.dumps(value, default=_plain)
@@ -140,7 +141,7 @@ def wants_colour(stream: TextIO, environ: Mapping[str, str]) -> bool:
 def setup(log: LogConfig, environ: Mapping[str, str] = os.environ) -> list[logging.Handler]:
     """Sends all log records of the process to `log.outputs`. Returns the new handlers of the root logger.
 
-    Raises StartError if a file cannot be opened; then nothing has changed.
+    Raises StartError if a file cannot be opened; logging is then left unchanged.
     """
     handlers: list[logging.Handler] = []
     try:
@@ -149,7 +150,7 @@ def setup(log: LogConfig, environ: Mapping[str, str] = os.environ) -> list[loggi
     except OSError as why:
         teardown(handlers)
         raise StartError(
-            f"log file {output} cannot be opened: {why.strerror}", "Name another file in --log-outputs."
+            f"cannot open log file {output}: {why.strerror}", "Specify another file in --log-outputs."
         ) from None
     root = logging.getLogger()
     root.setLevel(_LEVELS[log.level])
@@ -175,11 +176,11 @@ def _log_unraisable(failure: sys.UnraisableHookArgs) -> None:
     """Replaces Python's own hook, which writes to stderr and could block there."""
     trace = (failure.exc_type, failure.exc_value, failure.exc_traceback) if failure.exc_value is not None else None
     fields = {"where": repr(failure.object)}
-    _log.error(failure.err_msg or "an exception could not be passed on", exc_info=trace, extra={"kv": fields})
+    _log.error(failure.err_msg or "unraisable exception", exc_info=trace, extra={"kv": fields})
 
 
 def lost_lines() -> int:
-    """Number of dropped log lines since the start, of all outputs together."""
+    """Number of log lines dropped since startup, across all outputs."""
     return sum(each.lost for each in logging.getLogger().handlers if isinstance(each, BackgroundHandler))
 
 

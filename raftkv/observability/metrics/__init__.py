@@ -1,7 +1,7 @@
-"""The metrics of a member: the tables of all families, the text format, and the figures of the process.
+"""The metrics of a member: the tables of all families, the text format, and process metrics.
 
-Nothing here runs for each request: other parts keep plain counters, and a scrape reads them. `api.pages.metric_readers`
-connects the two with one reader function for each family.
+Nothing here runs per request: other components keep plain counters, and a scrape reads them. `api.http.metric_readers`
+connects the two with one reader function per family.
 """
 
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Labels, Reader

@@ -1,7 +1,7 @@
 """Writes metrics in Prometheus' text format.
 
 prometheus_client is too slow for this: it takes 11 to 24 ms for the thousand series of the gRPC families alone, and
-would block the event loop that long. Here the constant part of each line, the name and the labels, is made only once.
+would block the event loop that long. Here the constant part of each line, the name and the labels, is built only once.
 The values come from reader functions.
 """
 
@@ -16,12 +16,12 @@ from raftkv.observability.metrics.family import Family, Kind
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 MAX_PREFIXES: Final = 8192
-"""Limit of cached constant parts for each family. When it is exceeded, the cache is cleared."""
+"""Limit on cached line prefixes per family. When it is exceeded, the cache is cleared."""
 
 Labels: TypeAlias = tuple[str, ...]
 """Label values, in the order of the label names of the family."""
-Figure: TypeAlias = "float | Histogram"
-Reader: TypeAlias = "Callable[[], Figure | Iterable[tuple[Labels, Figure]]]"
+Value: TypeAlias = "float | Histogram"
+Reader: TypeAlias = "Callable[[], Value | Iterable[tuple[Labels, Value]]]"
 """Called at every scrape. Returns the value of a family without labels, else the value of each series."""
 
 
@@ -33,7 +33,7 @@ class Exposition:
         assert not unknown, f"readers of families that do not exist: {unknown}"
 
     def chunks(self) -> Iterator[str]:
-        """The text of one family at a time. The caller may do other work between two of them."""
+        """Yields the text of one family at a time, so that the caller can do other work in between."""
         for writer in self._writers:
             yield writer.text()
 
@@ -54,18 +54,18 @@ class _Writer:
     def text(self) -> str:
         """Empty for a family with labels that has no series yet, as in other Prometheus clients."""
         read = self._read()
-        series = cast("Iterable[tuple[Labels, Figure]]", read if self.family.labels else (((), read),))
+        series = cast("Iterable[tuple[Labels, Value]]", read if self.family.labels else (((), read),))
         if len(self._prefixes) > MAX_PREFIXES:
             self._prefixes.clear()
         parts: list[str] = []
         if self.family.kind is Kind.HISTOGRAM:
-            for labels, figure in series:
-                parts += self._histogram_lines(labels, cast("Histogram", figure))
+            for labels, value in series:
+                parts += self._histogram_lines(labels, cast("Histogram", value))
         else:
             prefixes = self._prefixes
-            for labels, figure in series:
+            for labels, value in series:
                 prefix = prefixes.get(labels) or self._new_prefix(labels)
-                parts.append(f"{prefix}{number(cast('float', figure))}\n")
+                parts.append(f"{prefix}{number(cast('float', value))}\n")
         return self._head + "".join(parts) if parts else ""
 
     def _new_prefix(self, labels: Labels) -> str:
@@ -82,13 +82,13 @@ class _Writer:
         yield f"{prefixes[-1]}{below}\n"
 
     def _new_prefixes(self, labels: Labels) -> tuple[str, ...]:
-        """The constant parts of a histogram: the buckets, the sum and the count."""
+        """The line prefixes of a histogram: the buckets, the sum and the count."""
         name, names = self.family.name, self.family.labels
         ends = [go_number(bound) for bound in (*self.family.bounds, inf)]
         prefixes = [f"{name}_bucket{_braces((*names, 'le'), (*labels, end))} " for end in ends]
         prefixes += [f"{name}_{suffix}{_braces(names, labels)} " for suffix in ("sum", "count")]
-        made = self._prefixes[labels] = tuple(prefixes)
-        return made
+        cached = self._prefixes[labels] = tuple(prefixes)
+        return cached
 
 
 def _braces(names: Iterable[str], values: Iterable[str]) -> str:

@@ -27,7 +27,7 @@ class Family(NamedTuple):
     bounds: tuple[float, ...] = ()
     """Upper bounds of the buckets of a histogram, without +Inf."""
     differs: str = ""
-    """How the figure differs from that of etcd, for docs/reference/metrics.md; empty if it does not."""
+    """How the metric differs from etcd's, for docs/reference/metrics.md; empty if it does not."""
 
 
 class Absent(NamedTuple):

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 SAMPLE_S: Final = 10.0
-FULL: Final = 0.8
+WARN_FRACTION: Final = 0.8
 """Fraction of the limit above which a warning is logged."""
 
 
 @functools.cache
 def _registry() -> CollectorRegistry:
-    """Made for the first scrape: importing prometheus_client is a tenth of the time that a member takes to start."""
+    """Built on the first scrape: importing prometheus_client would add a tenth to a member's startup time."""
     from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
     registry = CollectorRegistry()
@@ -68,10 +68,10 @@ class Descriptors:
             return
         self.used = counting.result()
         self.limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        is_full = self.used > FULL * self.limit
+        is_full = self.used > WARN_FRACTION * self.limit
         if is_full and not self._is_full:
             fields = {"used": self.used, "limit": self.limit}
-            _log.warning("few file descriptors are left; raise the limit (ulimit -n)", extra={"kv": fields})
+            _log.warning("running out of file descriptors; raise the limit (ulimit -n)", extra={"kv": fields})
         self._is_full = is_full
 
 

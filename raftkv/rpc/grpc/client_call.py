@@ -86,19 +86,19 @@ class ResponseHead:
 
 
 class StreamClient(Protocol):
-    """The user's side of a stream opened by `Channel.stream`."""
+    """The caller's side of a stream opened by `Channel.stream`."""
 
     def on_message(self, message: bytes) -> None: ...
 
     def on_writable(self) -> None:
-        """The queue fell below the low mark after `send` had returned False."""
+        """The queue fell below the low watermark after `send` had returned False."""
 
     def on_closed(self, code: Code, text: str) -> None:
-        """The call is over. Called exactly once, whatever ended it."""
+        """The call is over. Called exactly once, whatever the reason."""
 
 
 class CallOwner(Protocol):
-    """What calls use of the channel that started them."""
+    """The interface of a channel that its calls use."""
 
     @property
     def limits(self) -> Limits: ...
@@ -112,11 +112,11 @@ class CallOwner(Protocol):
     def on_call_ended(self) -> None: ...
 
     def on_callback_error(self, path: bytes, error: Exception) -> None:
-        """A callback of a call's user has raised this. May raise it again."""
+        """A user callback raised `error`. May re-raise it."""
 
 
 class ClientCall(Stream):
-    """What unary and streaming calls have in common. `id` is 0 until the call has a stream."""
+    """Base class of unary and streaming calls. `id` is 0 until the call has a stream."""
 
     __slots__ = (
         "_gzip",
@@ -150,17 +150,17 @@ class ClientCall(Stream):
         raise NotImplementedError
 
     def cancel(self) -> None:
-        """End the call with CANCELLED and reset its stream. No effect on a call that has ended."""
+        """Fail the call with CANCELLED and reset its stream. No effect on a finished call."""
         self._abandon(Code.CANCELLED, TEXT_CANCELLED)
 
     def on_deadline(self) -> None:
         self._abandon(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
 
     def fail_unsent(self, code: Code, text: str) -> None:
-        """End a call that has no stream, or no longer one."""
+        """Fail a call that has no stream, or no longer has one."""
         self._settle(code, text)
 
-    # --- as the connection sees it
+    # --- called by the connection
 
     def on_head(self, head: ResponseHead, end_stream: bool) -> None:
         """A header block: informational, the head, trailers, or head and trailers in one."""
@@ -197,7 +197,7 @@ class ClientCall(Stream):
         if not self._responded:
             self.connection.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
             return
-        # The usual frame: one whole message, not compressed.
+        # The common case: one whole, uncompressed message.
         if self._reader is None and len(payload) >= 5:
             compressed, size = PREFIX.unpack_from(payload)
             if not compressed and size == len(payload) - 5:
@@ -216,12 +216,12 @@ class ClientCall(Stream):
         self._settle(status, f"stream terminated by RST_STREAM with error code: {known.name}")
 
     def on_disconnect(self, text: str) -> None:
-        # Not "there is no connection available": clients of etcd send a put again after that text, and the server may
-        # have executed this one.
+        # Not "there is no connection available": etcd's clients retry a put after that text, and the server may have
+        # executed this one.
         self._settle(Code.UNAVAILABLE, f"error reading from server: {text}")
 
     def on_writable(self) -> None:
-        """Only streams wait for room."""
+        """Only streaming calls are subject to backpressure."""
 
     # --- internal
 
@@ -257,7 +257,7 @@ class ClientCall(Stream):
         self._end(Code.UNKNOWN, "server closed the stream without sending trailers", True)
 
     def _abandon(self, code: Code, text: str) -> None:
-        """End the call while its stream is still open, at least on one side."""
+        """Fail the call while its stream is still open, at least on one side."""
         if self.done:
             return
         if self.id:
@@ -330,7 +330,7 @@ class UnaryCall(ClientCall):
 class StreamCall(ClientCall):
     """A stream in both directions. Also serves calls with one request: send it and half-close."""
 
-    __slots__ = ("_client", "_early", "_early_bytes", "_half_closed", "_is_held")
+    __slots__ = ("_client", "_early", "_early_bytes", "_half_closed", "_is_paused")
 
     def __init__(
         self, channel: CallOwner, path: bytes, metadata: Metadata, timeout_s: float | None, client: StreamClient
@@ -338,10 +338,10 @@ class StreamCall(ClientCall):
         super().__init__(channel, path, metadata, timeout_s)
         self._client = client
         self._early: list[bytes] = []
-        """Messages sent before the call has a stream. `send` returns False beyond the high mark."""
+        """Messages sent before the call has a stream. `send` returns False above the high watermark."""
         self._early_bytes = 0
         self._half_closed = False
-        self._is_held = False
+        self._is_paused = False
 
     def attach(self, connection: Http2Connection[ClientCall], stream_id: int, head: bytes) -> None:
         Stream.__init__(self, connection, stream_id)
@@ -356,10 +356,10 @@ class StreamCall(ClientCall):
             if self.queued_bytes:
                 self.throttled = True
             else:
-                self.outbox.promise_space(self)
+                self.outbox.schedule_writable(self)
 
     def send(self, message: bytes) -> bool:
-        """Queue one message. False: more than the high mark is queued, stop until `on_writable`."""
+        """Queue one message. False: the queue is above the high watermark; stop until `on_writable`."""
         if self.done or self._half_closed:
             return True
         if self.id:
@@ -377,15 +377,15 @@ class StreamCall(ClientCall):
             self.outbox.end(self, b"")
 
     def accepts_more(self) -> bool:
-        return not self._is_held
+        return not self._is_paused
 
     def pause_reading(self) -> None:
-        """The receiver has enough messages for now: the server may send no more than what is left of the window."""
-        self._is_held = True
+        """Apply backpressure: the server may only use up what is left of the window."""
+        self._is_paused = True
 
     def resume_reading(self) -> None:
-        """The receiver has room again."""
-        self._is_held = False
+        """Reopen the window after `pause_reading`."""
+        self._is_paused = False
         if not self.done and self.id and self.recv_window < self.connection.stream_refill_bytes:
             self.connection.refill(self)
 

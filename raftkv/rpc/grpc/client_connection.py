@@ -1,6 +1,6 @@
 """The client's side of an HTTP/2 connection: opens streams within the server's limit, pings, and obeys GOAWAY.
 
-Knows no socket and never reconnects: the channel does that.
+Has no socket and never reconnects: the channel does that.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ SERVER_PINGS_PER_S: Final = 20_000.0
 
 class ClientConnection(Http2Connection[ClientCall]):
     __slots__ = (
+        "_header_cache",
         "_next_stream_id",
         "_on_ready",
         "_peer_max_streams",
         "_reader",
-        "_remembered",
         "writer",
     )
 
@@ -46,9 +46,10 @@ class ClientConnection(Http2Connection[ClientCall]):
         # grpc-go's servers measure the round trip with a ping per burst of data: thousands a second on a fast network.
         self._flood_limits["pings"] = FloodLimit("pings", SERVER_PINGS_BURST, SERVER_PINGS_PER_S)
         self._on_ready = on_ready
-        """Called when the server's first SETTINGS have come, and again when it changes how many streams it allows."""
+        """Called when the server's first SETTINGS have arrived, and again when it changes how many streams it
+        allows."""
         self._reader = HeaderReader(ResponseHead, limits.max_header_list_bytes)
-        self._remembered: dict[bytes, ResponseHead] = self._reader.remembered
+        self._header_cache: dict[bytes, ResponseHead] = self._reader.cache
         self.writer = HeaderWriter()
         self._next_stream_id = 1
         self._peer_max_streams = frames.MAX_STREAM_ID
@@ -59,11 +60,11 @@ class ClientConnection(Http2Connection[ClientCall]):
 
     @property
     def usable(self) -> bool:
-        """The connection takes new calls, though perhaps only after others have ended."""
+        """The connection accepts new calls, though perhaps only after others have finished."""
         return not (self.closing or self.closed or self.peer_gone or self._next_stream_id > frames.MAX_STREAM_ID)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self.streams) < self._peer_max_streams
 
     @property
@@ -71,7 +72,8 @@ class ClientConnection(Http2Connection[ClientCall]):
         return self.closing or (not self.usable and not self.streams)
 
     def open(self, call: ClientCall, block: bytes) -> None:
-        """Give the call a stream; send its head and the messages that it holds. The caller has checked `has_room`."""
+        """Give the call a stream; send its head and the messages that it holds. The caller has checked
+        `has_capacity`."""
         stream_id = self._next_stream_id
         self._next_stream_id = stream_id + 2
         self.streams[stream_id] = call
@@ -83,19 +85,19 @@ class ClientConnection(Http2Connection[ClientCall]):
         call.attach(self, stream_id, head)
 
     def on_tick(self, now: float) -> None:
-        """Ping a silent connection, but only while calls wait on it: servers count other pings as abuse."""
+        """Ping an idle connection, but only while calls wait on it: servers count other pings as abuse."""
         super().on_tick(now)
         self._keep_alive(now, may_ping=bool(self.streams))
 
     def shut_down(self) -> None:
-        """The channel closes: end its calls with CANCELLED and send GOAWAY."""
+        """The channel is closing: fail its calls with CANCELLED and send GOAWAY."""
         for call in list(self.streams.values()):
             if call.id in self.streams:
                 self.forget(call)
                 call.fail_unsent(Code.CANCELLED, TEXT_CLOSING)
         self.fail(ErrorCode.NO_ERROR, "channel closed")
 
-    # --- what Http2Connection leaves to a client
+    # --- client-specific hooks of Http2Connection
 
     def _announce(self) -> bytes:
         limits = self.limits
@@ -112,16 +114,16 @@ class ClientConnection(Http2Connection[ClientCall]):
         )
         return b""
 
-    def _on_begun(self) -> None:
+    def _on_first_settings(self) -> None:
         self._on_ready()
 
     def _on_header_block(self, stream_id: int, block: bytes, end_stream: bool) -> None:
-        head = self._remembered.get(block)
+        head = self._header_cache.get(block)
         if head is None:
             head = self._reader.read(block)
         call = self.streams.get(stream_id)
         if call is None:
-            self._check_not_idle(stream_id)  # else it is an answer that crossed our reset
+            self._check_not_idle(stream_id)  # otherwise the response crossed our reset
         elif call.remote_closed:
             self.stream_error(stream_id, ErrorCode.STREAM_CLOSED)
         else:
@@ -133,7 +135,7 @@ class ClientConnection(Http2Connection[ClientCall]):
         if half_closed:
             super()._on_stray(stream_id, half_closed)
         else:
-            self._check_not_idle(stream_id)  # else it is an answer that crossed our reset
+            self._check_not_idle(stream_id)  # otherwise the response crossed our reset
 
     def _is_idle(self, stream_id: int) -> bool:
         # The server may not open streams (push is off), so an even id is always idle.
@@ -150,7 +152,7 @@ class ClientConnection(Http2Connection[ClientCall]):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a server may not enable push")
 
     def _on_pong(self, opaque: bytes) -> None:
-        """Nothing to do: `on_tick` takes any received byte as a sign of life."""
+        """Nothing to do: `on_tick` treats any received byte as a sign of life."""
 
     def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
         """The server has not processed calls beyond the last id, and will not."""

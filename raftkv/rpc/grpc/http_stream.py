@@ -1,7 +1,7 @@
-"""A plain HTTP request over HTTP/2: browsers use it for the pages and the gateway when TLS negotiates `h2`.
+"""A plain HTTP request over HTTP/2: browsers use it for the console and the gateway when TLS negotiates `h2`.
 
-Collects the body and writes the answer, whole or piece by piece. The answer is 415 where no HTTP is served, and without
-TLS, because etcd takes every HTTP/2 request there for gRPC.
+Collects the body and writes the response, whole or in chunks. The status is 415 on ports that serve no HTTP, and on
+plaintext ports, because etcd treats every HTTP/2 request there as gRPC.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class HttpStream(ServerStream):
         self.info = info
         self._fields = fields
         self._body = bytearray()
-        """At most Limits.max_http_body_bytes. Counted among the connection's incomplete messages."""
+        """At most Limits.max_http_body_bytes. Counts towards the connection's incomplete messages."""
         self._received_bytes = 0
         self._exchange: HttpExchange | None = None
         self._responded = False
@@ -37,8 +37,8 @@ class HttpStream(ServerStream):
     def on_data(self, payload: bytes | memoryview, end_stream: bool) -> None:
         connection = self.connection
         if self._responded:
-            # The client sends the rest of a body that was too large. It is not told to stop: curl 7 would take the
-            # reset for an error, and would not show the answer.
+            # The client is sending the rest of a body that was too large. We do not reset the stream: curl 7 would
+            # treat that as an error, and would not show the response.
             if end_stream and self.local_closed:
                 connection.forget(self)
             return
@@ -69,7 +69,7 @@ class HttpStream(ServerStream):
         if self._exchange is not None:
             self._guard(self._exchange.on_writable)
 
-    # --- an answer of unknown length: this stream is the exchange's Outlet
+    # --- streamed responses: this stream is the exchange's ResponseSink
 
     def start(self, status: int, headers: Sequence[tuple[str, str]]) -> None:
         if not self._responded:
@@ -78,7 +78,7 @@ class HttpStream(ServerStream):
 
     def send(self, data: bytes) -> bool:
         self.outbox.enqueue(self, data)
-        return self.has_room()
+        return self.has_capacity()
 
     def finish(self) -> None:
         self.outbox.end(self, b"")
@@ -89,7 +89,7 @@ class HttpStream(ServerStream):
     def _dispatch(self) -> None:
         handler = self.info.context.http_handler
         if handler is None or not self.info.is_tls:
-            text = b"HTTP/2 serves gRPC here: the content-type must begin with application/grpc\n"
+            text = b"HTTP/2 on this port is for gRPC only: content-type must start with application/grpc\n"
             self._respond(415, (("content-type", "text/plain"),), text)
             return
         self._exchange = self._make_exchange()
@@ -139,7 +139,7 @@ class HttpStream(ServerStream):
         self.outbox.end(self, b"")
 
     def _guard(self, function: Callable[[], None]) -> None:
-        """Run a callback of the handler. An exception in it is a bug of ours: log it and go on."""
+        """Run a handler's callback. An exception from it is a bug: log it and continue."""
         try:
             function()
         except Exception:

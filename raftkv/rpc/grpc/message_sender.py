@@ -1,4 +1,4 @@
-"""Sending gRPC messages on a stream, the same for a server's call and a client's.
+"""Sends gRPC messages on a stream. Shared by server and client calls.
 
 Decides whether a message goes straight into the outbox or into the stream's queue.
 """
@@ -20,7 +20,7 @@ is `length << 8`."""
 
 
 def write_message(stream: Stream, message: bytes) -> bool:
-    """False: more than the high mark is queued, and `on_writable` will be called."""
+    """False: the queue is above the high watermark, and `on_writable` will be called."""
     size = len(message)
     framed = size + 5
     outbox = stream.outbox
@@ -29,12 +29,12 @@ def write_message(stream: Stream, message: bytes) -> bool:
         and not stream.queued_bytes
         and framed <= outbox.window
         and framed <= stream.send_window
-        and outbox.turn_room > 0
+        and outbox.bypass_bytes > 0
     ):
         outbox.send_message(stream, (MESSAGE_HEAD.pack(framed << 8, 0, stream.id, 0, size), message), framed)
         return True
     enqueue_message(stream, message)
-    return stream.has_room()
+    return stream.has_capacity()
 
 
 def enqueue_message(stream: Stream, message: bytes) -> None:

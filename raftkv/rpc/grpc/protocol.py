@@ -1,7 +1,7 @@
 """The gRPC protocol on top of HTTP/2: message framing, compression, timeouts, status trailers.
 
 Turns the payload of DATA frames into messages, and the status of a call into a header block. Follows gRPC's
-PROTOCOL-HTTP2 and uses the error texts of grpc-go. Knows no connection.
+PROTOCOL-HTTP2 and uses the error texts of grpc-go. Independent of connections.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ SHORT_PART_BYTES: Final = 2048
 
 
 class MessageReader:
-    """Cuts the bytes of one direction of one stream into messages.
+    """Splits the bytes of one direction of one stream into messages.
 
     The parts of a message are joined once, when it is complete.
     """
@@ -125,19 +125,19 @@ class MessageReader:
 
     def __init__(self, max_message_bytes: int, gzip: bool) -> None:
         self._prefix = b""
-        """The beginning of a prefix."""
+        """An incomplete prefix."""
         self._parts: list[bytes | bytearray | memoryview] = []
-        """What has come of a message, without its prefix."""
+        """The parts of the current message received so far, without its prefix."""
         self._missing = 0
-        """How much of the message is still to come; 0 while the prefix is awaited."""
+        """Bytes of the current message still to arrive; 0 while waiting for a prefix."""
         self._compressed = 0
         self.buffered_bytes = 0
-        """Received of an incomplete message, with its prefix."""
+        """Bytes received of the incomplete message, including its prefix."""
         self._limit = max_message_bytes
         self._gzip = gzip
 
     def feed(self, payload: bytes | memoryview) -> list[bytes]:
-        """Messages completed by this payload. Raises RpcError when one breaks a rule."""
+        """Messages completed by this payload. Raises RpcError when one is invalid."""
         size = len(payload)
         if size < self._missing:
             self._add(payload)
@@ -170,7 +170,7 @@ class MessageReader:
         return messages
 
     def _add(self, payload: bytes | memoryview) -> None:
-        """Short payloads are copied together: as separate objects they could take fifty times their size."""
+        """Short payloads are coalesced: as separate objects they could take fifty times their size."""
         parts = self._parts
         self._missing -= len(payload)
         self.buffered_bytes += len(payload)

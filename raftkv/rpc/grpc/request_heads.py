@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.grpc.client_call import Metadata
     from raftkv.rpc.http2.headers import HeaderWriter
 
-REMEMBERED_TIMEOUTS: Final = 256
-"""Encoded `grpc-timeout` fields that are remembered. When full all are forgotten."""
+MAX_CACHED_TIMEOUTS: Final = 256
+"""Size of the cache of encoded `grpc-timeout` fields. It is cleared when full."""
 
 
 class RequestHeads:
@@ -33,9 +33,9 @@ class RequestHeads:
         self._timeouts: dict[float, bytes] = {}
 
     def block(self, writer: HeaderWriter, path: bytes, metadata: Metadata, timeout_s: float | None) -> bytes:
-        """Must be sent on the connection of `writer`, in the order of the calls of this method."""
+        """The blocks must be sent on `writer`'s connection, in the order in which they were built."""
         key = (path, metadata)
-        block = writer.remembered.get(key)
+        block = writer.cache.get(key)
         if block is None:
             block = writer.encode(key, self._fields(path, metadata))
         if timeout_s is not None:
@@ -51,7 +51,7 @@ class RequestHeads:
         return fields
 
     def _encode_timeout(self, timeout_s: float) -> bytes:
-        if len(self._timeouts) >= REMEMBERED_TIMEOUTS:
+        if len(self._timeouts) >= MAX_CACHED_TIMEOUTS:
             self._timeouts.clear()
         encoded = self._timeouts[timeout_s] = literal(b"grpc-timeout", format_timeout(timeout_s))
         return encoded

@@ -1,7 +1,7 @@
 """The server's side of one stream: a gRPC call as handlers see it.
 
-Turns DATA frames into messages for a handler, and its answer into frames. For a small unary request with a small reply
-the call is the only object made.
+Turns DATA frames into messages for a handler, and its response into frames. For a small unary request with a small
+response, the call is the only object allocated.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _END_ALL: Final = END_HEADERS | END_STREAM
 
 
 class ServerStream(Stream):
-    """What a gRPC call and an HTTP request have in common."""
+    """Base class of gRPC calls and HTTP requests."""
 
     __slots__ = ("info",)
 
@@ -96,11 +96,11 @@ class ServerCall(ServerStream):
         self._partial_bytes = 0
         self._received_bytes = 0
 
-    # --- as handlers see it
+    # --- called by handlers
 
     @property
     def method(self) -> Method:
-        assert self.head.method is not None, "a refused call reaches no handler"
+        assert self.head.method is not None, "a rejected call reaches no handler"
         return self.head.method
 
     @property
@@ -142,7 +142,7 @@ class ServerCall(ServerStream):
         del self.connection.streams[stream_id]
 
     def _reply_queued(self, message: bytes) -> None:
-        """A reply that is larger than a frame or a window, or that a slow client holds up."""
+        """Send a response that exceeds a frame or a window, or that a slow client holds up."""
         self._respond()
         enqueue_message(self, message)
         self._settle(Code.OK)
@@ -190,13 +190,13 @@ class ServerCall(ServerStream):
 
     def send_counted(self, message: bytes, release: Release) -> bool:
         before = self.queued_bytes
-        has_room = self.send(message)
+        has_capacity = self.send(message)
         queued_bytes = self.queued_bytes - before
         if queued_bytes:
             self.outbox.report(self, release, queued_bytes)
-        else:  # it went out at once, or the call has ended
+        else:  # it was sent immediately, or the call is over
             release(len(message))
-        return has_room
+        return has_capacity
 
     def cut_off(self) -> None:
         connection = self.connection
@@ -207,7 +207,7 @@ class ServerCall(ServerStream):
             self.on_reset(ErrorCode.ENHANCE_YOUR_CALM)
         else:
             self.outbox.abandon()
-            connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "replies are not read")
+            connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "client does not read responses")
 
     def finish(self) -> None:
         if self.done:
@@ -218,10 +218,10 @@ class ServerCall(ServerStream):
         self.outbox.end(self, OK_TRAILERS)
         self._notify_closed()
 
-    # --- as the connection sees it
+    # --- called by the connection
 
     def open(self) -> None:
-        """The request head has been read: refuse the call or, if it is a stream, call its handler."""
+        """The request head has been read: reject the call or, if it is a stream, call its handler."""
         head = self.head
         if head.rejection is not None:
             self.connection.stats.calls_rejected += 1
@@ -236,7 +236,7 @@ class ServerCall(ServerStream):
             self._on_handler_error()
             return
         if self.done:
-            # The handler ended the call before it returned the receiver.
+            # The handler finished the call before it returned the receiver.
             self._notify_closed()
 
     def on_data(self, payload: bytes | memoryview, end_stream: bool) -> None:
@@ -290,7 +290,7 @@ class ServerCall(ServerStream):
         if self.done:
             return
         fields = self.head.fields
-        assert fields is not None, "a malformed head makes no call"
+        assert fields is not None, "a malformed head creates no call"
         expected_bytes = fields.content_length
         if expected_bytes is not None:
             self._received_bytes += len(payload)
@@ -305,7 +305,7 @@ class ServerCall(ServerStream):
             self._on_handler_error()
 
     def _read(self, payload: bytes, end_stream: bool) -> None:
-        """Raises RpcError when the request breaks a rule of gRPC."""
+        """Raises RpcError when the request violates the gRPC protocol."""
         reader = self._reader
         if reader is None:
             reader = self._reader = MessageReader(self.connection.limits.max_message_bytes, self.head.gzip)
@@ -345,7 +345,7 @@ class ServerCall(ServerStream):
             cast(UnaryHandler, self.method.handler)(self, self._request)
 
     def _hold(self, size_bytes: int) -> None:
-        """Count the request bytes that are kept until the rest comes."""
+        """Account for request bytes that are buffered until the rest arrives."""
         self.connection.partial_bytes += size_bytes - self._partial_bytes
         self._partial_bytes = size_bytes
 
@@ -372,7 +372,7 @@ class ServerCall(ServerStream):
             self._log_handler_error()
 
     def _on_handler_error(self) -> None:
-        """A handler raised an exception. That is a bug of ours, and must not end other calls of the connection."""
+        """A handler raised an exception. That is a bug, but must not affect other calls on the connection."""
         self._log_handler_error()
         self.fail(Code.INTERNAL, "internal error")
 
@@ -383,15 +383,15 @@ class ServerCall(ServerStream):
 
 
 class TimedServerCall(ServerCall):
-    """A call whose duration is measured (--metrics=extensive). A class of its own: other calls pay nothing for it."""
+    """A call whose duration is measured (--metrics=extensive). A subclass, so that other calls pay nothing."""
 
-    __slots__ = ("_began_s",)
+    __slots__ = ("_started_s",)
 
     def __init__(
         self, connection: Http2Connection[ServerStream], info: ConnectionInfo, stream_id: int, head: CallHead
     ) -> None:
         super().__init__(connection, info, stream_id, head)
-        self._began_s = perf_counter()
+        self._started_s = perf_counter()
 
     def reply(self, message: bytes) -> None:
         if not self.done:
@@ -405,6 +405,6 @@ class TimedServerCall(ServerCall):
     def _observe(self) -> None:
         """Runs twice for a reply that had to be queued, because `_settle` calls it too. Only the first run counts."""
         durations = self.head.stats.durations
-        if durations is not None and self._began_s:
-            durations.observe(perf_counter() - self._began_s)
-        self._began_s = 0.0
+        if durations is not None and self._started_s:
+            durations.observe(perf_counter() - self._started_s)
+        self._started_s = 0.0

@@ -1,7 +1,7 @@
 """The server's side of an HTTP/2 connection: new streams, the limit on pings, keepalive, draining.
 
-Decides whether a header block opens a gRPC call or an HTTP request, or is refused, and when the connection may end.
-Knows no socket. What happens to a call's messages is in `server_call`.
+Decides whether a header block opens a gRPC call or an HTTP request, or is rejected, and when the connection may close.
+Has no socket. `server_call` handles the messages of a call.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ MAX_PING_STRIKES: Final = 2
 IDLE_PING_MIN_S: Final = 7200.0
 """A client without a stream may not ping more often than this."""
 DRAIN_ROUND_TRIP_S: Final = 1.0
-"""How long to wait for the answer to a ping, which shows that the client has read the first GOAWAY."""
-SKIPPED_MEMORY: Final = 64
-"""Ranges of stream ids that the client skipped. When full the oldest is forgotten: HEADERS for such a stream are then
-answered with STREAM_CLOSED instead of PROTOCOL_ERROR."""
+"""How long to wait for the ping ACK, which shows that the client has read the first GOAWAY."""
+MAX_SKIPPED_RANGES: Final = 64
+"""How many ranges of skipped stream ids are tracked. When the oldest is evicted, HEADERS for such a stream get
+STREAM_CLOSED instead of PROTOCOL_ERROR."""
 STREAM_COST_BYTES: Final = 1024
-"""Counted for each open stream in addition to its queue, once the connection has replies that it cannot send."""
+"""Counted for each open stream in addition to its queue, once the connection has responses that it cannot send."""
 
 _DRAIN_PING: Final = b"draining"
 
@@ -35,12 +35,12 @@ _DRAIN_PING: Final = b"draining"
 class ServerConnection(Http2Connection[ServerStream]):
     __slots__ = (
         "_accept_until",
-        "_drain_began_at",
+        "_drain_started_at",
+        "_header_cache",
         "_info",
         "_last_ping_at",
         "_make_call",
         "_reader",
-        "_remembered",
         "_skipped",
         "_strikes",
     )
@@ -53,23 +53,23 @@ class ServerConnection(Http2Connection[ServerStream]):
         tls_common_name: str | None,
         wake: Callable[[], None],
         now: float,
-        request_turn: Callable[[], None] | None = None,
+        request_step: Callable[[], None] | None = None,
     ) -> None:
-        super().__init__(context.limits, context.stats, wake, now, request_turn)
+        super().__init__(context.limits, context.stats, wake, now, request_step)
         self._info = ConnectionInfo(context, peer, is_tls, tls_common_name)
         self._reader = HeaderReader(context.interpret, context.limits.max_header_list_bytes)
-        self._remembered: dict[bytes, tuple[CallHead, float | None]] = self._reader.remembered
-        self._skipped: deque[tuple[int, int]] = deque(maxlen=SKIPPED_MEMORY)
+        self._header_cache: dict[bytes, tuple[CallHead, float | None]] = self._reader.cache
+        self._skipped: deque[tuple[int, int]] = deque(maxlen=MAX_SKIPPED_RANGES)
         self._accept_until = frames.MAX_STREAM_ID
         """Last stream that we serve: the id in our last GOAWAY (section 6.8)."""
-        self._drain_began_at: float | None = None
+        self._drain_started_at: float | None = None
         self._make_call = TimedServerCall if context.stats.duration_bounds else ServerCall
         self._strikes = 0
         self._last_ping_at = float("-inf")
 
     @property
     def finished(self) -> bool:
-        """All that is left to do is to close the transport."""
+        """Nothing is left to do but close the transport."""
         if self.closing:
             return True
         leaving = self._accept_until < frames.MAX_STREAM_ID or self.peer_gone
@@ -77,29 +77,29 @@ class ServerConnection(Http2Connection[ServerStream]):
 
     @property
     def is_interrupted(self) -> bool:
-        return not self.closing  # while it reads the last answer, the client sends WINDOW_UPDATEs
+        return not self.closing  # while it reads the last response, the client sends WINDOW_UPDATEs
 
     def drain(self, now: float) -> None:
-        """Begin to close: tell the client to open no more streams, and finish its calls.
+        """Start a graceful shutdown: tell the client to open no more streams, and finish its calls.
 
         This takes two GOAWAYs, because the client may open streams before it has read the first one (section 6.8).
         """
-        if self._drain_began_at is not None or self.closing or self.closed:
+        if self._drain_started_at is not None or self.closing or self.closed:
             return
-        self.now = self._drain_began_at = now
+        self.now = self._drain_started_at = now
         self.stats.goaways_sent += 1
-        self.outbox.control(frames.goaway(frames.MAX_STREAM_ID, ErrorCode.NO_ERROR, b"server is leaving"))
+        self.outbox.control(frames.goaway(frames.MAX_STREAM_ID, ErrorCode.NO_ERROR, b"server is shutting down"))
         self.outbox.control(frames.ping(_DRAIN_PING, ack=False))
 
     def on_tick(self, now: float) -> None:
         super().on_tick(now)
         if self.closing or self.closed:
             return
-        if self._drain_began_at is not None and now - self._drain_began_at >= DRAIN_ROUND_TRIP_S:
+        if self._drain_started_at is not None and now - self._drain_started_at >= DRAIN_ROUND_TRIP_S:
             self._stop_accepting()
         self._keep_alive(now, may_ping=self.limits.keepalive_timeout_s > 0)
 
-    # --- what Http2Connection leaves to a server
+    # --- server-specific hooks of Http2Connection
 
     def _announce(self) -> bytes:
         limits = self.limits
@@ -121,7 +121,7 @@ class ServerConnection(Http2Connection[ServerStream]):
             self.outbox.begin_next_block(NO_TABLE)
 
     def _on_header_block(self, stream_id: int, block: bytes, end_stream: bool) -> None:
-        known = self._remembered.get(block)
+        known = self._header_cache.get(block)
         if known is None:
             known = self._reader.read(block)
         if stream_id <= self.last_peer_stream:
@@ -142,7 +142,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         elif head.method is not None:
             call = self._make_call(self, self._info, stream_id, head)
             self.streams[stream_id] = call
-            self._begun += 1
+            self._started_calls += 1
             head.stats.started += 1
             if timeout_s is not None:
                 call.expire_at(self.now + timeout_s)
@@ -154,7 +154,7 @@ class ServerConnection(Http2Connection[ServerStream]):
             self._open_other(stream_id, head, end_stream)
 
     def _open_other(self, stream_id: int, head: CallHead, end_stream: bool) -> None:
-        """The header block of anything but a call that we serve."""
+        """Handle a header block that does not start a served gRPC call."""
         if head.rejection is not None:
             call = ServerCall(self, self._info, stream_id, head)
             self.streams[stream_id] = call
@@ -168,12 +168,12 @@ class ServerConnection(Http2Connection[ServerStream]):
             self.stream_error(stream_id, ErrorCode.PROTOCOL_ERROR)
 
     def _is_full(self) -> bool:
-        """Too much is queued for a client that does not read. A single reply that a budget counts may be larger than
-        the limit here, and must not shut out other calls. Several are limited: some did not wait for the budget."""
+        """Too much is queued for a client that does not read. A single budgeted response may exceed this limit, and
+        must not lock out other calls. Several are subject to it, because some may not have waited for the budget."""
         queued_bytes = self.outbox.queued_bytes
         if self.outbox.counted_streams == 1:
             queued_bytes -= self.outbox.counted_bytes
-        # When replies are a few bytes long, it is the waiting streams that fill the memory.
+        # With tiny responses, it is the waiting streams that use up memory.
         return queued_bytes + len(self.streams) * STREAM_COST_BYTES > self.limits.max_queued_bytes
 
     def _end_request(self, stream_id: int) -> None:
@@ -206,7 +206,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         return not stream_id & 1 or any(low <= stream_id <= high for low, high in self._skipped)
 
     def _is_idle(self, stream_id: int) -> bool:
-        # Frames for streams that we did not accept after GOAWAY are no error of the client.
+        # Frames for streams that we did not accept after GOAWAY are not a client error.
         return not stream_id & 1 or self.last_peer_stream < stream_id <= self._accept_until
 
     def _on_ping(self, opaque: bytes) -> None:
@@ -223,13 +223,13 @@ class ServerConnection(Http2Connection[ServerStream]):
                 self.fail(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
 
     def _on_pong(self, opaque: bytes) -> None:
-        if opaque == _DRAIN_PING and self._drain_began_at is not None:
+        if opaque == _DRAIN_PING and self._drain_started_at is not None:
             self._stop_accepting()
 
     def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
-        """Nothing to do: the client opens no more streams, and its calls are still answered."""
+        """Nothing to do: the client opens no more streams, and its calls are still served."""
 
     def _stop_accepting(self) -> None:
         if self._accept_until == frames.MAX_STREAM_ID:
             self._accept_until = self.last_peer_stream
-            self.outbox.control(frames.goaway(self.last_peer_stream, ErrorCode.NO_ERROR, b"server is leaving"))
+            self.outbox.control(frames.goaway(self.last_peer_stream, ErrorCode.NO_ERROR, b"server is shutting down"))

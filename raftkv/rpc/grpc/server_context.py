@@ -1,6 +1,6 @@
-"""What all connections of one listener share: routes, limits, deadlines, and interpreted request heads.
+"""State shared by all connections of one listener: routes, limits, deadlines, and parsed request heads.
 
-Turns a header list into a `CallHead`. Knows no connection and no stream.
+Turns a header list into a `CallHead`. Independent of connections and streams.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import Method, MethodKind, Routes, unimplemented_text
 from raftkv.rpc.stats import MethodStats, Stats
 
-REMEMBERED_HEADS: Final = 1024
-"""Heads remembered for all connections together. When full all are forgotten."""
-REMEMBERED_HEAD_BYTES: Final = 2048
-"""Larger header lists are interpreted each time."""
+MAX_CACHED_HEADS: Final = 1024
+"""Size of the cache of request heads, shared by all connections. It is cleared when full."""
+MAX_CACHED_HEAD_BYTES: Final = 2048
+"""Larger header lists are parsed each time."""
 
 Rejection = tuple[Code, str, bytes]
-"""Code, text and extra trailers for a call that is refused because of its head."""
+"""Code, text and extra trailers for a call that is rejected because of its head."""
 
 
 class CallHead:
-    """An interpreted request head, shared by all calls that came with the same fields."""
+    """A parsed request head, shared by all calls with the same header fields."""
 
     __slots__ = ("_metadata", "fast", "fields", "gzip", "is_trailers", "method", "rejection", "stats")
 
@@ -48,7 +48,7 @@ class CallHead:
         self.is_trailers = False
         """The list is not a request head, but valid trailers."""
         self.method: Method | None = None
-        """None: not a gRPC call, or refused."""
+        """None: not a gRPC call, or rejected."""
         self.rejection: Rejection | None = None
         self.stats: MethodStats = _NO_STATS
         self.gzip = False
@@ -93,8 +93,8 @@ class ServerContext:
         head = self._heads.get(rest)
         if head is None:
             head = self._build(rest)
-            if sum(len(name) + len(value) for name, value, _ in rest) <= REMEMBERED_HEAD_BYTES:
-                if len(self._heads) >= REMEMBERED_HEADS:
+            if sum(len(name) + len(value) for name, value, _ in rest) <= MAX_CACHED_HEAD_BYTES:
+                if len(self._heads) >= MAX_CACHED_HEADS:
                     self._heads.clear()
                 self._heads[rest] = head
         if len(rest) == len(headers):
@@ -112,11 +112,11 @@ class ServerContext:
         try:
             return head, parse_timeout(headers[at][1])
         except RpcError as error:
-            refused = CallHead()
-            refused.fields = head.fields
-            refused.is_trailers = head.is_trailers
-            refused.rejection = (error.code, error.text, b"")
-            return refused, None
+            rejected = CallHead()
+            rejected.fields = head.fields
+            rejected.is_trailers = head.is_trailers
+            rejected.rejection = (error.code, error.text, b"")
+            return rejected, None
 
     def _build(self, headers: tuple[Header, ...]) -> CallHead:
         head = CallHead()
@@ -137,8 +137,8 @@ class ServerContext:
             head.rejection = (Code.UNIMPLEMENTED, unimplemented_text(self.routes, path), b"")
         elif encoding not in (b"identity", b"gzip"):
             head.rejection = (Code.UNIMPLEMENTED, *unsupported_encoding_trailers(encoding))
-        elif method.admit is not None and (refused := method.admit(head.metadata)) is not None:
-            head.rejection = (*refused, b"")
+        elif method.admit is not None and (rejected := method.admit(head.metadata)) is not None:
+            head.rejection = (*rejected, b"")
         else:
             head.method = method
             head.stats = self.stats.of_method(path, head.metadata("client-api-version"))
@@ -156,7 +156,7 @@ def _is_trailers(headers: tuple[Header, ...]) -> bool:
 
 
 class ConnectionInfo:
-    """What the calls of one connection know about it beyond HTTP/2: its server, and who is at the other end."""
+    """Connection details that calls need beyond HTTP/2: the server context and the client's identity."""
 
     __slots__ = ("context", "is_tls", "peer", "tls_common_name")
 

@@ -53,7 +53,7 @@ def server_options(limits: Limits) -> list[tuple[str, int]]:
         ("grpc.keepalive_timeout_ms", int(limits.keepalive_timeout_s * 1000)),
         ("grpc.max_concurrent_streams", min(limits.max_concurrent_streams, 2**31 - 1)),
         ("grpc.so_reuseport", 0),
-        # Beyond the first number grpcio drops waiting calls at random, which must not happen in a burst.
+        # Above the first limit grpcio drops waiting calls at random, which must not happen in a burst.
         ("grpc.server.max_pending_requests", MAX_PENDING_REQUESTS),
         ("grpc.server.max_pending_requests_hard_limit", 2 * MAX_PENDING_REQUESTS),
     ]
@@ -76,7 +76,7 @@ class GrpcioServer:
         """Bind `host:port` or `unix:path`, and return the port. Raises RuntimeError if that fails."""
         if tls is None:
             return int(self._server.add_insecure_port(address))
-        # Imported here because it takes 12 MB of memory, which a server without TLS does not need.
+        # Imported lazily: it takes 12 MB of memory, which a server without TLS does not need.
         from raftkv.rpc.grpcio.tls import GrpcioTls
 
         self._tls = self._tls or GrpcioTls(tls)
@@ -87,7 +87,7 @@ class GrpcioServer:
         return self._tls is not None
 
     def rejection(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
-        """Why the client's certificate is refused, or None."""
+        """Why the client's certificate is rejected, or None."""
         return None if self._tls is None else self._tls.rejection(auth_context)
 
     async def start(self) -> None:
@@ -101,7 +101,7 @@ class GrpcioServer:
         await self._server.stop(None)
 
     def handler_for(self, path: str) -> Any:
-        """The grpcio method handler of a path. For an unknown path it refuses the call."""
+        """The grpcio method handler of a path. For an unknown path it rejects the call."""
         import grpc
 
         method = self._routes.get(path.encode())
@@ -164,7 +164,7 @@ def _make_generic_handler(server: GrpcioServer) -> Any:
 
 
 async def _serve_stream(call: _GrpcioCall, context: Any, requests: AsyncIterator[bytes]) -> None:
-    """Pass requests to the receiver as they come, and messages to the client as fast as it reads them."""
+    """Pass requests to the receiver as they arrive, and messages to the client as fast as it reads them."""
     if call.admitted():
         call.set_receiver(call.guard(cast(StreamHandler, call.method.handler), call))
     reading = asyncio.ensure_future(_read_requests(call, requests))
@@ -192,7 +192,7 @@ class _GrpcioCall:
     """A `raftkv.rpc.service.Call` based on a grpc.aio servicer context.
 
     It copies what it needs and does not keep the context. grpcio frees the call when its coroutine ends, and using the
-    context after that is a segmentation fault. But handlers outlive the call, as a put does that commits too late.
+    context after that is a segmentation fault. But a handler can outlive its call, as when a put commits too late.
     """
 
     def __init__(self, server: GrpcioServer, method: Method, context: Any) -> None:
@@ -217,15 +217,15 @@ class _GrpcioCall:
         if left_s is not None:
             self.deadline = asyncio.get_running_loop().time() + left_s
         self._queue: deque[bytes] = deque()
-        """Bounded by the handler: `send` returns False beyond the high mark."""
+        """Bounded by the handler: `send` returns False above the high watermark."""
         self._throttled = False
         self._release: Callable[[], None] | None = None
         """Returns the bytes of a large response to their budget."""
         self._failure: tuple[Code, str] | None = None
         self._changed = asyncio.Event()
-        """A message was queued, or the handler ended the call."""
+        """A message was queued, or the handler finished the call."""
 
-    # --- as handlers see it
+    # --- called by handlers
 
     @property
     def peer(self) -> str:
@@ -283,34 +283,35 @@ class _GrpcioCall:
         return False
 
     def send_counted(self, message: bytes, release: Release) -> bool:
-        """Not really counted: the high mark bounds what waits here, and grpcio does not tell how much it buffers."""
+        """Releases immediately: the high watermark bounds this queue, and grpcio does not report how much it
+        buffers."""
         release(len(message))
         return self.send(message)
 
     def cut_off(self) -> None:
-        """Not possible: grpcio keeps an answer until the client has read it or disconnects."""
+        """Not possible: grpcio keeps a response until the client has read it or disconnects."""
 
     def finish(self) -> None:
         if not self.done:
             self._settle(Code.OK)
 
-    # --- as the server sees it
+    # --- called by the server
 
     def admitted(self) -> bool:
-        """False if the client's certificate or the call's metadata is refused. The call is then failed."""
+        """False if the client's certificate or the call's metadata is rejected, in which case the call has failed."""
         bad_certificate = self._server.rejection(self._auth_context)
         if bad_certificate is not None:
             self.fail(Code.UNAUTHENTICATED, bad_certificate)
             return False
         admit = self.method.admit
-        refused = None if admit is None else admit(self.metadata)
-        if refused is None:
+        rejected = None if admit is None else admit(self.metadata)
+        if rejected is None:
             return True
-        self.fail(*refused)
+        self.fail(*rejected)
         return False
 
     def guard(self, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a handler. An exception in it is a bug of ours, and fails only this call."""
+        """Call a handler. An exception from it is a bug, and fails only this call."""
         try:
             return function(*args)
         except Exception:
@@ -324,7 +325,7 @@ class _GrpcioCall:
         if not self.done:
             self.receiver = receiver
         elif receiver is not None:
-            # The handler ended the call before it returned the receiver.
+            # The handler finished the call before it returned the receiver.
             self.guard(receiver.on_closed)
 
     async def wait_ended(self) -> None:
@@ -333,7 +334,7 @@ class _GrpcioCall:
             self._changed.clear()
 
     async def next_message(self) -> bytes | None:
-        """The next queued message. None once the call has ended and the queue is empty."""
+        """The next queued message. None once the call has finished and the queue is empty."""
         while not self._queue:
             if self.done:
                 return None
@@ -357,7 +358,7 @@ class _GrpcioCall:
             await context.abort(_status(code), text)
 
     def on_over(self, context: Any) -> None:
-        """The last step of the call's coroutine: it ended normally or was cancelled."""
+        """The last step of the call's coroutine, whether it returned or was cancelled."""
         if (release := self._release) is not None:
             context.add_done_callback(lambda _context: release())  # the response is still to be sent
         if not self.done:

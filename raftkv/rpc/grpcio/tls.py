@@ -1,7 +1,7 @@
-"""TLS for the grpcio server: the same files and the same checks as for our own, as far as grpcio allows.
+"""TLS for the grpcio server: the same files and the same checks as the native server, as far as grpcio allows.
 
-Changed files are loaded again. grpcio has no hook after the handshake, so revoked certificates and names that are not
-allowed are refused at each call instead.
+Changed files are reloaded. grpcio has no hook after the handshake, so revoked certificates and disallowed names are
+rejected on each call instead.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from raftkv.rpc.tls.contexts import Loaded, Tls
 
-REMEMBERED: Final = 1024
-"""Certificates whose check is remembered. When full all are forgotten."""
+MAX_CACHED_CERTIFICATES: Final = 1024
+"""Size of the cache of certificate checks. It is cleared when full."""
 
 
 class GrpcioTls:
@@ -38,7 +38,7 @@ class GrpcioTls:
         return grpc.dynamic_ssl_server_credentials(first, self._on_handshake, self._tls.settings.wants_client_cert)
 
     def rejection(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
-        """Why the client of a connection is refused, or None. `auth_context` is grpcio's description of the
+        """Why the client of a connection is rejected, or None. `auth_context` is grpcio's description of the
         connection."""
         settings, loaded = self._tls.settings, self._tls.current()
         if not (loaded.revoked or settings.allowed_hostnames or settings.allowed_cns):
@@ -46,14 +46,14 @@ class GrpcioTls:
         self._renew(loaded)
         pem = _pem(auth_context)
         if pem not in self._rejections:
-            if len(self._rejections) >= REMEMBERED:
+            if len(self._rejections) >= MAX_CACHED_CERTIFICATES:
                 self._rejections.clear()
             self._rejections[pem] = self._check(loaded, pem)
         return self._rejections[pem]
 
     def _check(self, loaded: Loaded, pem: bytes) -> str | None:
         if not pem:
-            return None  # the settings require none
+            return None  # no client certificate is required
         try:
             certificate = x509.load_pem_x509_certificate(pem)
             names = _names_in(certificate)
@@ -62,7 +62,7 @@ class GrpcioTls:
         return rejection(self._tls.settings, loaded, names, [certificate.serial_number])
 
     def _renew(self, loaded: Loaded) -> bool:
-        """Whether the files have changed. If so, forget the checks made with the old ones."""
+        """Whether the files have changed. If so, clear the cached checks."""
         if loaded is self._loaded:
             return False
         self._loaded = loaded
@@ -87,21 +87,21 @@ def _pem(auth_context: Mapping[str, Sequence[bytes]]) -> bytes:
 
 
 def common_name_in(auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
-    """That of the client's certificate. grpcio itself tells only the first one."""
+    """The common name of the client's certificate. grpcio itself reports only the first of several."""
     pem = _pem(auth_context)
     return _common_name(pem) if pem else None
 
 
-@lru_cache(REMEMBERED)
+@lru_cache(MAX_CACHED_CERTIFICATES)
 def _common_name(pem: bytes) -> str | None:
     try:
         return _last_common_name(x509.load_pem_x509_certificate(pem)) or None
-    except UNREADABLE:  # so it names no user
+    except UNREADABLE:  # treat it as naming no user
         return None
 
 
 def _last_common_name(certificate: x509.Certificate) -> str:
-    """Of several the last one counts, as for our own server. Empty: there is none."""
+    """The last common name, as in the native server. Empty if there is none."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[-1].value) if names else ""
 

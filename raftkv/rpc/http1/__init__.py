@@ -1,1 +1,1 @@
-"""HTTP/1.1 without sockets: requests, answers and WebSockets, for the pages and the JSON gateway."""
+"""HTTP/1.1 without sockets: requests, responses and WebSockets, for the HTTP endpoints and the JSON gateway."""

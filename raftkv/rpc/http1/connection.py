@@ -1,8 +1,8 @@
 """One HTTP/1.1 connection without a socket: bytes in, exchanges to the handler, bytes out.
 
-It serves health, version, metrics and the JSON gateway. The requests of a connection are served one after the other, so
-that pipelined answers keep their order. A request that becomes a WebSocket is the last one. `requests` parses what
-comes; answers are written here.
+It serves health, version, metrics and the JSON gateway. The requests of a connection are served sequentially, so that
+pipelined responses keep their order. A request that upgrades to a WebSocket is the last one. `requests` parses the
+input; responses are written here.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 OPENING_BYTES = 8192
-"""How much of a connection's beginning is kept to tell whether it is HTTP/1 at all."""
+"""How many of a connection's first bytes are kept to detect whether it is HTTP/1 at all."""
 MAX_PIPELINED_BYTES = 512 * 1024
-"""Bytes of further requests that are kept while one is served. Beyond: the connection is closed."""
+"""Bytes of pipelined requests that are buffered while one is served. If exceeded, the connection is closed."""
 
 _STATUS_LINES: Final = {status.value: f"HTTP/1.1 {status.value} {status.phrase}" for status in HTTPStatus}
-_STATUS_LINES[413] = "HTTP/1.1 413 Request Entity Too Large"  # on every Python: 3.13 has other words
+_STATUS_LINES[413] = "HTTP/1.1 413 Request Entity Too Large"  # Python 3.13 changed the phrase
 _CLOSE: Final = ("connection", "close")
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -85,12 +85,12 @@ class Http1Connection:
         """`_request` as its handler sees it. The next request waits until this is None."""
         self._advancing = False
         self._out: list[bytes] = []
-        """Output that the client has not read yet. At most one answer, because the next request waits. An answer of
-        unknown length grows until its handler heeds a False from `send`."""
+        """Output that the client has not read yet. At most one response, because the next request waits. A streamed
+        response grows until its handler reacts to a False from `send`."""
         self._queued_bytes = 0
         """Size of `_out`."""
         self._throttled = False
-        """The handler was told to stop by `send`, and must be told by `on_writable` when it may go on."""
+        """`send` returned False, so `on_writable` must be called when the handler may resume."""
         self._socket: WebSocket | None = None
         """Set once the connection has become a WebSocket."""
         self._paused = False
@@ -112,13 +112,13 @@ class Http1Connection:
         if self._socket is not None:
             self._receive_frames(self._socket, data)
             return
-        if self._exchange is None and (self._reader.has_head or not self._reader.has_begun):
-            # The time limit for a head starts with its first byte, and further bytes do not extend it. A body may take
-            # as long as it likes, but not pause.
+        if self._exchange is None and (self._reader.has_head or not self._reader.has_input):
+            # The timeout for a head starts with its first byte, and further bytes do not extend it. A body may take any
+            # time, but must not stall.
             self._waiting_since = now
         if self._exchange is not None and self._reader.unread_bytes + len(data) > MAX_PIPELINED_BYTES:
             self._stats.http_pipelining_closes += 1
-            self._out.clear()  # a client that does not read its answers must not keep the connection open
+            self._out.clear()  # a client that does not read its responses must not keep the connection open
             self._close()
             return
         if self._opening is not None and len(self._opening) < OPENING_BYTES:
@@ -136,7 +136,7 @@ class Http1Connection:
         if self._throttled:
             self._throttled = False
             if self._exchange is not None:
-                self._guard(self._exchange.on_writable)  # what it sends leaves with the next output
+                self._guard(self._exchange.on_writable)  # what it sends goes out with the next output
         return out
 
     def take_parts(self) -> list[bytes | memoryview]:
@@ -154,10 +154,10 @@ class Http1Connection:
         if self.closing or self._exchange is not None:
             self._waiting_since = now
             return
-        begun = self._reader.has_begun
-        timeout_s = self._limits.handshake_timeout_s if begun else self._limits.idle_http_timeout_s
+        has_input = self._reader.has_input
+        timeout_s = self._limits.handshake_timeout_s if has_input else self._limits.idle_http_timeout_s
         if now - self._waiting_since > timeout_s:
-            if begun:
+            if has_input:
                 self._stats.handshake_timeouts += 1
             else:
                 self._stats.http_idle_closes += 1
@@ -177,9 +177,9 @@ class Http1Connection:
     # --- internal
 
     def _advance(self) -> None:
-        """Serve the received requests, until an answer has to wait, more bytes are needed, or a request is refused."""
+        """Serve received requests until a response has to wait, more bytes are needed, or a request is rejected."""
         if self._advancing:
-            return  # called by a handler that answers at once: the loop below goes on afterwards, without recursion
+            return  # called by a handler that responds immediately: the loop below continues, without recursion
         self._advancing = True
         try:
             while self._exchange is None and not self.closing:
@@ -219,25 +219,25 @@ class Http1Connection:
             logger.exception("HTTP handler raised an exception", extra={"kv": {"target": exchange.target}})
             exchange.respond(500)
             if self._exchange is exchange:
-                self._close()  # the answer had begun
+                self._close()  # the response had already started
         if self._socket is not None:
             self._receive_frames(self._socket, b"")  # those that came directly after the request
 
     def _respond(self, status: int, headers: Headers, body: bytes) -> None:
-        """Write a complete answer, and go on with the next request."""
+        """Write a complete response, and continue with the next request."""
         if self.closing:
             return
-        assert self._request is not None, "an answer needs a request"
+        assert self._request is not None, "a response needs a request"
         self._write(self._head(status, [*headers, ("content-length", str(len(body)))]))
         if self._request.method != "HEAD":
             self._write(body)
         self._next_request()
 
-    # --- an answer of unknown length: this connection is the exchange's Outlet
+    # --- streamed responses: this connection is the exchange's ResponseSink
 
     def start(self, status: int, headers: Headers) -> None:
         if not self.closing:
-            # For an HTTP/1.0 client the answer ends when the connection closes.
+            # For an HTTP/1.0 client the response ends when the connection closes.
             chunked = [("transfer-encoding", "chunked")] if self._sends_chunks else []
             self._write(self._head(status, [*headers, *chunked]))
 
@@ -245,7 +245,7 @@ class Http1Connection:
         exchange = self._exchange
         if self.closing or exchange is None:
             return
-        # Few members ever serve one, and wsproto would lengthen the start of all.
+        # Imported lazily: few members ever serve a WebSocket, and wsproto would slow down every start.
         from raftkv.rpc.http1.websocket import WebSocket, accept_token
 
         headers = [
@@ -266,7 +266,7 @@ class Http1Connection:
         if self._socket is not None:
             self._socket.send(data.decode())
         elif self._sends_chunks:
-            if data:  # an empty chunk would end the answer
+            if data:  # an empty chunk would end the response
                 self._write(b"%x\r\n%b\r\n" % (len(data), data))
         elif self._request is not None and self._request.method != "HEAD":
             self._write(data)
@@ -297,33 +297,33 @@ class Http1Connection:
         if socket.closed:
             self._close()
 
-    # --- the end of an answer
+    # --- finishing a response
 
     def _next_request(self) -> None:
         is_last = self._is_last
         self._throttled = False
         self._exchange = self._request = None
         if is_last:
-            self.is_interrupted = self._reader.has_begun
+            self.is_interrupted = self._reader.has_input
             self._close()
         else:
             self._advance()
 
     @property
     def _is_last(self) -> bool:
-        """The connection closes after the answer to this request."""
+        """The connection closes after the response to this request."""
         return self.draining or self._request is None or not self._request.keeps_alive
 
     def _head(self, status: int, headers: Headers) -> bytes:
         return _encode_head(status, [*headers, _CLOSE] if self._is_last else headers)
 
     def _reject(self, error: RequestError) -> None:
-        """Answer a request that is invalid or too large, then close."""
+        """Respond to a request that is invalid or too large, then close."""
         if error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             self._stats.http_bodies_rejected += 1
         else:
             self._stats.protocol_errors += 1
-        # Bytes that are not HTTP/1 at all, such as a damaged HTTP/2 preface, get no answer: it would only confuse.
+        # Input that is not HTTP/1 at all, such as a corrupt HTTP/2 preface, gets no response.
         if self._opening is None or b" HTTP/1." in self._opening.partition(b"\n")[0]:
             body = f"{error}\n".encode()
             headers = [("content-type", "text/plain"), ("content-length", str(len(body))), _CLOSE]
@@ -342,7 +342,7 @@ class Http1Connection:
             self._wake()
 
     def _guard(self, function: Callable[..., None], *args: object) -> None:
-        """Run a callback of the handler. An exception in it is a bug of ours: log it and close the connection."""
+        """Run a handler's callback. An exception from it is a bug: log it and close the connection."""
         try:
             function(*args)
         except Exception:
@@ -355,5 +355,5 @@ def _encode_head(status: int, headers: Headers) -> bytes:
     lines = [_STATUS_LINES.get(status) or f"HTTP/1.1 {status} "]
     lines += [f"{name}: {value}" for name, value in headers]
     head = "\r\n".join(lines)
-    assert head.count("\n") == len(headers), "a line break in a header would begin another header"
+    assert head.count("\n") == len(headers), "a line break in a header would inject another header"
     return f"{head}\r\n\r\n".encode("latin-1", "replace")

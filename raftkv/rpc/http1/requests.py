@@ -1,7 +1,7 @@
 """Turns the bytes of an HTTP/1.1 connection into requests, with httptools (llhttp).
 
-Returns complete requests, one at a time. Refuses what is no request, and also what two servers could read differently,
-because attackers use that to smuggle requests (RFC 9112 section 11.2). Writes no answers and knows no socket.
+Returns complete requests, one at a time. Rejects malformed requests, and also ambiguous ones, which attackers use for
+request smuggling (RFC 9112 section 11.2). Writes no responses and has no socket.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrad
 from httptools.parser.errors import HttpParserInvalidMethodError
 
 MAX_HEAD_BYTES: Final = 64 * 1024
-"""Request line and headers of one request, and also the headers and trailers of a chunked body. Checked after each
-piece while incomplete, so it may be exceeded by one piece. Beyond: 431."""
-PIECE_BYTES: Final = 16 * 1024
-"""Bytes given to the parser at once. It does not stop after a request, so this bounds how many are parsed in
-advance."""
+"""Limit on the request line and headers, and on the chunk headers and trailers of a body. Checked after each call of
+the parser, so it may be exceeded by PARSE_BYTES. If exceeded: 431."""
+PARSE_BYTES: Final = 16 * 1024
+"""Bytes passed to the parser in one call. It does not stop after a request, so this bounds how many are parsed
+ahead."""
 _BLANK: Final = b" \t"
 _WEBSOCKET_VERSION: Final = "13"
-"""The only one that was ever a standard (RFC 6455)."""
+"""The only version that was ever standardised (RFC 6455)."""
 
 
 class RequestError(Exception):
-    """The client sent something that cannot be served. `status` is the status code of the answer."""
+    """The client sent something that cannot be served. `status` is the status code of the response."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -57,8 +57,8 @@ class RequestReader:
         "_error",
         "_expects_continue",
         "_is_offer_declined",
-        "_loose_bytes",
         "_max_body_bytes",
+        "_overhead_bytes",
         "_parser",
         "_request",
         "_target",
@@ -68,31 +68,31 @@ class RequestReader:
     )
 
     def __init__(self, max_body_bytes: int) -> None:
-        """A request with a body of more than `max_body_bytes` is refused with 413."""
+        """A request with a body of more than `max_body_bytes` is rejected with 413."""
         self._max_body_bytes = max_body_bytes
         self._parser = HttpRequestParser(self)
         self._unread = bytearray()
         """Received and not yet parsed. The caller of `receive` bounds it while a request is being served."""
         self._whole: deque[Request] = deque()
-        """Complete requests of the last parsed piece that `next` has not returned yet."""
+        """Complete requests that `next` has not returned yet."""
         self._error: RequestError | None = None
-        """The first mistake in the bytes after `_whole`, if there is one."""
+        """The first parse error after the requests in `_whole`, if any."""
         self._request: Request | None = None
         """The request that is being read."""
         self.has_head = False
-        """The head of a request has come, but not yet all of its body."""
+        """The head of a request has arrived, but not yet all of its body."""
         self._target = b""
         self._body = bytearray()
-        self._loose_bytes = 0
-        """Parsed since the last complete head, chunk header or part of a body. Bounded by MAX_HEAD_BYTES and a
-        piece."""
+        self._overhead_bytes = 0
+        """Bytes parsed since the last complete head, chunk header or body part. Bounded by MAX_HEAD_BYTES +
+        PARSE_BYTES."""
         self._expects_continue = False
         self._is_offer_declined = False
         """The client offers to switch to a protocol other than WebSocket: see `_decline`."""
 
     @property
-    def has_begun(self) -> bool:
-        """At least a part of a request has come."""
+    def has_input(self) -> bool:
+        """At least part of a request has arrived."""
         return self._request is not None or bool(self._unread) or bool(self._whole)
 
     @property
@@ -106,10 +106,10 @@ class RequestReader:
     def next(self) -> Request | None:
         """The next complete request. None: more bytes are needed. Raises RequestError."""
         while not self._whole and self._error is None and self._unread:
-            piece = bytes(self._unread[:PIECE_BYTES])
-            del self._unread[:PIECE_BYTES]
+            chunk = bytes(self._unread[:PARSE_BYTES])
+            del self._unread[:PARSE_BYTES]
             try:
-                self._parse(piece)
+                self._parse(chunk)
             except RequestError as error:
                 self._error = error
         if self._whole:
@@ -133,7 +133,7 @@ class RequestReader:
         until the garbage collector finds them."""
         self._parser = cast(HttpRequestParser, None)
 
-    # --- what the parser calls
+    # --- parser callbacks
 
     def on_message_begin(self) -> None:
         self._request = Request()
@@ -149,14 +149,14 @@ class RequestReader:
 
     def on_headers_complete(self) -> None:
         request, parser = self._request, self._parser
-        assert request is not None, "a head ended that had not begun"
-        self._loose_bytes = 0
+        assert request is not None, "headers completed before a message began"
+        self._overhead_bytes = 0
         self.has_head = True
         request.method = parser.get_method().decode("ascii")
         request.target = self._target.decode("latin-1")
         version = parser.get_http_version()
-        if version not in ("1.0", "1.1"):  # the parser takes a request line without a version for HTTP/0.9
-            raise RequestError(505 if version > "1.1" else 400, "a request must be of HTTP/1.0 or HTTP/1.1")
+        if version not in ("1.0", "1.1"):  # the parser reads a request line without a version as HTTP/0.9
+            raise RequestError(505 if version > "1.1" else 400, "only HTTP/1.0 and HTTP/1.1 are supported")
         request.is_http11 = version == "1.1"
         fields = dict(reversed(request.headers))
         _check(request)
@@ -166,10 +166,10 @@ class RequestReader:
         self._expects_continue = request.is_http11 and fields.get("expect", "").lower() == "100-continue"
 
     def on_chunk_header(self) -> None:
-        self._loose_bytes = 0
+        self._overhead_bytes = 0
 
     def on_body(self, part: bytes) -> None:
-        self._loose_bytes = 0
+        self._overhead_bytes = 0
         self._expects_continue = False
         self._body += part
         if len(self._body) > self._max_body_bytes:
@@ -177,10 +177,10 @@ class RequestReader:
 
     def on_message_complete(self) -> None:
         request = self._request
-        assert request is not None, "a message ended that had not begun"
+        assert request is not None, "a message completed before it began"
         self._request = None
         self.has_head = self._expects_continue = False
-        self._loose_bytes = 0
+        self._overhead_bytes = 0
         if self._is_offer_declined:
             self._request = request  # not read to its end yet: see `_decline`
             return
@@ -192,14 +192,14 @@ class RequestReader:
 
     # --- internal
 
-    def _parse(self, piece: bytes) -> None:
+    def _parse(self, chunk: bytes) -> None:
         """Raises RequestError."""
-        self._loose_bytes += len(piece)
+        self._overhead_bytes += len(chunk)
         try:
-            self._parser.feed_data(piece)
+            self._parser.feed_data(chunk)
         except HttpParserUpgrade as offer:
-            self._loose_bytes = 0
-            self._unread[:0] = piece[offer.args[0] :]
+            self._overhead_bytes = 0
+            self._unread[:0] = chunk[offer.args[0] :]
             self._parser = HttpRequestParser(self)
             if self._is_offer_declined:
                 self._decline()
@@ -209,12 +209,12 @@ class RequestReader:
             raise RequestError(501, str(failure)) from None
         except HttpParserError as failure:
             raise RequestError(400, str(failure)) from None
-        if self._loose_bytes > MAX_HEAD_BYTES:
+        if self._overhead_bytes > MAX_HEAD_BYTES:
             raise RequestError(431, "request head too large")
 
     def _decline(self) -> None:
         """Parse the head again without its `upgrade` header. A server may ignore an offer to switch protocols (RFC 9110
-        section 7.8), and then a body or the next request follows. But the parser would take those bytes for the other
+        section 7.8), and then a body or the next request follows. But the parser would treat those bytes as the other
         protocol."""
         self._is_offer_declined = False
         request, self._request = self._request, None
@@ -235,14 +235,14 @@ def _check(request: Request) -> None:
     """Rules that llhttp does not check. Raises RequestError."""
     hosts = sum(name == "host" for name, _ in request.headers)
     if hosts > 1 or (not hosts and request.is_http11):  # RFC 9112 section 3.2
-        raise RequestError(400, "a request must have one Host header")
+        raise RequestError(400, "request must have exactly one Host header")
     if request.method == "CONNECT":
-        raise RequestError(501, "this is no proxy")
+        raise RequestError(501, "CONNECT is not supported")
     codings = [value.lower() for name, value in request.headers if name == "transfer-encoding"]
     if codings and not request.is_http11:  # RFC 9112 section 6.1
-        raise RequestError(400, "there is no Transfer-Encoding in HTTP/1.0")
+        raise RequestError(400, "Transfer-Encoding is not allowed in HTTP/1.0")
     if codings not in ([], ["chunked"]):
-        raise RequestError(501, "the only Transfer-Encoding that is understood is chunked")
+        raise RequestError(501, "only chunked Transfer-Encoding is supported")
 
 
 def _asks_for_socket(request: Request, fields: dict[str, str]) -> bool:

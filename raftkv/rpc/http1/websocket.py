@@ -1,6 +1,6 @@
-"""A WebSocket after an HTTP/1.1 upgrade (RFC 6455), with wsproto and without a socket: bytes in, texts out.
+"""A WebSocket after an HTTP/1.1 upgrade (RFC 6455), with wsproto and without a socket: bytes in, messages out.
 
-Owns frames, pings and the closing handshake. Does not know what the texts mean.
+Handles frames, pings and the closing handshake. Does not interpret the messages.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class WebSocket:
         self._on_text = on_text
         self._max_text_bytes = max_text_bytes
         self._text = bytearray()
-        """What has come of a message. At most `max_text_bytes`. Beyond: closed with 1009."""
+        """The current message so far. If it exceeds `max_text_bytes`, the socket is closed with 1009."""
         self.closed = False
 
-    def receive(self, data: bytes, may_answer: bool) -> None:
-        """`may_answer`: whether the client reads our output. If not, its pings are not answered."""
+    def receive(self, data: bytes, may_respond: bool) -> None:
+        """`may_respond`: whether the client is reading our output. If not, its pings get no pong."""
         try:
             self._connection.receive_data(data)
             for event in self._connection.events():
@@ -45,7 +45,7 @@ class WebSocket:
                 elif isinstance(event, BytesMessage):
                     self._take(event.data, event.message_finished)
                 elif isinstance(event, Ping):
-                    if may_answer:
+                    if may_respond:
                         self._write(self._connection.send(event.response()))
                 elif isinstance(event, CloseConnection):
                     self._write(self._connection.send(event.response()))
@@ -75,4 +75,4 @@ class WebSocket:
         try:
             self._write(self._connection.send(CloseConnection(code=reason)))
         except LocalProtocolError:
-            pass  # the client closed first, and was answered
+            pass  # the client closed first, and we have responded

@@ -1,8 +1,8 @@
 """One HTTP/2 connection without a socket: bytes in, method calls and bytes out (RFC 9113).
 
-Owns the frame loop, settings, the receive windows, the table of open streams and the answer to every broken rule:
-GOAWAY and close for the connection, RST_STREAM for a stream. `receive_data` never raises, whatever the peer sends. The
-server's and the client's connection derive from it and define what a header block, a ping and a GOAWAY mean.
+Owns the frame loop, settings, the receive windows, the table of open streams, and the reaction to protocol violations:
+GOAWAY and close for a connection error, RST_STREAM for a stream error. `receive_data` never raises, whatever the peer
+sends. The server and client connections subclass it and define what a header block, a ping and a GOAWAY mean.
 
 Knows nothing of gRPC, sockets or clocks: callers pass the time as `now`.
 """
@@ -22,9 +22,9 @@ from raftkv.rpc.stats import Stats
 
 logger = logging.getLogger(__name__)
 
-RESET_MEMORY: Final = 16_384
-"""Streams that we reset lately: frames that still come for them are ignored. When full the older half is forgotten, and
-a late frame for such a stream is answered with STREAM_CLOSED."""
+MAX_RECENT_RESETS: Final = 16_384
+"""How many recently reset streams are tracked, so that late frames for them are ignored. When full, the older half is
+evicted, and a late frame for such a stream gets STREAM_CLOSED."""
 CONTINUATION_COST_BYTES: Final = 32
 """Counted for each frame of a header block in addition to its payload, so that empty frames reach the limit too."""
 
@@ -32,7 +32,7 @@ LARGE_DATA_BYTES: Final = 16 * 1024
 """The payload of larger DATA frames is passed on as a view of what was read, so that it is copied only once."""
 KEEPALIVE_PING: Final = b"keepaliv"
 STREAMS_PER_TOKEN: Final = 100
-"""A new initial window costs a visit to every open stream: this many streams count as one more SETTINGS frame."""
+"""Changing the initial window touches every open stream, so this many streams count as one more SETTINGS frame."""
 
 
 class Stream(OutboundStream):
@@ -52,15 +52,15 @@ class Stream(OutboundStream):
         self.local_closed = False
         self.remote_closed = False
 
-    def has_room(self) -> bool:
-        """False: more than the high mark is queued. The sender must stop until `on_writable`."""
+    def has_capacity(self) -> bool:
+        """False: the queue is above the high watermark. The sender must stop until `on_writable`."""
         if self.queued_bytes < self.connection.limits.stream_high_bytes:
             return True
         self.throttled = True
         return False
 
     def accepts_more(self) -> bool:
-        """False: the receiver does not keep up, so its window is not opened again."""
+        """False: the receiver is not keeping up, so its window is not reopened."""
         return True
 
     def on_end_sent(self) -> None:
@@ -75,12 +75,12 @@ class Stream(OutboundStream):
         raise NotImplementedError
 
     def on_reset(self, code: int) -> None:
-        """The peer reset the stream, or we did because the peer broke a rule. It has already left the connection's
-        table."""
+        """The peer reset the stream, or we did because the peer violated the protocol. It has already left the
+        connection's table."""
         raise NotImplementedError
 
     def on_disconnect(self, text: str) -> None:
-        """The connection is lost or given up. The stream has already left its table."""
+        """The connection is lost or aborted. The stream has already left its table."""
         raise NotImplementedError
 
 
@@ -90,7 +90,6 @@ S = TypeVar("S", bound=Stream)
 class Http2Connection(Generic[S]):
     __slots__ = (
         "_announced",
-        "_begun",
         "_block",
         "_block_cost",
         "_block_flags",
@@ -108,6 +107,7 @@ class Http2Connection(Generic[S]):
         "_settings_seen",
         "_settings_sent_at",
         "_spare_resets",
+        "_started_calls",
         "_tail",
         "closed",
         "closing",
@@ -130,13 +130,13 @@ class Http2Connection(Generic[S]):
         stats: Stats,
         wake: Callable[[], None],
         now: float,
-        request_turn: Callable[[], None] | None = None,
+        request_step: Callable[[], None] | None = None,
     ) -> None:
         self.limits = limits
         self.stats = stats
-        self.outbox = Outbox(wake, limits.stream_low_bytes, request_turn)
+        self.outbox = Outbox(wake, limits.stream_low_bytes, request_step)
         self.now = now
-        """Of the event being handled, in the loop's time."""
+        """Loop time of the event being handled."""
         self.streams: dict[int, S] = {}
         """Open in either direction. Bounded by Limits.max_concurrent_streams and max_queued_bytes."""
         self.last_peer_stream = 0
@@ -152,16 +152,16 @@ class Http2Connection(Generic[S]):
         self.last_received_at = now
         self.stream_window_bytes = limits.recv_window_bytes
         self.stream_refill_bytes = limits.recv_window_bytes // 2
-        # Of the connection. It can grow beyond the default, but not shrink below it (section 6.9.2).
+        # The connection's window can grow beyond the default, but not shrink below it (section 6.9.2).
         self._recv_full = max(limits.recv_window_bytes, frames.DEFAULT_WINDOW)
         self._recv_window = self._recv_full
         self._recv_low = self._recv_full // 2
         self._tail = b""
-        """The beginning of a frame. Shorter than a frame: its length is checked first."""
+        """The start of an incomplete frame. Its size is bounded, because the frame length is checked first."""
         self._incomplete_since: float | None = None
-        """When the frame or header block that is still incomplete began. None: everything received was complete."""
+        """When the frame or header block that is still incomplete started. None: everything received was complete."""
         self._block: list[bytes] | None = None
-        """Fragments of an unfinished header block: no other frame may come before its end."""
+        """Fragments of an unfinished header block: no other frame may arrive before its end."""
         self._block_stream = 0
         self._block_flags = 0
         self._block_cost = 0
@@ -169,16 +169,16 @@ class Http2Connection(Generic[S]):
         self._open_at_tick = 0
         """Number of open streams at the last `on_tick`."""
         self._opened_before = 0
-        """`last_peer_stream` when the data that is being parsed came."""
+        """`last_peer_stream` when the data being parsed arrived."""
         self._spare_resets = 0
-        """Resets that may come before they count as a flood: see `on_tick`."""
-        self._begun = 0
-        """Calls that the peer has begun since the last `on_tick`. A reset of each may cross our answer."""
+        """Resets that may arrive before they count as a flood: see `on_tick`."""
+        self._started_calls = 0
+        """Calls that the peer has started since the last `on_tick`. A reset of each may cross our response."""
         self._settings_seen = False
         self._settings_acked = False
         self._settings_sent_at = now
         self._keepalive_sent_at: float | None = None
-        """When the ping was sent that the peer has not answered yet."""
+        """When the outstanding keepalive ping was sent."""
         self._flood_limits = {
             name: FloodLimit(name, limits.flood_burst, limits.flood_per_s)
             for name in ("resets", "settings", "empty frames", "pings", "ignored frames", "stream errors")
@@ -187,33 +187,33 @@ class Http2Connection(Generic[S]):
         if self._recv_full > frames.DEFAULT_WINDOW:
             self.outbox.control(frames.window_update(0, self._recv_full - frames.DEFAULT_WINDOW))
 
-    # --- what the owner of the transport calls
+    # --- called by the owner of the transport
 
     def receive_data(self, data: bytes, now: float) -> None:
-        """Handle what the transport read. Never raises: the peer's mistakes are answered."""
+        """Handle what the transport read. Never raises: protocol errors result in GOAWAY or RST_STREAM."""
         if self.closing or self.closed:
             return
         self.now = self.last_received_at = now
         self._opened_before = self.last_peer_stream
         self.stats.bytes_received += len(data)
-        begun, block = self._tail, self._block
+        partial, block = self._tail, self._block
         at = 0
         try:
-            if begun:
+            if partial:
                 at = self._end_of_frame(data)
-                self._tail = self._parse(begun + data[:at], 0)
+                self._tail = self._parse(partial + data[:at], 0)
             if at < len(data) and not self.closing:
                 self._tail = self._parse(data, at)
             if self.outbox.control_bytes > self.limits.max_control_bytes:
-                raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "answers to control frames are not read")
+                raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "peer does not read responses to control frames")
         except Http2Error as error:
             self.fail(error.code, error.text)
             return
         if not self._tail and self._block is None:
             self._incomplete_since = None
         elif self._incomplete_since is None or (
-            # Another frame than before, or another block: the peer sends without a pause, so it is not slow.
-            len(self._tail) < len(begun) + len(data) and (self._block is None or self._block is not block)
+            # A different frame or block than before: the peer is making progress, so restart the timeout.
+            len(self._tail) < len(partial) + len(data) and (self._block is None or self._block is not block)
         ):
             self._incomplete_since = now
 
@@ -222,7 +222,7 @@ class Http2Connection(Generic[S]):
         return b"".join(self.take_parts())
 
     def take_parts(self) -> list[bytes | memoryview]:
-        """`take_output` for a transport's `writelines`: large parts are not copied together."""
+        """`take_output` for a transport's `writelines`: large parts are not joined."""
         parts = self.outbox.take()
         for part in parts:
             self.stats.bytes_sent += len(part)
@@ -236,7 +236,7 @@ class Http2Connection(Generic[S]):
         self.outbox.resume()
 
     def connection_lost(self) -> None:
-        """The transport is closed: every open stream ends."""
+        """The transport is closed: disconnect every open stream."""
         if self.closed:
             return
         self.closed = True
@@ -244,30 +244,30 @@ class Http2Connection(Generic[S]):
         self.outbox.clear()
 
     def on_tick(self, now: float) -> None:
-        """Called about once a second: give up a peer that leaves something incomplete for too long."""
+        """Called about once a second: disconnect a peer that leaves something incomplete for too long."""
         self.now = now
-        # Calls that have lasted a while may end together, because they time out or because we end them. Then the peer
-        # resets each of them.
+        # Long-lived calls may end together, because they time out or because we close them. The peer then resets each
+        # of them.
         open_now = len(self.streams)
         self._spare_resets = max(open_now, self._open_at_tick)
         self._open_at_tick = open_now
-        self._begun = 0
+        self._started_calls = 0
         timeout_s = self.limits.handshake_timeout_s
         if self.closing and now - self.last_received_at > timeout_s:
             self.outbox.abandon()  # a peer that does not read would keep the connection open
         if self.closing or self.closed:
             return
         waiting = not self._settings_acked and now - self._settings_sent_at > timeout_s
-        # A client on a slow line needs longer for a large frame.
-        patience_s = timeout_s * (1 + len(self._tail) // frames.DEFAULT_FRAME_BYTES)
-        stuck = self._incomplete_since is not None and now - self._incomplete_since > patience_s
+        # A client on a slow link needs longer for a large frame.
+        frame_timeout_s = timeout_s * (1 + len(self._tail) // frames.DEFAULT_FRAME_BYTES)
+        stuck = self._incomplete_since is not None and now - self._incomplete_since > frame_timeout_s
         if waiting or stuck:
             self.stats.handshake_timeouts += 1
             code = ErrorCode.SETTINGS_TIMEOUT if waiting and self._settings_seen else ErrorCode.ENHANCE_YOUR_CALM
             self.fail(code, "no SETTINGS acknowledgement" if waiting else "frame or header block incomplete")
 
     def _keep_alive(self, now: float, may_ping: bool) -> None:
-        """Ping a peer that has been silent for a while, and give it up if it stays silent."""
+        """Ping a peer that has been silent for a while, and disconnect it if it stays silent."""
         interval_s = self.limits.keepalive_interval_s
         if self.closing or self.closed or not interval_s:
             return
@@ -276,13 +276,13 @@ class Http2Connection(Generic[S]):
                 self._keepalive_sent_at = None
             elif now - self._keepalive_sent_at >= self.limits.keepalive_timeout_s:
                 self.stats.keepalive_timeouts += 1
-                self.fail(ErrorCode.NO_ERROR, "keepalive ping not answered")
+                self.fail(ErrorCode.NO_ERROR, "keepalive ping timed out")
         elif may_ping and now - self.last_received_at >= interval_s:
             self._keepalive_sent_at = now
             self.outbox.control(frames.ping(KEEPALIVE_PING, ack=False))
 
     def fail(self, code: ErrorCode, text: str) -> None:
-        """End the connection: GOAWAY, then every stream, then the owner closes the transport."""
+        """Abort the connection: send GOAWAY and disconnect every stream. The owner then closes the transport."""
         if self.closing or self.closed:
             return
         self.closing = True
@@ -292,10 +292,10 @@ class Http2Connection(Generic[S]):
             self.stats.protocol_errors += 1
         if code is not ErrorCode.NO_ERROR:
             fields = {"code": code.name, "reason": text}
-            logger.info("closing an HTTP/2 connection after an error of the peer", extra={"kv": fields})
+            logger.info("closing HTTP/2 connection after protocol error", extra={"kv": fields})
         self.stats.goaways_sent += 1
         self.outbox.control(frames.goaway(self.last_peer_stream, code, text.encode()))
-        self._disconnect_streams(f"connection given up: {text}")
+        self._disconnect_streams(f"connection closed: {text}")
 
     def _disconnect_streams(self, text: str) -> None:
         for stream in list(self.streams.values()):
@@ -303,7 +303,7 @@ class Http2Connection(Generic[S]):
                 self.forget(stream)
                 stream.on_disconnect(text)
 
-    # --- what streams call
+    # --- called by streams
 
     def forget(self, stream: Stream) -> None:
         """Both sides are closed, or the stream is reset."""
@@ -312,22 +312,22 @@ class Http2Connection(Generic[S]):
         self.streams.pop(stream.id, None)
 
     def refill(self, stream: Stream) -> None:
-        """Let the peer send as much on the stream as at its beginning."""
+        """Restore the stream's receive window to its initial size."""
         self.outbox.control(frames.window_update(stream.id, self.stream_window_bytes - stream.recv_window))
         stream.recv_window = self.stream_window_bytes
 
     def reset(self, stream_id: int, code: int) -> None:
-        """Send RST_STREAM and ignore what still comes for the stream."""
+        """Send RST_STREAM and ignore late frames for the stream."""
         self.stats.streams_reset_by_us += 1
         self.outbox.control(frames.rst_stream(stream_id, code))
         memory = self._reset_by_us
         memory[stream_id] = None
-        if len(memory) > RESET_MEMORY:
-            for oldest in list(memory)[: RESET_MEMORY // 2]:
+        if len(memory) > MAX_RECENT_RESETS:
+            for oldest in list(memory)[: MAX_RECENT_RESETS // 2]:
                 del memory[oldest]
 
     def stream_error(self, stream_id: int, code: ErrorCode) -> None:
-        """The peer broke a rule that ends one stream (section 5.4.2)."""
+        """Handle a protocol violation that affects only one stream (section 5.4.2)."""
         self._flood_limits["stream errors"].hit(self.now)
         self.reset(stream_id, code)
         stream = self.streams.get(stream_id)
@@ -335,7 +335,7 @@ class Http2Connection(Generic[S]):
             self.forget(stream)
             stream.on_reset(code)
 
-    # --- what the server's and the client's connection define
+    # --- hooks for the server and client connections
 
     def _announce(self) -> bytes:
         """Send our preface and SETTINGS; returns the preface that the peer must send first."""
@@ -357,7 +357,7 @@ class Http2Connection(Generic[S]):
     def _on_goaway(self, last_stream_id: int, code: int, debug: bytes) -> None:
         raise NotImplementedError
 
-    def _on_begun(self) -> None:
+    def _on_first_settings(self) -> None:
         """The peer's first SETTINGS have been applied."""
 
     def _on_setting(self, key: int, value: int) -> None:
@@ -366,7 +366,7 @@ class Http2Connection(Generic[S]):
     # --- the frame loop
 
     def _end_of_frame(self, data: bytes) -> int:
-        """Where the frame ends that has begun in `_tail`. Only this part of `data` is copied to be joined to it."""
+        """The offset in `data` at which the frame in `_tail` ends. Only that part of `data` is copied."""
         size = len(self._tail)
         head = self._tail if size >= 9 else self._tail + data[: 9 - size]
         if self._announced or len(head) < 9:
@@ -405,13 +405,13 @@ class Http2Connection(Generic[S]):
             elif frame_type < 10:
                 handlers[frame_type](self, flags, stream_id, data[start:pos])
             else:
-                self._check_begun()
+                self._require_settings()
                 self._flood_limits["ignored frames"].hit(self.now)
             if self.closing:
                 return b""
         return data[pos:]
 
-    def _check_begun(self) -> None:
+    def _require_settings(self) -> None:
         if not self._settings_seen:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "first frame is not SETTINGS")
 
@@ -441,8 +441,8 @@ class Http2Connection(Generic[S]):
             self.refill(stream)
 
     def _refill_connection(self) -> None:
-        """Open the connection's window at once. Messages are bounded one by one and together, so holding it back could
-        only deadlock two half-received messages."""
+        """Reopen the connection's window immediately. Messages are bounded individually and in total, so withholding it
+        could only deadlock two half-received messages."""
         if self._recv_window < 0:
             raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "connection window exceeded")
         self.outbox.control(frames.window_update(0, self._recv_full - self._recv_window))
@@ -492,11 +492,11 @@ class Http2Connection(Generic[S]):
             self._on_header_block(stream_id, b"".join(block), self._block_flags & 1 == 1)
 
     def _on_priority(self, flags: int, stream_id: int, payload: bytes) -> None:
-        self._check_begun()
+        self._require_settings()
         if stream_id == 0:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         if len(payload) != 5:
-            # RST_STREAM may not be sent for an idle stream, so this ends the connection.
+            # RST_STREAM may not be sent for an idle stream, so this is a connection error.
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not five bytes")
         if int.from_bytes(payload[:4], "big") & 0x7FFFFFFF == stream_id:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "stream depends on itself")
@@ -509,8 +509,8 @@ class Http2Connection(Generic[S]):
         stream = self.streams.get(stream_id)
         if stream is not None and stream_id <= self._opened_before:
             pass  # the call would have cost us more without the reset
-        elif stream is None and self._begun:
-            self._begun -= 1
+        elif stream is None and self._started_calls:
+            self._started_calls -= 1
         elif self._spare_resets:
             self._spare_resets -= 1
         else:
@@ -528,7 +528,7 @@ class Http2Connection(Generic[S]):
         if flags & frames.ACK:
             if payload:
                 raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload")
-            self._check_begun()
+            self._require_settings()
             self._settings_acked = True
             return
         for key, value in frames.parse_settings(payload):
@@ -536,7 +536,7 @@ class Http2Connection(Generic[S]):
         self.outbox.control(frames.SETTINGS_ACK)
         if not self._settings_seen:
             self._settings_seen = True
-            self._on_begun()
+            self._on_first_settings()
 
     def _apply_setting(self, key: int, value: int) -> None:
         """One setting of the peer, checked as section 6.5.2 says. Unknown ones are ignored."""
@@ -559,10 +559,10 @@ class Http2Connection(Generic[S]):
             self._on_setting(key, value)
 
     def _on_push_promise(self, flags: int, stream_id: int, payload: bytes) -> None:
-        raise Http2Error(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE is not welcome")
+        raise Http2Error(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE is not allowed")
 
     def _on_ping_frame(self, flags: int, stream_id: int, payload: bytes) -> None:
-        self._check_begun()
+        self._require_settings()
         if stream_id:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
@@ -574,7 +574,7 @@ class Http2Connection(Generic[S]):
             self._on_ping(payload)
 
     def _on_goaway_frame(self, flags: int, stream_id: int, payload: bytes) -> None:
-        self._check_begun()
+        self._require_settings()
         if stream_id:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
         if len(payload) < 8:
@@ -589,10 +589,10 @@ class Http2Connection(Generic[S]):
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE is not four bytes")
         increment = int.from_bytes(payload, "big") & 0x7FFFFFFF
         if not stream_id:
-            self._check_begun()
+            self._require_settings()
             if not increment:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of zero")
-            self.outbox.widen(increment)
+            self.outbox.grow_window(increment)
             return
         stream = self.streams.get(stream_id)
         if stream is None:
@@ -600,7 +600,7 @@ class Http2Connection(Generic[S]):
             return
         if not increment:
             self.stream_error(stream_id, ErrorCode.PROTOCOL_ERROR)
-        elif not self.outbox.widen_stream(stream, increment):
+        elif not self.outbox.grow_stream_window(stream, increment):
             self.stream_error(stream_id, ErrorCode.FLOW_CONTROL_ERROR)
 
 

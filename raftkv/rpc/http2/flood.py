@@ -1,4 +1,4 @@
-"""Rate limits for frames that cost the peer nothing and us something (RFC 9113 section 10.5)."""
+"""Rate limits for frames that are cheap to send but costly to process (RFC 9113 section 10.5)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The HTTP/2 frame layer: numbers of RFC 9113 sections 6 and 7, and frames as bytes.
+"""The HTTP/2 frame layer: constants from RFC 9113 sections 6 and 7, and frames as bytes.
 
-Builds and parses single frames. Knows no stream, window or header.
+Builds and parses single frames. Knows nothing of streams, windows or headers.
 
     frame = length 24 bits | type 8 | flags 8 | reserved 1, stream id 31 | payload
 """
@@ -44,8 +44,8 @@ DEFAULT_TABLE_BYTES: Final = 4096
 DEFAULT_FRAME_BYTES: Final = 16384
 MAX_FRAME_BYTES: Final = 2**24 - 1
 LARGEST_FRAME_BYTES: Final = 64 * 1024
-"""The payload that we accept, and the most that we send if the peer accepts it. Most objects of Kubernetes fit into one
-such frame, which saves time. Larger ones would only make the streams' turns longer."""
+"""The largest payload that we accept, and that we send if the peer accepts it. Most Kubernetes objects fit into one
+such frame, which saves time. Larger frames would only make other streams wait longer."""
 MAX_STREAM_ID: Final = 2**31 - 1
 
 HEADER: Final = Struct(">IBI")
@@ -78,7 +78,7 @@ class ErrorCode(IntEnum):
 
 
 class Http2Error(Exception):
-    """The peer broke a rule that ends the whole connection. The connection object catches it."""
+    """A connection error: the peer violated the protocol. The connection object catches it."""
 
     def __init__(self, code: ErrorCode, text: str) -> None:
         super().__init__(code, text)
@@ -132,7 +132,7 @@ def strip_padding(flags: int, payload: bytes | memoryview) -> bytes:
     if flags & PRIORITY_FLAG:
         start += 5
     if start > end:
-        # These end the connection: after a HEADERS frame that cannot be read, the two HPACK tables differ.
+        # These are connection errors: after an unreadable HEADERS frame, the two HPACK tables differ.
         if not flags & PADDED:
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "HEADERS frame too short for its priority fields")
         raise Http2Error(ErrorCode.PROTOCOL_ERROR, "padding is longer than the frame")

@@ -1,10 +1,10 @@
 """Header blocks: decodes and checks those of the peer, and encodes ours (HPACK, RFC 7541).
 
 Owns the HPACK state of one direction of one connection, and the rules of RFC 9113 sections 8.2 and 8.3 for the fields
-of a request or a response. Knows no stream and nothing of gRPC.
+of a request or a response. Knows nothing of streams or gRPC.
 
 A block that does not change the dynamic table keeps its meaning until the table next changes. So the result is
-remembered under the bytes of the block, and a busy client costs one dict look-up per request.
+cached under the bytes of the block, and a busy client costs one dict lookup per request.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ Header = tuple[bytes, bytes, bool]
 
 T = TypeVar("T")
 
-REMEMBERED_BLOCKS: Final = 256
-"""Blocks remembered for one connection. When full all are forgotten, which costs one decode each."""
-REMEMBERED_BLOCK_BYTES: Final = 1024
+MAX_CACHED_BLOCKS: Final = 256
+"""Size of each connection's cache of header blocks. It is cleared when full, which costs one decode per block."""
+MAX_CACHED_BLOCK_BYTES: Final = 1024
 """Longer blocks are decoded each time."""
 FIELD_COST_BYTES: Final = 32
 """Counted for each field of a header list in addition to its name and value (RFC 9113 section 6.5.2)."""
 TEXT_TOO_LARGE: Final = "header list too large"
 NO_TABLE: Final = b"\x20"
-"""Begins a block whose sender no longer uses a dynamic table: its size is now 0 (RFC 7541 section 6.3)."""
+"""Starts a block whose sender no longer uses a dynamic table: its size is now 0 (RFC 7541 section 6.3)."""
 
 _HUFFMAN_BITS: Final = bytes.fromhex(
     "0d171c1c1c1c1c1c1c181e1c1c1e1c1c1c1c1c1c1c1c1e1c1c1c1c1c1c1c1c1c060a0a0c0d06080b0a0a080b0806060605050506"
@@ -46,21 +46,21 @@ _INDEXED: Final = re.compile(rb"[\x80-\xfe]*+")
 
 
 class HeaderReader(Generic[T]):
-    """Decodes blocks in the order in which they arrive, and returns what `interpret` makes of their header lists."""
+    """Decodes blocks in order of arrival, and returns the result of `interpret` for their header lists."""
 
-    __slots__ = ("_decoder", "_interpret", "_max_list_bytes", "remembered")
+    __slots__ = ("_decoder", "_interpret", "_max_list_bytes", "cache")
 
     def __init__(self, interpret: Callable[[list[Header]], T], max_list_bytes: int) -> None:
         self._max_list_bytes = max_list_bytes
         self._decoder = Decoder(max_list_bytes)
         self._interpret = interpret
-        self.remembered: Final[dict[bytes, T]] = {}
-        """Callers look here first, and call `read` for a block that is missing."""
+        self.cache: Final[dict[bytes, T]] = {}
+        """Callers check this first, and call `read` on a miss."""
 
     def read(self, block: bytes) -> T:
-        """Decode a block that is not remembered. Raises Http2Error if that fails: the tables of both sides would then
-        differ, so the connection must end (RFC 9113 section 4.3)."""
-        # First, because the decoder aborts in native code if a block is cut short.
+        """Decode a block that is not cached. Raises Http2Error if that fails: the tables of both sides would then
+        differ, so the connection must close (RFC 9113 section 4.3)."""
+        # Validate first: the decoder aborts in native code if a block is truncated.
         changes, huffman, count = _walk(block)
         # The decoder does not count the 32 bytes for each field: it would accept 64 KiB of empty fields.
         names_and_values_bytes = self._max_list_bytes - count * FIELD_COST_BYTES
@@ -78,11 +78,11 @@ class HeaderReader(Generic[T]):
             _check_padding(headers[field][part], length, last_octet)
         value = self._interpret(headers)
         if changes:
-            self.remembered.clear()
-        elif len(block) <= REMEMBERED_BLOCK_BYTES:
-            if len(self.remembered) >= REMEMBERED_BLOCKS:
-                self.remembered.clear()
-            self.remembered[block] = value
+            self.cache.clear()
+        elif len(block) <= MAX_CACHED_BLOCK_BYTES:
+            if len(self.cache) >= MAX_CACHED_BLOCKS:
+                self.cache.clear()
+            self.cache[block] = value
         return value
 
 
@@ -165,11 +165,11 @@ _RESPONSE_PSEUDO: Final = frozenset((b":status",))
 
 
 class MalformedHeadersError(Exception):
-    """RFC 9113 section 8 forbids this header list. The block could be decoded, so only the stream ends."""
+    """RFC 9113 section 8 forbids this header list. The block could be decoded, so it is only a stream error."""
 
 
 class HeaderFields:
-    """A checked header list. `pseudo` holds the fields that begin with a colon, `fields` the others."""
+    """A validated header list. `pseudo` holds the fields that begin with a colon, `fields` the others."""
 
     __slots__ = ("content_length", "fields", "pseudo")
 
@@ -224,28 +224,28 @@ def check_request_trailers(headers: list[Header]) -> None:
 
 
 class HeaderWriter:
-    """Encodes request heads for the channel. Remembers blocks that consist of table indexes until the table changes."""
+    """Encodes request heads for the channel. Caches blocks that consist of table indexes until the table changes."""
 
-    __slots__ = ("_encoder", "remembered")
+    __slots__ = ("_encoder", "cache")
 
     def __init__(self) -> None:
         self._encoder = Encoder()
-        self.remembered: Final[dict[Hashable, bytes]] = {}
-        """Callers look here first, and call `encode` with the same key if the block is missing."""
+        self.cache: Final[dict[Hashable, bytes]] = {}
+        """Callers check this first, and call `encode` with the same key on a miss."""
 
     def resize_table(self, size_bytes: int) -> None:
         """The peer's SETTINGS_HEADER_TABLE_SIZE. We never use more than the default."""
         self._encoder.header_table_size = min(size_bytes, DEFAULT_TABLE_BYTES)
-        self.remembered.clear()
+        self.cache.clear()
 
     def encode(self, key: Hashable, headers: Sequence[tuple[bytes, bytes]]) -> bytes:
         """Blocks must all be sent, in the order in which they were encoded, because they may change the peer's
         table."""
         block = bytes(self._encoder.encode([(name, value, False) for name, value in headers]))
-        if not _INDEXED.fullmatch(block) or len(self.remembered) >= REMEMBERED_BLOCKS:
-            self.remembered.clear()
+        if not _INDEXED.fullmatch(block) or len(self.cache) >= MAX_CACHED_BLOCKS:
+            self.cache.clear()
         if _INDEXED.fullmatch(block):
-            self.remembered[key] = block
+            self.cache[key] = block
         return block
 
 
@@ -255,7 +255,7 @@ def literal(name: bytes, value: bytes) -> bytes:
 
 
 def literal_indexed_name(static_index: int, value: bytes) -> bytes:
-    """The same with a name from the static table."""
+    """Like `literal`, with a name from the static table."""
     return _integer(static_index, 0x0F) + _string(value)
 
 

@@ -1,4 +1,4 @@
-"""Bytes that a budget still counts after they have left a stream's queue.
+"""Bytes that still count towards a memory budget after they have left a stream's queue.
 
 The transport buffers what it is given. Only the owner of the transport knows how much of it the kernel has taken, so
 it calls `settle`.

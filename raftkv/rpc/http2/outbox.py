@@ -1,4 +1,4 @@
-"""Everything that one connection will write: finished frames, and streams that take turns at the send windows.
+"""The pending output of one connection: finished frames, and streams that share the send windows round-robin.
 
 Owns the send windows and the order of frames on the wire. Others queue frames and messages with its methods. They may
 read its fields, but never change them. Knows nothing of parsing and never touches a socket: `wake` asks the owner to
@@ -30,12 +30,12 @@ from raftkv.rpc.http2.in_flight import BytesInFlight
 if TYPE_CHECKING:
     from raftkv.rpc.service import Release
 
-TAKE_BYTES: Final = 512 * 1024
-"""Most that one `take` moves from stream queues, so that a large reply does not hold up the event loop. Also the most
-that may skip the queues between two of them."""
-TURN_BYTES: Final = 2 * 1024 * 1024
-"""The same when it is this connection's turn, because then no other one sends much. Writing it takes up to a
-millisecond."""
+MAX_TAKE_BYTES: Final = 512 * 1024
+"""The most that one `take` moves from stream queues, so that a large response does not hold up the event loop. Also the
+most that may bypass the queues between two calls of `take`."""
+BYTES_PER_STEP: Final = 2 * 1024 * 1024
+"""The limit of `take` during this connection's scheduler step, when no other connection sends much. Writing this much
+takes up to a millisecond."""
 
 SEPARATE_BYTES: Final = 6 * 1024
 """If the parts of an output are larger than this on average, it costs less to write them one by one than to join them
@@ -43,7 +43,7 @@ first."""
 
 _DATA_HEAD: Final = Struct(">IBI")
 _FRAME_END: Final = b""
-"""Between the chunks of a stream's queue: the DATA frame ends here, even if there is room for more."""
+"""A marker between the chunks of a stream's queue: the DATA frame ends here, even if more would fit."""
 
 
 class OutboundStream:
@@ -56,112 +56,112 @@ class OutboundStream:
         self.send_window = send_window
         """Negative after the peer shrank its initial window (section 6.9.2)."""
         self.chunks: deque[bytes | memoryview] | None = None
-        """DATA that waits for windows. Bounded by the sender: `has_room` returns False beyond the high mark, and a
-        unary call has one reply."""
+        """DATA that waits for flow control. Bounded by the sender: `has_capacity` returns False above the high
+        watermark, and a unary call has one response."""
         self.queued_bytes = 0
         self.in_ring = False
         self.ending = False
         """Our side closes as soon as the queue is empty, with `trailers` or else with END_STREAM on DATA."""
         self.trailers = b""
         self.throttled = False
-        """The sender was told to stop, and must be told by `on_writable` when it may go on."""
+        """The sender had to stop, so `on_writable` must be called when it may resume."""
 
     def on_end_sent(self) -> None:
         """Our END_STREAM is in the outbox."""
         raise NotImplementedError
 
     def on_writable(self) -> None:
-        """The queue fell below the low mark."""
+        """The queue fell below the low watermark."""
         raise NotImplementedError
 
 
 class Outbox:
     """Frames go out in the order in which they were queued. A stream whose message does not fit the windows waits in
-    the ring, and sends as much as fits into one DATA frame per turn."""
+    a round-robin ring, and sends one DATA frame per round."""
 
     __slots__ = (
         "_awake",
         "_block_start",
-        "_has_turn",
+        "_in_step",
         "_max_frame_bytes",
         "_moved_bytes",
         "_parts",
         "_paused",
         "_payload_sent",
         "_reports",
-        "_request_turn",
+        "_request_step",
         "_ring",
         "_stream_low_bytes",
         "_wake",
         "_writable",
+        "bypass_bytes",
         "control_bytes",
         "counted_bytes",
         "fast_bytes",
         "in_flight",
         "initial_window",
         "queued_bytes",
-        "turn_room",
-        "waits_for_turn",
+        "waits_for_step",
         "window",
     )
 
     def __init__(
-        self, wake: Callable[[], None], stream_low_bytes: int, request_turn: Callable[[], None] | None
+        self, wake: Callable[[], None], stream_low_bytes: int, request_step: Callable[[], None] | None
     ) -> None:
         self._wake = wake
         """Asks the owner to call `take` soon; called once until it does."""
         self._awake = False
         """`wake` was called, and `take` has not been called since."""
         self._stream_low_bytes = stream_low_bytes
-        """Limits.stream_low_bytes: a throttled stream may go on below it."""
-        self._request_turn = request_turn
-        """None unless connections with much to send take turns. The owner calls `begin_turn` and `take` when it is this
-        connection's turn."""
-        self.waits_for_turn = False
-        """A turn was requested and has not begun. Until then the streams in the ring send nothing."""
-        self._has_turn = False
-        """It is this connection's turn, until the next `take`."""
+        """Limits.stream_low_bytes: a throttled stream may resume below it."""
+        self._request_step = request_step
+        """None unless connections with much to send share a scheduler. In this connection's step, the owner calls
+        `begin_step` and `take`."""
+        self.waits_for_step = False
+        """A step was requested and has not started. Until then the streams in the ring send nothing."""
+        self._in_step = False
+        """This connection's step is in progress, until the next `take`."""
         self._parts: list[bytes | memoryview] = []
-        """Finished frames in order: control frames and small replies alike."""
+        """Finished frames in order: control frames and small responses alike."""
         self.window = DEFAULT_WINDOW
-        """What the peer lets the connection send. Never negative: only DATA that fits is built."""
+        """The connection's send window. Never negative: only DATA that fits is built."""
         self.initial_window = DEFAULT_WINDOW
         """The peer's window for a new stream."""
         self._max_frame_bytes = DEFAULT_FRAME_BYTES
         """Payload of our DATA and HEADERS frames; the peer may allow more, never less (section 4.2)."""
         self.fast_bytes = DEFAULT_FRAME_BYTES
-        """A message up to this size may skip the stream's queue if the windows let it; 0 while paused, and while
-        `_block_start` waits, because finished frames do not begin with it."""
+        """A message up to this size may bypass the stream's queue if the windows allow it. 0 while paused, and while
+        `_block_start` is pending, because prebuilt frames do not start with it."""
         self._block_start = b""
-        """The next header block must begin with this."""
+        """The next header block must start with this."""
         self._paused = False
         """The transport's buffer is full."""
-        self.turn_room = TAKE_BYTES
-        """Stream messages that may still skip the queue before the next `take`; the rest queue, so that a fast
-        producer reaches its high mark. May go below zero by one message."""
+        self.bypass_bytes = MAX_TAKE_BYTES
+        """Bytes of stream messages that may still bypass the queue before the next `take`. The rest are queued, so that
+        a fast producer reaches its high watermark. May go below zero by one message."""
         self._ring: deque[OutboundStream] = deque()
         """Streams with something queued and a window to send it. Bounded by the number of streams."""
         self._moved_bytes = 0
-        """From the streams' queues to `_parts`."""
+        """Bytes moved from the streams' queues to `_parts`."""
         self.queued_bytes = 0
-        """All streams' queues together. New streams are refused beyond Limits.max_queued_bytes."""
+        """All streams' queues together. New streams are rejected above Limits.max_queued_bytes."""
         self._writable: list[OutboundStream] = []
-        """Streams to be told that they may send again."""
+        """Streams that are due an `on_writable`."""
         self._reports: dict[int, deque[tuple[Release, int]]] = {}
         """By stream: callbacks for parts of its queue, in order, each with the size of its part."""
         self.counted_bytes = 0
-        """All these parts together: what counts towards a budget."""
+        """Total size of these parts, which counts towards a memory budget."""
         self.in_flight = BytesInFlight()
         self._payload_sent = False
         """HEADERS or DATA went out since `take_payload_sent` was last called."""
         self.control_bytes = 0
-        """Bytes that no window holds back, queued since the last `take`: control frames, and while paused also answers
-        without a body. The connection ends beyond a limit."""
+        """Bytes exempt from flow control that were queued since the last `take`: control frames and, while paused,
+        responses without a body. Above a limit, the connection is closed."""
 
     # --- sending
 
     def control(self, frame: bytes) -> None:
-        """Queue a frame that no window holds back."""
+        """Queue a frame that is exempt from flow control."""
         self._parts.append(frame)
         self.control_bytes += len(frame)
         if not self._awake:
@@ -172,7 +172,7 @@ class Outbox:
         self._add_block(stream_id, block, end_stream)
         self._payload_sent = True
         if end_stream and self._paused:
-            # The stream is forgotten at once, so a peer that reads nothing could make us keep any number of them.
+            # The stream is removed immediately, so a peer that never reads could make us buffer any number of these.
             self.control_bytes += len(block) + FRAME_HEADER_BYTES
         if not self._awake:
             self._awake = True
@@ -189,8 +189,8 @@ class Outbox:
             self._wake()
 
     def send_message(self, stream: OutboundStream, frames: tuple[bytes, ...], data_bytes: int) -> None:
-        """The same for a stream that stays open. `turn_room` must be positive."""
-        self.turn_room -= data_bytes
+        """Like `send_whole`, for a stream that stays open. `bypass_bytes` must be positive."""
+        self.bypass_bytes -= data_bytes
         self.window -= data_bytes
         stream.send_window -= data_bytes
         self._parts += frames
@@ -200,7 +200,7 @@ class Outbox:
             self._wake()
 
     def enqueue(self, stream: OutboundStream, chunk: bytes) -> None:
-        """Queue bytes of a stream's DATA; they are cut into frames as windows allow."""
+        """Queue bytes of a stream's DATA; they are split into frames as windows allow."""
         chunks = stream.chunks
         if chunks is None:
             chunks = stream.chunks = deque()
@@ -216,12 +216,12 @@ class Outbox:
         stream.chunks.append(_FRAME_END)
 
     def end(self, stream: OutboundStream, trailers: bytes) -> None:
-        """Close our side of a stream behind what it has queued: with `trailers`, or else with END_STREAM on DATA."""
+        """Close our side of a stream after its queued data: with `trailers`, or else with END_STREAM on DATA."""
         stream.trailers = trailers
         stream.ending = True
         self._schedule(stream)
         if not stream.queued_bytes and not self._awake:
-            # It was in the ring already: what it had queued waited there for the connection's window, and was dropped.
+            # It was already in the ring: its data was waiting for the connection's window, and was dropped.
             self._awake = True
             self._wake()
 
@@ -231,12 +231,12 @@ class Outbox:
         self._reports.setdefault(stream.id, deque()).append((release, size_bytes))
         self.counted_bytes += size_bytes
 
-    def promise_space(self, stream: OutboundStream) -> None:
-        """Tell a stream with an empty queue at the next `take` that it may send again."""
+    def schedule_writable(self, stream: OutboundStream) -> None:
+        """Call `on_writable` of a stream with an empty queue at the next `take`."""
         self._writable.append(stream)
 
     def drop(self, stream: OutboundStream) -> None:
-        """Forget what a stream has queued. Its place in the ring lapses at its turn."""
+        """Discard a stream's queue. It leaves the ring in the next round."""
         if stream.chunks is not None:
             self.queued_bytes -= stream.queued_bytes
             stream.queued_bytes = 0
@@ -270,7 +270,7 @@ class Outbox:
         sent, self._payload_sent = self._payload_sent, False
         return sent
 
-    # --- what the peer allows
+    # --- flow control and peer settings
 
     def set_initial_window(self, size_bytes: int, streams: Iterable[OutboundStream]) -> None:
         """The peer's SETTINGS_INITIAL_WINDOW_SIZE, which moves the windows of open streams too (section 6.9.2). Raises
@@ -278,7 +278,7 @@ class Outbox:
         change_bytes = size_bytes - self.initial_window
         self.initial_window = size_bytes
         for stream in streams:
-            if not self.widen_stream(stream, change_bytes):
+            if not self.grow_stream_window(stream, change_bytes):
                 raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "stream window too large")
 
     def set_max_frame(self, size_bytes: int) -> None:
@@ -287,11 +287,11 @@ class Outbox:
         self._set_fast_bytes()
 
     def begin_next_block(self, start: bytes) -> None:
-        """The next header block, of whichever stream, must begin with `start`."""
+        """The next header block, of whichever stream, must start with `start`."""
         self._block_start = start
         self._set_fast_bytes()
 
-    def widen(self, increment: int) -> None:
+    def grow_window(self, increment: int) -> None:
         """WINDOW_UPDATE for the connection. Raises Http2Error."""
         self.window += increment
         if self.window > MAX_WINDOW:
@@ -300,7 +300,7 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def widen_stream(self, stream: OutboundStream, increment: int) -> bool:
+    def grow_stream_window(self, stream: OutboundStream, increment: int) -> bool:
         """WINDOW_UPDATE for a stream. False: the window is now larger than HTTP/2 allows."""
         stream.send_window += increment
         if stream.send_window > MAX_WINDOW:
@@ -309,7 +309,7 @@ class Outbox:
             self._schedule(stream)
         return True
 
-    # --- what the transport's owner calls
+    # --- called by the owner of the transport
 
     def pause(self) -> None:
         self._paused = True
@@ -322,24 +322,24 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def begin_turn(self) -> None:
-        """It is this connection's turn: the streams in the ring may send at the next `take`."""
-        self.waits_for_turn = False
-        self._has_turn = True
+    def begin_step(self) -> None:
+        """This connection's scheduler step starts: the streams in the ring may send at the next `take`."""
+        self.waits_for_step = False
+        self._in_step = True
 
     def take(self) -> list[bytes | memoryview]:
-        """What to write now: one part, or several large ones. None while the transport is paused."""
+        """What to write now: one part, or several large ones. Empty while the transport is paused."""
         self._awake = False
         if self._paused:
             return []
-        if (self._ring or self._writable) and self.window >= 0 and not self.waits_for_turn:
-            self._turn_ring()
+        if (self._ring or self._writable) and self.window >= 0 and not self.waits_for_step:
+            self._serve_ring()
         parts = self._parts
         if not parts:
             return []
         self._parts = []
         self.control_bytes = 0
-        self.turn_room = TAKE_BYTES
+        self.bypass_bytes = MAX_TAKE_BYTES
         moved_bytes, self._moved_bytes = self._moved_bytes, 0
         return parts if moved_bytes > SEPARATE_BYTES * len(parts) else [b"".join(parts)]
 
@@ -364,17 +364,17 @@ class Outbox:
             self._awake = True
             self._wake()
 
-    def _turn_ring(self) -> None:
-        """Let the streams in the ring send as much as fits into one frame each, in turn, until a window or the turn is
-        used up. If there is only one, it sends all its frames at once."""
+    def _serve_ring(self) -> None:
+        """Let the streams in the ring send one frame each, round-robin, until a window or the byte budget is used up. A
+        single stream sends all its frames in one go."""
         ring = self._ring
-        budget = TURN_BYTES if self._has_turn else TAKE_BYTES
-        self._has_turn = False
+        budget = BYTES_PER_STEP if self._in_step else MAX_TAKE_BYTES
+        self._in_step = False
         blocked = 0
         while ring and budget > 0 and blocked < len(ring):
             stream = ring.popleft()
             if stream.queued_bytes and self.window <= 0:
-                # Only streams that are left with nothing but their end can move: look at the rest once.
+                # Only streams with nothing left but their end can progress: visit each of the others once.
                 ring.append(stream)
                 blocked += 1
                 continue
@@ -385,19 +385,19 @@ class Outbox:
             else:
                 stream.in_ring = False
         if ring and self.window > 0:
-            if self._request_turn is None:
+            if self._request_step is None:
                 self._awake = True
                 self._wake()
             else:
-                self.waits_for_turn = True
-                self._request_turn()
+                self.waits_for_step = True
+                self._request_step()
         if self._writable:
             streams, self._writable = self._writable, []
             for stream in streams:
                 stream.on_writable()
 
     def _send_queued(self, stream: OutboundStream, max_bytes: int) -> int:
-        """At most so many bytes as DATA frames, if the windows allow it, and the stream's end behind its last byte."""
+        """Send up to `max_bytes` as DATA frames, as the windows allow, and end the stream after its last byte."""
         sent = min(max_bytes, self.window, stream.send_window, stream.queued_bytes)
         if sent > 0:
             self.window -= sent
@@ -407,7 +407,7 @@ class Outbox:
             stream.queued_bytes -= sent
             # A client's stream ends with its last DATA frame; a server's with trailers.
             flags = END_STREAM if stream.ending and not stream.queued_bytes and not stream.trailers else 0
-            self._cut_frames(stream, sent, flags)
+            self._build_frames(stream, sent, flags)
             self._payload_sent = True
             if self._reports:
                 self._count_in_flight(stream, sent)
@@ -427,14 +427,14 @@ class Outbox:
             stream.on_end_sent()
         return max(sent, 0) + FRAME_HEADER_BYTES
 
-    def _cut_frames(self, stream: OutboundStream, size_bytes: int, last_flags: int) -> None:
-        """Take so many bytes from the stream's queue, as DATA frames. `last_flags`: of the last one."""
+    def _build_frames(self, stream: OutboundStream, size_bytes: int, last_flags: int) -> None:
+        """Move `size_bytes` from the stream's queue into DATA frames. The last frame gets `last_flags`."""
         chunks, parts, stream_id = stream.chunks, self._parts, stream.id
         assert chunks is not None, "a stream with queued bytes has chunks"
         while size_bytes:
-            room = left = min(size_bytes, self._max_frame_bytes)
+            capacity = left = min(size_bytes, self._max_frame_bytes)
             head_at = len(parts)
-            parts.append(b"")  # the frame's head, as soon as its size is known
+            parts.append(b"")  # placeholder for the frame header, until the size is known
             while left:
                 chunk = chunks[0]
                 size = len(chunk)
@@ -448,14 +448,14 @@ class Outbox:
                 if size:
                     parts.append(chunk)
                     left -= size
-                elif left < room:  # _FRAME_END
+                elif left < capacity:  # _FRAME_END
                     break
-            sent = room - left
+            sent = capacity - left
             size_bytes -= sent
             parts[head_at] = _DATA_HEAD.pack(sent << 8 | DATA, 0 if size_bytes else last_flags, stream_id)
 
     def _count_in_flight(self, stream: OutboundStream, sent: int) -> None:
-        """Keep bytes counted that go from the stream's queue to the transport, until the kernel has them."""
+        """Keep counting bytes that move from the stream's queue to the transport, until the kernel has them."""
         waiting = self._reports.get(stream.id)
         while waiting and sent:
             release, size_bytes = waiting.popleft()

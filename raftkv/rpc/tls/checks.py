@@ -1,4 +1,4 @@
-"""Checks a peer's certificate after the handshake: is it revoked, has it an allowed name, does its address match?
+"""Checks a peer's certificate after the handshake: revocation, allowed names, and the peer's address.
 
 The handshake has already verified the certificate against the CAs. As in etcd, these checks follow it. Only DNS queries
 take time: they run in a thread.
@@ -15,14 +15,14 @@ from typing import Any, Final, NamedTuple
 from cryptography import x509
 
 from raftkv.rpc.tls.contexts import Loaded, TlsSettings
-from raftkv.rpc.tls.host_names import addresses_of, names_of, usual_form
+from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 from raftkv.rpc.tls.names import common_name_in
 
 Rejection = str | None | Awaitable[str | None]
-"""Why the connection is refused, or None if it is accepted. An Awaitable of it if DNS must be asked."""
+"""Why the connection is rejected, or None if it is accepted. An Awaitable if the result needs a DNS lookup."""
 
 UNREADABLE: Final = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
-"""What `cryptography` raises for some certificates that OpenSSL and grpcio accept."""
+"""Exceptions that `cryptography` raises for some certificates that OpenSSL and grpcio accept."""
 _WILDCARD: Final = "*."
 
 
@@ -33,15 +33,15 @@ class Names(NamedTuple):
     dns: tuple[str, ...]
     """In lower case. A wildcard begins with `*.`."""
     addresses: tuple[str, ...]
-    """IP addresses in the form of `usual_form`."""
+    """IP addresses in the form of `canonical_ip`."""
 
-    def fit(self, host: str) -> bool:
+    def matches(self, host: str) -> bool:
         """Whether the certificate is valid for a host name or address. As in Go, the common name does not count."""
-        address = usual_form(host)
+        address = canonical_ip(host)
         if address is not None:
             return address in self.addresses
         host = host.lower().rstrip(".")
-        return any(_fits_pattern(pattern, host) for pattern in self.dns)
+        return any(_matches_pattern(pattern, host) for pattern in self.dns)
 
 
 def names_in(certificate: dict[str, Any]) -> Names:
@@ -50,7 +50,7 @@ def names_in(certificate: dict[str, Any]) -> Names:
     return Names(
         common_name_in(certificate) or "",
         tuple(value.lower() for kind, value in alternatives if kind == "DNS"),
-        tuple(usual_form(value.strip()) or value for kind, value in alternatives if kind == "IP Address"),
+        tuple(canonical_ip(value.strip()) or value for kind, value in alternatives if kind == "IP Address"),
     )
 
 
@@ -61,7 +61,7 @@ def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, re
     except ValueError as failure:  # OpenSSL accepts names that are not UTF-8, and Python cannot read them
         return f"the certificate cannot be read: {failure}"
     if not certificate:
-        return None  # the settings require none
+        return None  # no client certificate is required
     names = names_in(certificate)
     try:
         serials = _serials(session) if loaded.revoked else ()
@@ -79,8 +79,8 @@ def rejection(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iter
     if revoked:
         return f"the certificate with serial number {min(revoked):x} is revoked"
     if settings.allowed_cns and names.common_name not in settings.allowed_cns:
-        return f"the certificate's common name {names.common_name!r} is not among those allowed"
-    if settings.allowed_hostnames and not any(names.fit(each) for each in settings.allowed_hostnames):
+        return f"the certificate's common name {names.common_name!r} is not allowed"
+    if settings.allowed_hostnames and not any(names.matches(each) for each in settings.allowed_hostnames):
         return "the certificate is not valid for any of the allowed host names"
     return None
 
@@ -90,7 +90,7 @@ def _check_address(names: Names, remote: str) -> Rejection:
     host names and addresses passes."""
     if not names.dns and not names.addresses:
         return None
-    address = usual_form(remote) or remote
+    address = canonical_ip(remote) or remote
     if address in names.addresses:
         return None
     if names.dns:
@@ -107,17 +107,17 @@ def _is_one_of(names: Sequence[str], address: str) -> bool:
     """Whether one of the names resolves to the address, or the address to one of the names. Runs in a thread."""
     exact = [each for each in names if not each.startswith(_WILDCARD)]
     return any(address in addresses_of(name) for name in exact) or any(
-        _fits_suffix(pattern, name) for name in names_of(address) for pattern in names
+        _matches_suffix(pattern, name) for name in names_of(address) for pattern in names
     )
 
 
-def _fits_suffix(pattern: str, name: str) -> bool:
-    """In etcd's check of client addresses a wildcard stands for any number of labels."""
+def _matches_suffix(pattern: str, name: str) -> bool:
+    """In etcd's check of client addresses a wildcard matches any number of labels."""
     return name.endswith(pattern[1:]) if pattern.startswith(_WILDCARD) else name == pattern
 
 
-def _fits_pattern(pattern: str, host: str) -> bool:
-    """RFC 6125: a wildcard stands for exactly one label."""
+def _matches_pattern(pattern: str, host: str) -> bool:
+    """RFC 6125: a wildcard matches exactly one label."""
     if pattern.startswith(_WILDCARD):
         _, dot, rest = host.partition(".")
         return bool(dot) and rest == pattern[2:]

@@ -1,10 +1,10 @@
-"""The TLS files of a server or client, and the SSL contexts made from them. Changed files are loaded again.
+"""The TLS files of a server or client, and the SSL contexts built from them. Changed files are reloaded.
 
     tls = server_tls(settings)          raises TlsFilesError if a file cannot be used
     context = tls.current().context     for the next handshake
 
 The files are certificate, key, CA bundle and revocation list. If changed files cannot be used, that is logged, and the
-last good ones stay in use. Knows no sockets (see `layer`), and does not decide which clients may connect (see
+last good ones stay in use. Has no sockets (see `layer`), and does not decide which clients may connect (see
 `checks`).
 """
 
@@ -60,9 +60,9 @@ class TlsSettings(NamedTuple):
     ca_file: str = ""
     """Empty: the CAs that the operating system trusts."""
     crl_file: str = ""
-    """Revocation list in PEM or DER form. Certificates with these serial numbers are refused."""
+    """Revocation list in PEM or DER form. Certificates with these serial numbers are rejected."""
     wants_client_cert: bool = False
-    """Only for a server: refuse clients without a valid certificate."""
+    """Only for a server: reject clients without a valid certificate."""
     allowed_cns: tuple[str, ...] = ()
     """The peer's certificate must have one of these common names. Empty: any."""
     allowed_hostnames: tuple[str, ...] = ()
@@ -109,7 +109,7 @@ class Tls:
     def __init__(self, settings: TlsSettings, make_context: Callable[[TlsSettings], ssl.SSLContext]) -> None:
         self.settings: Final = settings
         self._make_context: Final = make_context
-        # Taken before the files are read, so that a change during reading is noticed at the next look.
+        # Taken before the files are read, so that a change during reading is noticed at the next check.
         self._signature = _signature(settings)
         self._loaded = _load(settings, make_context)
         self.reloads = 0
@@ -122,7 +122,7 @@ class Tls:
         return self._loaded
 
     def current(self) -> Loaded:
-        """The files in use, loaded again if they have changed. Costs one `stat` per file."""
+        """The files in use, reloaded if they have changed. Costs one `stat` per file."""
         signature = _signature(self.settings)
         if signature != self._signature:
             self._signature = signature
@@ -135,13 +135,13 @@ class Tls:
         except TlsFilesError as failure:
             self.reload_failures += 1
             fields = {"problem": failure.text, "hint": failure.hint}
-            _log.error("changed TLS files cannot be used; keeping the previous ones", extra={"kv": fields})
+            _log.error("failed to reload TLS files; keeping the previous ones", extra={"kv": fields})
             return
         self.reloads += 1
         fields = {"files": ",".join(self.settings.files)}
         if self._loaded.serial is not None:
             fields["serial"] = f"{self._loaded.serial:x}"
-        _log.info("loaded changed TLS files", extra={"kv": fields})
+        _log.info("reloaded TLS files", extra={"kv": fields})
 
 
 def server_tls(settings: TlsSettings) -> Tls:
@@ -228,7 +228,7 @@ def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> None:
             raise TlsFilesError(
                 f"{settings.names.cert} {settings.cert_file} and {settings.names.key} {settings.key_file} cannot be "
                 f"used: {reason_of(failure)}",
-                "If they are not being replaced right now, check that they are a PEM certificate and its key",
+                "Unless they are being replaced right now, check that they are a PEM certificate and its key",
             ) from failure
 
 
@@ -242,12 +242,12 @@ def _trust(context: ssl.SSLContext, settings: TlsSettings, purpose: ssl.Purpose)
     except (ssl.SSLError, ValueError) as failure:
         raise TlsFilesError(
             f"{settings.names.ca} {settings.ca_file} cannot be used: {reason_of(failure)}",
-            "It must hold CA certificates in PEM form, one after the other",
+            "It must contain one or more PEM-encoded CA certificates",
         ) from failure
 
 
 def reason_of(failure: Exception) -> str:
-    """OpenSSL's reason, without the place in its source code."""
+    """OpenSSL's reason, without the location in its source code."""
     if isinstance(failure, ssl.SSLCertVerificationError):
         return failure.verify_message
     if isinstance(failure, ssl.SSLError) and failure.reason:
@@ -265,7 +265,7 @@ def _read(name: str, path: str) -> bytes:
         return Path(path).read_bytes()
     except OSError as failure:
         raise TlsFilesError(
-            f"{name} {path} cannot be read: {failure.strerror}", "Name a file that this user may read"
+            f"{name} {path} cannot be read: {failure.strerror}", "Specify a file that this user can read"
         ) from failure
 
 
@@ -276,8 +276,8 @@ def _checked_pair(settings: TlsSettings) -> x509.Certificate:
         certificate = x509.load_pem_x509_certificate(_read(names.cert, settings.cert_file))
     except ValueError as failure:
         raise TlsFilesError(
-            f"{names.cert} {settings.cert_file} holds no certificate in PEM form",
-            "It must begin with -----BEGIN CERTIFICATE-----",
+            f"{names.cert} {settings.cert_file} contains no PEM certificate",
+            "It must start with -----BEGIN CERTIFICATE-----",
         ) from failure
     raw_key = _read(names.key, settings.key_file)
     try:
@@ -285,23 +285,23 @@ def _checked_pair(settings: TlsSettings) -> x509.Certificate:
     except TypeError as failure:
         raise TlsFilesError(
             f"{names.key} {settings.key_file} is encrypted with a passphrase",
-            "Remove the passphrase: openssl pkey -in KEY -out NEW_KEY, and let only this user read the file",
+            "Remove the passphrase: openssl pkey -in KEY -out NEW_KEY, and make the file readable by this user only",
         ) from failure
     except (ValueError, UnsupportedAlgorithm) as failure:
         raise TlsFilesError(
-            f"{names.key} {settings.key_file} holds no private key in PEM form",
-            "It must begin with a line like -----BEGIN PRIVATE KEY-----",
+            f"{names.key} {settings.key_file} contains no PEM private key",
+            "It must start with a line like -----BEGIN PRIVATE KEY-----",
         ) from failure
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
     if key.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
         raise TlsFilesError(
-            f"{names.key} {settings.key_file} is not the key of {names.cert} {settings.cert_file}",
+            f"{names.key} {settings.key_file} does not match {names.cert} {settings.cert_file}",
             "Use the key with which the certificate was requested, or request a new certificate",
         )
     if certificate.not_valid_after_utc <= datetime.datetime.now(datetime.UTC):
         fields = {"flag": names.cert, "file": settings.cert_file, "since": str(certificate.not_valid_after_utc)}
-        _log.warning("the certificate has expired; clients and other members will refuse it", extra={"kv": fields})
-    _warn_of_usages(settings, certificate)
+        _log.warning("certificate has expired; clients and peers will reject it", extra={"kv": fields})
+    _warn_about_usages(settings, certificate)
     return certificate
 
 
@@ -311,7 +311,7 @@ _USAGES: Final[dict[str, ObjectIdentifier]] = {
 }
 
 
-def _warn_of_usages(settings: TlsSettings, certificate: x509.Certificate) -> None:
+def _warn_about_usages(settings: TlsSettings, certificate: x509.Certificate) -> None:
     """Only a warning, because not every peer checks the extended key usage."""
     try:
         allowed = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
@@ -321,7 +321,7 @@ def _warn_of_usages(settings: TlsSettings, certificate: x509.Certificate) -> Non
         if _USAGES[usage] not in allowed and ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE not in allowed:
             fields = {"flag": settings.names.cert, "file": settings.cert_file, "missing": usage}
             _log.warning(
-                "the certificate's extended key usage does not allow this use; clients and members may refuse it",
+                "certificate lacks a required extended key usage; clients and peers may reject it",
                 extra={"kv": fields},
             )
 
@@ -335,6 +335,6 @@ def _read_crl(settings: TlsSettings) -> tuple[frozenset[int], float | None]:
         return frozenset(each.serial_number for each in crl), None if due is None else due.timestamp()
     except ValueError as failure:
         raise TlsFilesError(
-            f"{settings.names.crl} {settings.crl_file} holds no revocation list",
+            f"{settings.names.crl} {settings.crl_file} contains no revocation list",
             "It must be a CRL in PEM or DER form",
         ) from failure

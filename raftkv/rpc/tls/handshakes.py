@@ -1,7 +1,7 @@
-"""TLS handshakes of a listener's new connections, with a limit on their number and their time.
+"""TLS handshakes of a listener's new connections, with a limit on their number and their duration.
 
 After its handshake a connection belongs to the listener like any other. A handshake costs a millisecond of CPU, so a
-storm of new connections is handled in slices: other clients and members need not wait until all are done.
+connection storm is handled in steps: other clients and peers need not wait until all handshakes are done.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from raftkv.rpc.tls.layer import TlsLayer
 _log = logging.getLogger(__name__)
 
 STEP_S: Final = 0.005
-"""Time for handshakes in one turn of the event loop. The last handshake may exceed it."""
+"""Time budget for handshakes in one loop iteration. The last handshake may exceed it."""
 REPORT_EVERY_S: Final = 1.0
 """Failed handshakes are logged at most this often, because any client can cause them."""
-TEXT_TOO_SLOW: Final = "the handshake took too long"
+TEXT_TOO_SLOW: Final = "handshake timed out"
 
 
 class Handshakes:
@@ -37,13 +37,13 @@ class Handshakes:
         limits: Limits,
         stats: Stats,
         make_protocol: Callable[[], asyncio.Protocol],
-        has_room: Callable[[], bool],
+        has_capacity: Callable[[], bool],
     ) -> None:
         self._loop = loop
         self._limits = limits
         self._stats = stats
         self._make_protocol = make_protocol
-        self._has_room = has_room
+        self._has_capacity = has_capacity
         self._tls: list[Tls] = []
         self._in_flight: dict[TlsLayer, None] = {}
         """Bounded by Limits.max_connections, each by Limits.handshake_timeout_s."""
@@ -58,13 +58,13 @@ class Handshakes:
         return len(self._in_flight)
 
     def factory(self, tls: Tls, allow_plaintext: bool) -> Callable[[], TlsLayer]:
-        """The protocol factory for a socket: makes a TLS layer for each connection."""
+        """The protocol factory for a socket: creates a TLS layer for each connection."""
         if tls not in self._tls:
             self._tls.append(tls)
         return lambda: TlsLayer(self._loop, self, self._make_protocol(), tls, allow_plaintext=allow_plaintext)
 
     def on_tick(self, now: float) -> None:
-        for layer in [each for each in self._in_flight if now - each.began_at > self._limits.handshake_timeout_s]:
+        for layer in [each for each in self._in_flight if now - each.started_at > self._limits.handshake_timeout_s]:
             self._stats.handshake_timeouts += 1
             layer.reject(TEXT_TOO_SLOW)
         for tls in self._tls:
@@ -74,10 +74,10 @@ class Handshakes:
         for layer in list(self._in_flight):
             layer.reject(why)
 
-    # --- as the layers' owner
+    # --- called by the layers
 
     def on_layer(self, layer: TlsLayer) -> bool:
-        if not self._has_room():
+        if not self._has_capacity():
             return False
         self._in_flight[layer] = None
         return True
@@ -95,7 +95,7 @@ class Handshakes:
     def on_plain(self, layer: TlsLayer) -> None:
         del self._in_flight[layer]
 
-    def on_unsecured(self, layer: TlsLayer, why: str) -> None:
+    def on_handshake_failed(self, layer: TlsLayer, why: str) -> None:
         del self._in_flight[layer]
         if not layer.is_silent:
             self._stats.tls_handshakes_failed += 1
@@ -108,8 +108,8 @@ class Handshakes:
         half_done, due = self._half_done, self._due
         try:
             while (half_done or due) and perf_counter() < until_s:
-                (half_done or due).popleft().shake_hands()
-        finally:  # an error in one handshake must not end the others
+                (half_done or due).popleft().do_handshake()
+        finally:  # an error in one handshake must not stop the others
             self._scheduled = bool(half_done or due)
             if self._scheduled:
                 self._loop.call_soon(self._run)
@@ -124,4 +124,4 @@ class Handshakes:
         if self._unreported:
             fields["and_others"] = str(self._unreported)
             self._unreported = 0
-        _log.warning("a TLS connection is refused", extra={"kv": fields})
+        _log.warning("rejected TLS connection", extra={"kv": fields})

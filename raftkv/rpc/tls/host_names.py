@@ -1,8 +1,8 @@
 """Looks up all names of an address and all addresses of a name.
 
 The system's resolver returns only one name for an address: the first in the hosts file, or the first PTR record. But a
-certificate may be for any of its names. So this also reads the hosts file and asks DNS. All functions except
-`usual_form` may wait for DNS: call them in a thread.
+certificate may be for any of its names. So this also reads the hosts file and queries DNS. All functions except
+`canonical_ip` may wait for DNS: call them in a thread.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 HOSTS_FILE: Final = Path("/etc/hosts")
 
 
-def usual_form(text: str) -> str | None:
+def canonical_ip(text: str) -> str | None:
     """The canonical form of an IP address. An IPv4 address mapped to IPv6 becomes IPv4. None: `text` is a name."""
     try:
         address = ipaddress.ip_address(text.partition("%")[0])
@@ -27,7 +27,7 @@ def usual_form(text: str) -> str | None:
 
 
 def names_of(address: str) -> Iterator[str]:
-    """Names in lower case, without a dot at the end, the quickest source first. `address` must be in its usual form."""
+    """Names in lower case, without a trailing dot, fastest source first. `address` must be in canonical form."""
     for each, names in _hosts():
         if each == address:
             yield from names
@@ -41,7 +41,7 @@ def names_of(address: str) -> Iterator[str]:
 
 
 def addresses_of(name: str) -> Iterator[str]:
-    """Addresses in their usual form. `name` must be in lower case."""
+    """Addresses in canonical form. `name` must be in lower case."""
     for address, names in _hosts():
         if name in names:
             yield address
@@ -50,7 +50,7 @@ def addresses_of(name: str) -> Iterator[str]:
     except (OSError, UnicodeError):  # UnicodeError: a label that is too long
         return
     for each in found:
-        yield usual_form(str(each[4][0])) or ""
+        yield canonical_ip(str(each[4][0])) or ""
 
 
 def _hosts() -> Iterator[tuple[str, list[str]]]:
@@ -61,12 +61,12 @@ def _hosts() -> Iterator[tuple[str, list[str]]]:
         return
     for line in text.splitlines():
         address, *names = line.partition("#")[0].split() or [""]
-        yield usual_form(address) or "", [_plain(name) for name in names]
+        yield canonical_ip(address) or "", [_plain(name) for name in names]
 
 
 def _pointers(address: str) -> Iterator[str]:
     """Names from PTR records."""
-    # Imported here because few members need it.
+    # Imported lazily, because few members need it.
     from dns.exception import DNSException
     from dns.resolver import resolve_address
 

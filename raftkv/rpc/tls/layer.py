@@ -1,10 +1,10 @@
-"""TLS between a socket's transport and a protocol that does not know of it.
+"""A transparent TLS layer between a socket's transport and its protocol.
 
     transport <-> TlsLayer <-> protocol
 
 The layer is a protocol for the transport, and a transport for the protocol. It does the handshake, the records and the
 closing, for servers and clients. The protocol learns of the connection only after the handshake and the checks of the
-certificate (see `checks`). A layer that also accepts plain text looks at the first byte. If that is not TLS, it removes
+certificate (see `checks`). A layer that also accepts plain text inspects the first byte. If that is not TLS, it removes
 itself and connects transport and protocol directly.
 """
 
@@ -25,25 +25,26 @@ RECORD_BYTES: Final = 16 * 1024
 HANDSHAKE_RECORD: Final = 0x16
 """First byte of every TLS connection; no HTTP request and no HTTP/2 preface begins with it."""
 MAX_EARLY_BYTES: Final = 256 * 1024
-"""Bytes that a peer may send before it is accepted. Beyond: closed. A chain of certificates is far smaller."""
+"""Bytes that a peer may send before it is accepted. If exceeded, it is disconnected. A certificate chain is far
+smaller."""
 
 
 class Owner(Protocol):
-    """Learns how each connection begins: the layer calls exactly one of `on_secured`, `on_plain`, `on_unsecured`."""
+    """Receives the outcome of each handshake: exactly one of `on_secured`, `on_plain` and `on_handshake_failed`."""
 
     def on_layer(self, layer: TlsLayer) -> bool:
         """The transport is connected. False: close it, because there are too many or it is no longer needed."""
 
     def on_handshake_due(self, layer: TlsLayer) -> None:
-        """Bytes of the handshake have come: call `shake_hands` now or soon. It takes about a millisecond of CPU."""
+        """Handshake bytes have arrived: call `do_handshake` now or soon. It takes about a millisecond of CPU."""
 
     def on_secured(self, layer: TlsLayer) -> None: ...
 
     def on_plain(self, layer: TlsLayer) -> None:
         """The connection is plain text, which is allowed here."""
 
-    def on_unsecured(self, layer: TlsLayer, why: str) -> None:
-        """The handshake failed, or the peer's certificate was refused. The transport is closing."""
+    def on_handshake_failed(self, layer: TlsLayer, why: str) -> None:
+        """The handshake failed, or the peer's certificate was rejected. The transport is closing."""
 
 
 class _State(Enum):
@@ -54,7 +55,7 @@ class _State(Enum):
     """The handshake is done, and the peer's certificate is being checked."""
     OPEN = "open"
     CLOSING = "closing"
-    """We have ended the TLS session. Queued output is still written."""
+    """We have shut down the TLS session. Queued output is still written."""
     CLOSED = "closed"
 
 
@@ -63,6 +64,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     server."""
 
     __slots__ = (
+        "_allow_plaintext",
         "_check",
         "_early_bytes",
         "_failure",
@@ -75,11 +77,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         "_server_hostname",
         "_session",
         "_state",
-        "_takes_plain",
         "_tls",
         "_transport",
-        "began_at",
         "is_half_done",
+        "started_at",
     )
 
     def __init__(
@@ -98,7 +99,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._tls = tls
         self._loaded = tls.loaded
         self._server_hostname = server_hostname
-        self._takes_plain = allow_plaintext
+        self._allow_plaintext = allow_plaintext
         self._state = _State.WAITING
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._session: ssl.SSLObject = cast(ssl.SSLObject, None)
@@ -109,12 +110,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._check: asyncio.Future[str | None] | None = None
         """A check of the certificate that waits for DNS."""
         self._failure: ssl.SSLError | None = None
-        """Why an open connection ended."""
-        self.began_at = loop.time()
+        """Why an open connection failed."""
+        self.started_at = loop.time()
         self.is_half_done = False
-        """We have sent our first part of the handshake and wait for the peer's answer."""
+        """We have sent our first part of the handshake and wait for the peer's response."""
 
-    # --- as the transport sees it
+    # --- called by the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -127,7 +128,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             except ValueError as failure:  # `server_hostname` is not a valid name
                 self._fail(str(failure))
             else:
-                self.shake_hands()
+                self.do_handshake()
 
     def data_received(self, data: bytes) -> None:
         if self._state is _State.OPEN:
@@ -155,7 +156,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._state is _State.OPEN:
             self._inner.resume_writing()
 
-    # --- as the protocol sees it
+    # --- called by the inner protocol
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._state is not _State.OPEN:
@@ -168,12 +169,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._transport.write(self._outgoing.read())
 
     def close(self) -> None:
-        """End the TLS session, write queued output and close."""
+        """Shut down the TLS session, write queued output and close."""
         self._end_session()
         self._transport.close()
 
     def write_eof(self) -> None:
-        """The same, but close only our side. What the peer still sends is ignored."""
+        """Like `close`, but closes only our side. What the peer still sends is ignored."""
         self._end_session()
         self._transport.write_eof()
 
@@ -211,14 +212,14 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     def resume_reading(self) -> None:
         self._transport.resume_reading()
 
-    # --- as the owner sees it
+    # --- called by the owner
 
     @property
     def is_silent(self) -> bool:
-        """The peer has sent nothing. It may have been a check whether the port is open."""
+        """The peer has sent nothing. It may be a TCP health probe."""
         return not self._early_bytes
 
-    def shake_hands(self) -> None:
+    def do_handshake(self) -> None:
         """Continue the handshake with the bytes received so far."""
         if self._state is not _State.HANDSHAKE:
             return
@@ -244,14 +245,14 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _receive_early(self, data: bytes) -> None:
         if self._state is _State.WAITING:
-            if self._takes_plain and data[0] != HANDSHAKE_RECORD:
+            if self._allow_plaintext and data[0] != HANDSHAKE_RECORD:
                 self._connect_directly(data)
                 return
             self._begin()
         self._incoming.write(data)
         self._early_bytes += len(data)
         if self._early_bytes > MAX_EARLY_BYTES:
-            self._fail("too much was sent before the handshake was done")
+            self._fail("too much data before the handshake completed")
         elif self._state is _State.HANDSHAKE:
             self._owner.on_handshake_due(self)
 
@@ -298,7 +299,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._read()  # data that came together with the end of the handshake
 
     def _read(self) -> None:
-        """Pass on all complete records at once."""
+        """Pass on all complete records in one call."""
         incoming, read = self._incoming, self._session.read
         parts: list[bytes] = []
         is_end, failure = False, None
@@ -338,4 +339,4 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._check.cancel()
         if self._transport is not None:  # if it is still connecting, `connection_made` will close it
             self._transport.close()
-        self._owner.on_unsecured(self, why)
+        self._owner.on_handshake_failed(self, why)

@@ -44,13 +44,13 @@ async def facts(side: Side) -> Facts:
     client = side.client
     request = rpc_pb2.RangeRequest(key=side.reserved, keys_only=True)
     try:
-        answer = await client.call(RANGE.name, request, RANGE.answer, repeatable=True)
+        answer = await client.call(RANGE.name, request, RANGE.response, repeatable=True)
     except PermissionDenied as rejection:
         raise explained(rejection, side) from rejection
     except EtcdError as failure:
         raise await _unreachable(side, failure) from failure
     try:
-        status = await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.answer, repeatable=True)
+        status = await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.response, repeatable=True)
     except Refused:
         status = rpc_pb2.StatusResponse()
     return Facts(answer.header.cluster_id, status.version, status.dbSizeInUse, status.dbSizeQuota)

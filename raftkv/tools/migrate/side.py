@@ -56,7 +56,7 @@ class Side:
         be repeated."""
         while True:
             try:
-                answer = await self._patient.call(method.name, request, method.answer, repeatable=method.repeatable)
+                answer = await self._patient.call(method.name, request, method.response, repeatable=method.repeatable)
             except Unavailable as failure:
                 self.trouble = described(failure)
                 await asyncio.sleep(RETRY_S)

@@ -180,7 +180,7 @@ def test_serve_hands_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPat
             1,
             (
                 "raftkv: the operating system refused a request: [Errno 24] Too many open files\n"
-                "        Raise `ulimit -n` for this process. The data is not damaged\n"
+                "        Raise `ulimit -n` for this process. The data is not corrupt\n"
             ),
         ),
     ],

@@ -103,8 +103,12 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to ask for
         ("lease grant 99999999999999999999", 128, "'99999999999999999999' is not a number of seconds"),
         ("user add \udcff:secret", 1, "an argument is not UTF-8"),
         ("get a --user=\udcff:secret", 1, "an argument is not UTF-8"),
-        ("get a --endpoints=\udcff:2379", 128, r"endpoint '\udcff:2379': '\udcff' is no host name"),
-        (f"get a --endpoints={'é' * 60}:2379", 128, f"endpoint '{'é' * 60}:2379': '{'é' * 60}' is no host name"),
+        ("get a --endpoints=\udcff:2379", 128, r"endpoint '\udcff:2379': '\udcff' is not a valid host name"),
+        (
+            f"get a --endpoints={'é' * 60}:2379",
+            128,
+            f"endpoint '{'é' * 60}:2379': '{'é' * 60}' is not a valid host name",
+        ),
         ("member update 1 --peer-urls=http://\udcff:2380", 1, "an argument is not UTF-8"),
         ("member remove", 128, "one argument is needed: the id of the member"),
         ("endpoint status --user=root", 1, "the password is missing"),
@@ -153,7 +157,7 @@ def test_a_value_that_no_member_takes(run: Run) -> None:
 
 def test_no_answer_in_time() -> None:
     """As from a member that cannot reach a majority."""
-    assert "wait longer: --command-timeout" in remedy("http://127.0.0.1:2379 did not answer in time")
+    assert "wait longer: --command-timeout" in remedy("http://127.0.0.1:2379 did not respond in time")
 
 
 def test_expired_certificates() -> None:

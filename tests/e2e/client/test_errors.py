@@ -11,7 +11,7 @@ from itertools import chain, repeat
 import pytest
 
 from raftkv.client import Alarm, AsyncClient, Client, OutcomeUnknown, Refused, Unavailable
-from raftkv.client._errors import TEXT_NOT_SENT, Meaning, meaning_of
+from raftkv.client._errors import TEXT_NOT_SENT, Outcome, outcome_of
 from raftkv.client._io.aio import AsyncMember
 from raftkv.client._io.blocking import Member
 from raftkv.client._methods import AUTHENTICATE
@@ -38,7 +38,7 @@ LEARNER = RpcError(Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for 
     ],
 )
 def test_surely_without_effect(code: Code, text: str) -> None:
-    assert meaning_of(RpcError(code, text)) is not Meaning.UNCLEAR
+    assert outcome_of(RpcError(code, text)) is not Outcome.UNKNOWN
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_surely_without_effect(code: Code, text: str) -> None:
     ],
 )
 def test_perhaps_done(code: Code, text: str) -> None:
-    assert meaning_of(RpcError(code, text)) is Meaning.UNCLEAR
+    assert outcome_of(RpcError(code, text)) is Outcome.UNKNOWN
 
 
 def script(monkeypatch: pytest.MonkeyPatch, **outcomes: Iterable[RpcError | None]) -> None:

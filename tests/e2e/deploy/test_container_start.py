@@ -82,7 +82,7 @@ def test_a_wrong_value(container: Container, variable: str, value: str, says: st
 
 def test_settings_that_contradict_each_other(container: Container) -> None:
     line = container.rejection(ETCD_NAME="node9")
-    assert line == "--initial-cluster names default, but not this member, 'node9'"
+    assert line == "--initial-cluster lists default, but not this member, 'node9'"
     assert container.is_empty()
 
 
@@ -96,7 +96,7 @@ def test_a_variable_that_does_not_exist_is_named_and_no_reason_to_stop(container
     assert process.wait(30) == 0
     (line,) = (line for line in container.log().splitlines() if "ETCD_HEARTBEAT_INTERVALL" in line)
     assert "WARN" in line
-    assert "an environment variable is not a known setting" in line
+    assert "unrecognized environment variable" in line
 
 
 @pytest.mark.parametrize("which", ["CLIENT", "PEER", "METRICS"])
@@ -126,7 +126,7 @@ def test_a_volume_with_data_that_is_another_users(container: Container, part: st
         line = container.rejection()
     finally:
         (container.volume / part).chmod(0o700)
-    assert line == f"the log directory {wal} cannot be read: Permission denied"
+    assert line == f"cannot read the WAL directory {wal}: Permission denied"
 
 
 def test_a_volume_that_is_a_file(container: Container) -> None:

@@ -129,7 +129,7 @@ def test_a_target_without_space(source: Client, target: Client, sides: tuple[str
     ("flags", "reason"),
     [
         ((), "--from is missing"),
-        (("--from", "ftp://a"), "must begin with http://"),
+        (("--from", "ftp://a"), "must start with http://"),
         (("--from", "127.0.0.1:1", "--from-password-file", "/nowhere"), "the password cannot be read from /nowhere"),
         (("--from", "127.0.0.1:1", "--from-user", "ann"), "the password is missing"),
         (("--from", "127.0.0.1:1", "--dest-prefix", "a", "--no-dest-prefix"), "exclude each other"),

@@ -412,7 +412,7 @@ def test_status_follows_the_capabilities() -> None:
         if setting.needs is not None:
             assert setting.status(everything) is Status.UNSUPPORTED
             assert setting.status({}) is Status.SUPPORTED
-        if setting.idle_without is not None:
+        if setting.no_effect_without is not None:
             assert setting.status(everything) is Status.NO_EFFECT
             assert setting.status({}) is Status.SUPPORTED
     assert set(UNSUPPORTED) <= set(Capability)

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftkv.config import Config, load
-from raftkv.config.yamlfile import MAX_FILE_BYTES, PLACES, read_yaml
+from raftkv.config.yamlfile import MAX_FILE_BYTES, YAML_PATHS, read_yaml
 from raftkv.errors import ConfigError
 
 
@@ -204,7 +204,7 @@ def test_unreadable_file(file: Path) -> None:
         load([f"--config-file={file}"], {})
 
 
-_KEYS = st.sampled_from(sorted(PLACES)) | st.text(max_size=8)
+_KEYS = st.sampled_from(sorted(YAML_PATHS)) | st.text(max_size=8)
 _VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=12) | st.binary(max_size=4),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(_KEYS, inner, max_size=3),

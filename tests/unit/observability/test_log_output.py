@@ -99,7 +99,7 @@ def test_what_finds_no_room_is_lost_counted_and_told(output: FakeOutput, monkeyp
 def test_a_full_disk_is_told_of_when_it_has_room_though_nothing_is_logged(
     output: FakeOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logoutput, "TELL_AGAIN_S", 0.001)
+    monkeypatch.setattr(logoutput, "REPORT_RETRY_S", 0.001)
     told = threading.Event()
     write = output.write
 

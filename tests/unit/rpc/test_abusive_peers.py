@@ -183,7 +183,7 @@ def test_g_41_a_client_that_stops_reading_is_closed_too() -> None:
         writer.write(frames.window_update(0, 2**30))
         writer.write(frame(HEADERS, END_HEADERS, 1, SIZE) + frame(DATA, END_STREAM, 1, message(b"20000000")))
         await until(lambda: listener.stats.keepalive_timeouts == 1)
-        await until(lambda: listener.connections == 0, patience_s=5.0)
+        await until(lambda: listener.connections == 0, frame_timeout_s=5.0)
         writer.transport.abort()
 
     serve(scenario, LIMITS._replace(keepalive_interval_s=1.0, keepalive_timeout_s=0.5))

@@ -467,7 +467,7 @@ def test_a_server_that_stops_reading_is_left() -> None:
         with pytest.raises(RpcError) as caught:
             await call
         assert caught.value.code is Code.UNAVAILABLE
-        await until(lambda: open_files() < before, patience_s=5.0)
+        await until(lambda: open_files() < before, frame_timeout_s=5.0)
         channel.close()
         await end(server, writers)
 
@@ -490,7 +490,7 @@ def test_waiting_calls_start_when_the_server_allows_more_streams() -> None:
         call = channel.unary(UNARY, b"the request", lambda *_: None)
         await until(lambda: channel.state is ChannelState.READY)
         writers[0].write(frames.settings({frames.SETTINGS_MAX_CONCURRENT_STREAMS: 1}))
-        await until(lambda: b"the request" in opened, patience_s=2.0)
+        await until(lambda: b"the request" in opened, frame_timeout_s=2.0)
         call.cancel()
         channel.close()
         await end(server, writers)

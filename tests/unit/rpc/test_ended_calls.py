@@ -18,7 +18,7 @@ class Keeper:
 
     def __init__(self):
         self.call = None
-        self.has_begun, self.has_ended = asyncio.Event(), asyncio.Event()
+        self.has_input, self.has_ended = asyncio.Event(), asyncio.Event()
 
     def routes(self):
         return build_routes((Service("test.Keeper").unary("One", self._one).server_stream("Many", self._many),))
@@ -29,7 +29,7 @@ class Keeper:
 
     def _many(self, call):
         self.call = call
-        self.has_begun.set()
+        self.has_input.set()
         return self
 
     def on_message(self, _message): ...
@@ -59,7 +59,7 @@ def test_a_cancelled_call_of_grpcio(is_stream, is_tls, tmp_path):
         async with channel:
             method = channel.unary_stream("/test.Keeper/Many") if is_stream else channel.unary_unary("/test.Keeper/One")
             sent = method(b"", metadata=(("ticket", "yes"),))
-            await keeper.has_begun.wait()
+            await keeper.has_input.wait()
             sent.cancel()
             await keeper.has_ended.wait()
         await server.close()

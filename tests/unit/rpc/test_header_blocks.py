@@ -22,7 +22,7 @@ def test_remembered_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, byte
         if number == 20:
             encoder.header_table_size = table_bytes
         block = encoder.encode(headers)
-        known = reader.remembered.get(block)
+        known = reader.cache.get(block)
         assert (known if known is not None else reader.read(block)) == headers
 
 
@@ -34,7 +34,7 @@ def test_written_blocks_are_decoded_by_others(lists: list[tuple[tuple[bytes, byt
     for number, headers in enumerate(lists):
         if number == 10:
             writer.resize_table(64)
-        block = writer.remembered.get(headers)
+        block = writer.cache.get(headers)
         if block is None:
             block = writer.encode(headers, headers)
         assert list(decoder.decode(block, raw=True)) == list(headers)

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.rpc.tls import checks as tls_checks
 from raftkv.rpc.tls import host_names
-from raftkv.rpc.tls.host_names import addresses_of, names_of, usual_form
+from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 
 HOSTS = """\
 # 10.0.0.9 commented.test
@@ -74,7 +74,7 @@ def test_the_hosts_file_may_be_missing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(("text", "form"), [("10.0.0.7", "10.0.0.7"), ("fe80::1%eth0", "fe80::1"), ("a.test", None)])
 def test_usual_form(text: str, form: str | None) -> None:
-    assert usual_form(text) == form
+    assert canonical_ip(text) == form
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.rpc.http1.requests import MAX_HEAD_BYTES, PIECE_BYTES, Request, RequestError, RequestReader
+from raftkv.rpc.http1.requests import MAX_HEAD_BYTES, PARSE_BYTES, Request, RequestError, RequestReader
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 MAX_BODY_BYTES = 100_000
@@ -69,10 +69,10 @@ def test_a_body_of_many_pieces() -> None:
 
 def test_few_requests_are_parsed_in_advance() -> None:
     reader = RequestReader(MAX_BODY_BYTES)
-    reader.receive(GET * (10 * PIECE_BYTES // len(GET)))
+    reader.receive(GET * (10 * PARSE_BYTES // len(GET)))
     assert reader.next() is not None
-    assert len(reader._whole) * len(GET) < PIECE_BYTES
-    assert len(reader._unread) > 8 * PIECE_BYTES
+    assert len(reader._whole) * len(GET) < PARSE_BYTES
+    assert len(reader._unread) > 8 * PARSE_BYTES
 
 
 @pytest.mark.parametrize(
@@ -124,10 +124,10 @@ def test_which_connections_are_kept_alive(data: bytes, keeps_alive: bool) -> Non
         (b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3 \r\nabc\r\n0\r\n\r\n", 400, "chunk size"),
         (post(bytes(MAX_BODY_BYTES + 1)), 413, "too large"),
         (chunked(bytes(MAX_BODY_BYTES), b"x"), 413, "too large"),
-        (GET[:-2] + b"X: " + bytes(b"a" * (MAX_HEAD_BYTES + PIECE_BYTES)), 431, "too large"),
-        (b"GET /" + b"a" * (MAX_HEAD_BYTES + PIECE_BYTES), 431, "too large"),
-        (GET[:-2] + b"X: y\r\n" * (MAX_HEAD_BYTES // 6 + PIECE_BYTES), 431, "too large"),
-        (chunked(trailers=b"X: y\r\n" * (MAX_HEAD_BYTES // 6 + PIECE_BYTES)), 431, "too large"),
+        (GET[:-2] + b"X: " + bytes(b"a" * (MAX_HEAD_BYTES + PARSE_BYTES)), 431, "too large"),
+        (b"GET /" + b"a" * (MAX_HEAD_BYTES + PARSE_BYTES), 431, "too large"),
+        (GET[:-2] + b"X: y\r\n" * (MAX_HEAD_BYTES // 6 + PARSE_BYTES), 431, "too large"),
+        (chunked(trailers=b"X: y\r\n" * (MAX_HEAD_BYTES // 6 + PARSE_BYTES)), 431, "too large"),
     ],
 )
 def test_rejected_requests(data: bytes, status: int, word: str) -> None:
@@ -169,7 +169,7 @@ def test_an_expected_100_continue_is_reported_once() -> None:
     assert not reader.take_expectation()
     reader.receive(b"a")
     assert reader.next() is not None
-    assert not reader.has_begun
+    assert not reader.has_input
 
 
 def test_a_client_that_does_not_wait_for_100_continue() -> None:
@@ -204,10 +204,10 @@ def test_a_rejected_websocket_request() -> None:
 @pytest.mark.parametrize(
     "offer", [b"Upgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: AAMAAABk\r\n", SOCKET[25:]]
 )
-@pytest.mark.parametrize("size", [0, 3, 3 * PIECE_BYTES])
+@pytest.mark.parametrize("size", [0, 3, 3 * PARSE_BYTES])
 def test_the_body_after_a_declined_upgrade_is_not_taken_for_a_request(offer: bytes, size: int) -> None:
     """Even if it looks like one."""
-    body = (GET * PIECE_BYTES)[:size]
+    body = (GET * PARSE_BYTES)[:size]
     requests = read_all(post(body, offer) + GET)
     assert [(each.method, each.body, each.wants_socket) for each in requests] == [
         ("POST", body, False),

@@ -55,7 +55,7 @@ def test_a_client_that_does_not_close_its_side_is_closed() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(OPENING + ASK + frames.goaway(0, 0))
         assert len(await reader.read()) > SIZE
-        await until(lambda: listener.connections == 0, patience_s=5.0)
+        await until(lambda: listener.connections == 0, frame_timeout_s=5.0)
         writer.close()
         listener.close()
 

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, frame
-from raftkv.rpc.http2.outbox import TAKE_BYTES
+from raftkv.rpc.http2.outbox import MAX_TAKE_BYTES
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener
 from tests.support.async_waiting import until
@@ -72,9 +72,9 @@ def test_a_long_answer_is_written_in_equal_parts(new_loop: Callable[[], asyncio.
         protocol.connection_made(wire)
         protocol.data_received(PREFACE + frames.settings({4: 2**30}) + frames.window_update(0, 2**30))
         protocol.data_received(frame(HEADERS, END_HEADERS, 1, plain_block(request("/test.Echo/Size"))))
-        protocol.data_received(frame(DATA, END_STREAM, 1, message(b"%d" % (20 * TAKE_BYTES))))
+        protocol.data_received(frame(DATA, END_STREAM, 1, message(b"%d" % (20 * MAX_TAKE_BYTES))))
         for turn in range(1, 10):
             await asyncio.sleep(0)
-            assert wire.written_bytes < (turn + 1) * TAKE_BYTES
+            assert wire.written_bytes < (turn + 1) * MAX_TAKE_BYTES
 
     run_on(new_loop, main())

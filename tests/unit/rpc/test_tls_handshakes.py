@@ -55,7 +55,7 @@ class Slow:
         self._done = done
         self.is_half_done = is_half_done
 
-    def shake_hands(self) -> None:
+    def do_handshake(self) -> None:
         time.sleep(0.003)
         self._done.append(self)
 
@@ -93,7 +93,7 @@ def test_an_error_in_one_handshake_does_not_end_the_others(monkeypatch: pytest.M
         owner, _ = make_owner(loop)
         done: list[object] = []
         layers: list[Any] = [Slow(done) for _ in range(3)]
-        monkeypatch.setattr(layers[0], "shake_hands", lambda: 1 // 0)
+        monkeypatch.setattr(layers[0], "do_handshake", lambda: 1 // 0)
         for layer in layers[:2]:
             owner.on_handshake_due(layer)
         await asyncio.sleep(0.01)
@@ -169,10 +169,10 @@ class _Eager:
         self._owner = owner
         self.on_secured = owner.on_secured
         self.on_plain = owner.on_plain
-        self.on_unsecured = owner.on_unsecured
+        self.on_handshake_failed = owner.on_handshake_failed
 
     def on_handshake_due(self, layer: TlsLayer) -> None:
-        layer.shake_hands()
+        layer.do_handshake()
 
 
 def test_a_certificate_that_python_cannot_read_ends_only_its_connection(

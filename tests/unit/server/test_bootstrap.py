@@ -343,7 +343,7 @@ def test_a_limit_is_named_as_one_and_not_as_corruption(tmp_path: Path, monkeypat
     monkeypatch.setattr(os, "open", no_more)
     with pytest.raises(StartError, match="Too many open files") as refused:
         boot(config(tmp_path))
-    assert refused.value.hint == "Raise `ulimit -n` for this process. The data is not damaged"
+    assert refused.value.hint == "Raise `ulimit -n` for this process. The data is not corrupt"
 
 
 def test_a_quota_that_the_system_has_no_room_for_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

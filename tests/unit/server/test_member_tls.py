@@ -97,7 +97,7 @@ def test_tls_09_a_certificate_of_its_own_for_calling(tmp_path: Path) -> None:
     assert (tls.to_peers.loaded.serial, tls.peers.loaded.serial) == (own.serial, shown.serial)
     assert not tls.to_peers.settings.skips_verification
     own.key.write_bytes(shown.key.read_bytes())
-    with pytest.raises(StartError, match=r"--peer-client-key-file .* is not the key of --peer-client-cert-file"):
+    with pytest.raises(StartError, match=r"--peer-client-key-file .* does not match --peer-client-cert-file"):
         load_tls(settings(tmp_path, *common, *files(own, "peer-client-")))
 
 
@@ -131,7 +131,7 @@ def test_tls_01_files_that_cannot_be_used(
     with pytest.raises(StartError) as caught:
         load_tls(settings(tmp_path, *urls, *flags))
     assert caught.value.text.startswith(problem)
-    assert (caught.value.hint, caught.value.exit_code) == ("Name a file that this user may read", 1)
+    assert (caught.value.hint, caught.value.exit_code) == ("Specify a file that this user can read", 1)
 
 
 # --- certificates of one's own (TLS-08) -------------------------------------------------------------------------------

@@ -216,7 +216,7 @@ def test_two_at_a_time_do_not_write_into_each_other(tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
     first = SnapshotWriter(path)
     first.write(b"1" * 1024)
-    with pytest.raises(BlockingIOError, match="another snapshot is being written there"):
+    with pytest.raises(BlockingIOError, match="another snapshot is being written to this file"):
         SnapshotWriter(path)
     first.write_digest()
     first.finish()

@@ -1,7 +1,7 @@
-"""A place in the line of those who want the same name. The first in the line has the lock, or leads.
+"""A position in the queue for a lock or an election. The first in the queue holds the lock, or is the leader.
 
-The keys are those of etcd's own locks and elections: NAME/LEASE, in the order of their creation. So clients in other
-languages can take part.
+The keys are those of etcd's own locks and elections: NAME/LEASE, ordered by create revision. Clients in other languages
+can therefore take part.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _REPEATABLE_TXN: Final = TXN._replace(repeatable=True)
 
 
-class AsyncPlace:
+class AsyncWaiter:
     def __init__(self, calls: AsyncCalls, name: Data, ttl: int) -> None:
         self._calls: Final = calls
         self.prefix: Final = encoded(name) + b"/"
@@ -34,19 +34,19 @@ class AsyncPlace:
         self.key = b""
         """Empty before `join`."""
         self.revision = 0
-        """The revision that created the key. Whoever comes later has a greater one."""
+        """The revision that created the key. Later waiters have greater ones."""
         self.is_first = False
-        """It came to the front of the line."""
+        """This waiter has reached the front of the queue."""
 
     async def join(self, value: Data) -> None:
-        """Get a place at the end of the line. Raises EtcdError."""
+        """Join the end of the queue. Raises EtcdError."""
         await self.lease.grant()
         self.key = self.prefix + f"{self.lease.id:x}".encode()
         plan = TxnPlan()
         plan.when.append(Key(self.key).missing())
         plan.then.append(Op.put(self.key, value, lease=self.lease))
         plan.otherwise.append(Op.get(self.key))
-        # The key is ours alone, so after a broken connection the same request finds what the first one did.
+        # Only we use this key, so a retry after a broken connection finds what the first attempt wrote.
         done = plan.result(await self._calls.call(_REPEATABLE_TXN, plan.request()))
         mine = done.results[0]
         if isinstance(mine, KeyValue):
@@ -56,7 +56,7 @@ class AsyncPlace:
             self.revision = done.revision
 
     async def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until this place is the first one. False if it is not after `timeout_s`. Raises LeaseLost."""
+        """Wait until this waiter is first; False after `timeout_s`. Raises LeaseLost."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             self.lease.check()
@@ -68,8 +68,8 @@ class AsyncPlace:
                 keys_only=True,
                 max_create_revision=self.revision - 1,
             )
-            answer = await self._calls.call(RANGE, request)
-            ahead = first_kv(answer)
+            response = await self._calls.call(RANGE, request)
+            ahead = first_kv(response)
             if ahead is None:
                 await self._check_key()
                 self.is_first = True
@@ -77,7 +77,7 @@ class AsyncPlace:
             left_s = None if deadline is None else deadline - time.monotonic()
             if left_s is not None and left_s <= 0:
                 return False
-            await self._wait_for_end(ahead.key, answer.header.revision + 1, left_s)
+            await self._wait_for_delete(ahead.key, response.header.revision + 1, left_s)
 
     async def leave(self) -> None:
         await self.lease.revoke()
@@ -87,18 +87,18 @@ class AsyncPlace:
         return Key(self.key).create_revision == self.revision
 
     async def _check_key(self) -> None:
-        """The lease may have ended while we waited."""
+        """The lease may have expired while we waited."""
         mine = first_kv(await self._calls.call(RANGE, range_request(self.key, keys_only=True)))
         if mine is None or mine.create_revision != self.revision:
-            raise LeaseLost("the lease ended while waiting", Code.NOT_FOUND)
+            raise LeaseLost("the lease expired or was revoked while waiting", Code.NOT_FOUND)
 
-    async def _wait_for_end(self, key: bytes, revision: int, timeout_s: float | None) -> None:
-        """Wait until the key is deleted, or time is up, or our lease should be looked at."""
+    async def _wait_for_delete(self, key: bytes, revision: int, timeout_s: float | None) -> None:
+        """Wait until the key is deleted, the timeout passes, or it is time to check our own lease."""
         wait_s = self.lease.ttl if timeout_s is None else min(timeout_s, self.lease.ttl)
         watch = AsyncWatch(self._calls, key, b"", revision, False, False, True)
         try:
             await watch.next(wait_s)
         except Compacted:
-            pass  # look at the line again
+            pass  # check the queue again
         finally:
             await watch.close()
