@@ -1,7 +1,7 @@
-"""Builds responses from parts that are encoded already, where a generated message would parse or copy them.
+"""Builds responses from pre-encoded parts, where a generated message would parse or copy them.
 
 This module and `state/mvcc/codec.py` are the only ones that know field tags. A response is its header field followed by
-a *body*, the other fields. A *frame* is a KeyValue as it is stored: encoded as field 2.
+a *body*, the other fields. An *encoded KeyValue* is the stored form: a KeyValue as field 2, with tag and length.
 
 The state hash of old log entries includes the bodies that apply builds, so these must never change by a byte.
 """
@@ -32,7 +32,7 @@ class HeaderEncoder:
         """Everything before the revision, by the number of bytes that the revision takes: the length depends on it."""
 
     def encode(self, revision: int, term: int) -> bytes:
-        """`revision`: of the store. `term`: of the last applied entry."""
+        """`revision` is the store's revision, and `term` is the term of the last applied entry."""
         if term != self._term:
             self._set_term(term)
         encoded = varint(revision)
@@ -44,7 +44,7 @@ class HeaderEncoder:
         self._prefixes = [_HEADER + varint(rest + size) + self._ids + b"\x18" for size in range(MAX_VARINT_BYTES + 1)]
 
     def without_revision(self, term: int) -> bytes:
-        """For the Cluster service, whose header has revision 0; protobuf does not encode a 0 (G-15)."""
+        """For the Cluster service, whose header has revision 0; protobuf does not encode a 0."""
         return framed(_HEADER, self._ids + (b"\x20" + varint(term) if term else b""))
 
 
@@ -62,7 +62,7 @@ COUNT_OF_ONE: Final = b"\x20\x01"
 
 
 def range_tail(more: bool, count: int) -> bytes:
-    """The fields of a RangeResponse after its `kvs`, which are frames."""
+    """The fields of a RangeResponse after its `kvs`, which are encoded KeyValues."""
     return (b"\x18\x01" if more else b"") + (b"\x20" + varint(count) if count else b"")
 
 
@@ -71,12 +71,12 @@ def range_stream_response(range_response: bytes) -> bytes:
 
 
 def as_prev_kv(encoded_kv: bytes) -> bytes:
-    """The frame as field 3: `prev_kvs` of a DeleteRangeResponse, and `prev_kv` of an Event."""
+    """The encoded KeyValue retagged as field 3: `prev_kvs` of a DeleteRangeResponse, and `prev_kv` of an Event."""
     return b"\x1a" + encoded_kv[1:]
 
 
 def delete_body(deleted: int, prev_kvs: list[bytes]) -> bytes:
-    """Of a DeleteRangeResponse. `prev_kvs`: from `as_prev_kv`."""
+    """The body of a DeleteRangeResponse. `prev_kvs`: from `as_prev_kv`."""
     return b"".join([b"\x10", varint(deleted), *prev_kvs]) if deleted else b""
 
 
@@ -88,7 +88,7 @@ def lease_grant_body(lease_id: int, ttl_s: int) -> bytes:
 # --- Txn --------------------------------------------------------------------------------------------------------------
 
 SUCCEEDED: Final = b"\x10\x01"
-"""Begins the body of a TxnResponse if its compares hold. The responses of its operations follow."""
+"""Starts the body of a TxnResponse whose compares succeeded. The responses of its operations follow."""
 
 
 def has_succeeded(response: bytes) -> bool:
@@ -98,8 +98,8 @@ def has_succeeded(response: bytes) -> bool:
 
 
 def range_op_head(revision: int, body_bytes: int) -> bytes:
-    """What precedes the body of a RangeResponse in `TxnResponse.responses`. Bodies are left to the caller, because they
-    may be so large that each copy takes long."""
+    """The bytes that precede the body of a RangeResponse in `TxnResponse.responses`. Bodies are left to the caller,
+    because they can be large enough to make each copy expensive."""
     return _op_head(b"\x0a", _op_header(revision), body_bytes)
 
 
@@ -135,7 +135,7 @@ FRAGMENT: Final = b"\x38\x01"
 
 
 def watch_id_field(watch_id: int) -> bytes:
-    """Of a WatchResponse."""
+    """The `watch_id` field of a WatchResponse."""
     return b"\x10" + varint(watch_id) if watch_id else b""
 
 

@@ -1,8 +1,8 @@
-"""Pieces of protobuf's wire format made by hand, for messages that are put together from ready bytes.
+"""Protobuf wire format primitives, for assembling messages from pre-encoded bytes.
 
-Messages concatenated are messages merged (protobuf encoding, "Last One Wins"), so a response is its header's bytes
-followed by its body's bytes, and a stored KeyValue enters a response without being parsed.
-Knows the encoding only; field tags are in `responses.py` and `state/mvcc/codec.py`.
+Concatenating messages merges them (protobuf encoding, "Last One Wins"), so a response is its header's bytes followed by
+its body's bytes, and a stored KeyValue enters a response without being parsed. Field tags are in `responses.py` and
+`state/mvcc/codec.py`.
 """
 
 from typing import Final
@@ -17,7 +17,7 @@ MAX_VARINT_BYTES: Final = 10
 
 
 def varint(value: int) -> bytes:
-    """Base-128 encoding of an int64 or uint64; a negative number takes ten bytes, as protobuf wants it.
+    """Base-128 encoding of an int64 or uint64; a negative number takes ten bytes, as protobuf requires.
 
     Unrolled up to four bytes, because every put encodes its revision: a loop costs twice as much.
     """

@@ -1,10 +1,11 @@
-"""raftkv.raft: the Raft consensus protocol, without any input or output.
+"""raftkv.raft: the Raft consensus protocol, without any I/O.
 
 It decides which member leads, which entries are committed, and which members belong to the cluster. It uses only the
 standard library, and nothing in it reads a clock, draws random numbers, opens a file or waits. `raftkv.server` does
 that.
 
-Read `types` first, above all `Ready`; then `rawnode`, the interface; then `raft`, the protocol. The others help it:
+Read `types` first, above all `Ready`; then `rawnode`, the interface; then `raft`, the protocol. The other modules
+support it:
 
     log         entries on disk and in memory; what is committed and applied
     storage     the part of the log that is on disk

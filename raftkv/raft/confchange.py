@@ -7,8 +7,8 @@ voters before the old ones:
     enter_joint  (1 2 3)            -> (1 2 4)&(1 2 3)        any change
     leave_joint  (1 2 4)&(1 2 3)    -> (1 2 4)
 
-No member is a voter and a learner at once. A voter that becomes a learner while the old configuration still needs its
-vote waits in `learners_next`.
+No member is a voter and a learner at the same time. A voter that becomes a learner while the old configuration still
+needs its vote waits in `learners_next`.
 """
 
 from __future__ import annotations
@@ -111,8 +111,8 @@ def apply_change(conf: ConfState, change: ConfChange) -> ConfState:
 
 
 def check(conf: ConfState) -> None:
-    """Raises BadConfChange if no sequence of changes leads to this configuration: it was damaged on disk or on the
-    way."""
+    """Raises BadConfChange if no sequence of changes leads to this configuration: it was corrupted on disk or in
+    transit."""
     voters, learners = set(conf.voters), set(conf.learners)
     outgoing, learners_next = set(conf.voters_outgoing), set(conf.learners_next)
     for ids in conf[:4]:
@@ -139,7 +139,7 @@ _VERSION: Final = 1
 _HEAD: Final = struct.Struct(">BBH")
 _SINGLE: Final = struct.Struct(">BQ")
 MAX_CHANGES: Final = 1024
-"""Far more than any cluster needs. Refuses absurd counts early."""
+"""Far more than any cluster needs. Rejects absurd counts early."""
 
 
 def encode_conf_change(change: ConfChange) -> bytes:

@@ -28,23 +28,23 @@ class Config:
     max_size_per_msg: int = 1 << 20
     """Bytes of entries in one append. At least one entry always fits."""
     max_inflight_msgs: int = 256
-    """Unacknowledged appends to one follower. When it is reached, the follower gets no new entries until it answers."""
+    """Unacknowledged appends to one follower. When it is reached, the follower gets no new entries until it
+    responds."""
     max_inflight_bytes: int = 64 << 20
     """The same in bytes of entries."""
     max_uncommitted_bytes: int = UNLIMITED
-    """Data of uncommitted entries. When it is reached, proposals are refused. One proposal always fits."""
+    """Data of uncommitted entries. When it is reached, proposals are rejected. One proposal always fits."""
     max_unapplied_bytes: int = UNLIMITED
     """The same for entries that the leader has not applied, committed or not. They stay in memory."""
     max_committed_size_per_ready: int = 8 << 20
     """Bytes of committed entries that are handed out and not yet applied. When it is reached, the rest waits."""
     max_pending_reads: int = 4096
-    """Unanswered ReadIndex requests on the leader. When it is reached, new ones are dropped, and their senders
-    retry."""
+    """Pending ReadIndex requests on the leader. When it is reached, new ones are dropped, and their senders retry."""
     pre_vote: bool = True
     check_quorum: bool = True
     """A leader without a quorum steps down, and followers ignore candidates while their leader is alive."""
     disable_proposal_forwarding: bool = False
-    """A follower refuses proposals instead of forwarding them to the leader."""
+    """A follower rejects proposals instead of forwarding them to the leader."""
 
     def validate(self) -> None:
         """Raises BadConfig."""

@@ -1,17 +1,17 @@
 """Errors of this package.
 
     RaftError
-     +- ProposalDropped         the proposal is not in the log; try again later or on another member
+     +- ProposalDropped         the proposal is not in the log; retry later or on another member
      +- BadConfChange           the membership change is impossible now, or its bytes are invalid
      +- BadConfig               settings contradict each other
      +- BadMessage              a member sent something that no correct member sends; close the connection
      +- WalCorrupt              the log lacks committed entries or contradicts them; stop this member
-     +- StorageError            a Storage cannot answer
+     +- StorageError            a Storage cannot serve the request
          +- Compacted           the entry is no longer in the log
          +- Unavailable         the entry is not in the log yet
-         +- SnapshotUnavailable there is no snapshot now; ask again later
+         +- SnapshotUnavailable there is no snapshot now; retry later
 
-Mistakes in this program itself are asserts, not errors.
+Programming errors are assertions, not exceptions of this hierarchy.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class BadConfig(RaftError):
 
 
 class BadMessage(RaftError):
-    """No correct member sends this message. Nothing of it has been used, except for its term."""
+    """No correct member sends this message. Only its term has been used."""
 
 
 class WalCorrupt(RaftError):
@@ -54,4 +54,4 @@ class Unavailable(StorageError):
 
 
 class SnapshotUnavailable(StorageError):
-    """There is no snapshot now. The leader asks again at the next heartbeat."""
+    """There is no snapshot now. The leader retries at the next heartbeat."""

@@ -29,24 +29,24 @@ class Save:
 
     def __init__(self, proves: Index, snapshot: Snapshot | None) -> None:
         self.proves = proves
-        """The log is on disk up to this index once the save is done. Lowered when the log is cut before it."""
+        """The log is on disk up to this index once the save is done. Lowered when the log is truncated before it."""
         self.snapshot = snapshot
 
 
 class Unstable:
     """The end of the log that is not on this node's disk yet.
 
-    Saves finish in the order in which they began. So a finished save proves that its last entry and all earlier ones
-    are on disk, unless the log was cut before that entry in the meantime. Terms cannot tell whether it was. Example,
-    with leaders of three terms and a slow disk:
+    Saves finish in the order in which they started. So a finished save proves that its last entry and all earlier ones
+    are on disk, unless the log was truncated before that entry in the meantime. Terms do not reveal whether it was.
+    Example, with leaders of three terms and a slow disk:
 
         save A   entry 2 of term 1    from the leader of term 1
         save B   entry 2 of term 2    replaced by the leader of term 2
         save C   entry 2 of term 1    restored by the leader of term 3, which had the old entry
 
     When A finishes, the log holds entry 2 of term 1, and that entry was written; but B will overwrite it. If this node
-    acknowledged index 2 now, a crash after B would lose an acknowledged entry. So every cut lowers the index that the
-    saves under way will prove: here A and B prove index 1, and only C proves index 2.
+    acknowledged index 2 now, a crash after B would lose an acknowledged entry. So every truncation lowers the index
+    that the saves in progress will prove: here A and B prove index 1, and only C proves index 2.
     """
 
     __slots__ = ("entries", "offset", "saves", "snapshot", "snapshot_taken", "taken")
@@ -61,7 +61,7 @@ class Unstable:
         """Received and not yet installed. Meanwhile the log in Storage is out of date."""
         self.snapshot_taken = False
         self.saves: deque[Save] = deque()
-        """Under way, oldest first. One for each Ready that the caller has not finished."""
+        """In progress, oldest first. One for each Ready that the caller has not finished."""
 
     @property
     def has_new(self) -> bool:
@@ -86,7 +86,7 @@ class Unstable:
         self._limit_saves(at - 1)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by the snapshot. The saves under way prove nothing any more."""
+        """Replace everything by the snapshot. The saves in progress no longer prove anything."""
         self.offset = self.taken = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
@@ -292,7 +292,7 @@ class RaftLog:
     # -- saving and applying -----------------------------------------------------------------
 
     def finish_save(self) -> None:
-        """The oldest save under way is on disk. A snapshot that it installed counts as applied."""
+        """The oldest save in progress is on disk. A snapshot that it installed counts as applied."""
         installed = self.unstable.finish_save()
         if installed is not None:
             self.applied = self.applying = installed.index
@@ -300,7 +300,7 @@ class RaftLog:
 
     @property
     def has_committed(self) -> bool:
-        """There are entries to hand out to the state machine, and room for them."""
+        """There are entries to hand out to the state machine, and capacity for them."""
         applying = self.applying
         return (
             applying < self.committed

@@ -1,6 +1,6 @@
-"""What a leader knows about every member: which entries it has, and how many more it may be sent.
+"""A leader's view of every member: which entries it has, and how many more it may be sent.
 
-`Tracker` holds the configuration in force, a `Progress` for each member, and the votes of the current election. Nothing
+`Tracker` holds the active configuration, a `Progress` for each member, and the votes of the current election. Nothing
 here sends a message or reads the log. Only leaders use the Progress objects; others keep them for their next term as
 leader.
 """
@@ -16,9 +16,9 @@ from .types import ConfState, Index, NodeId
 
 class ProgressState(Enum):
     PROBE = "probe"
-    """`next` is a guess. Send one append, then wait for its answer or for a heartbeat response."""
+    """`next` is a guess. Send one append, then wait for its response or for a heartbeat response."""
     REPLICATE = "replicate"
-    """The logs are known to match at `match`. Send append after append without waiting for answers."""
+    """The logs are known to match at `match`. Send append after append without waiting for responses."""
     SNAPSHOT = "snapshot"
     """The entries that the member needs are gone. Send nothing until the snapshot is reported."""
 
@@ -86,9 +86,9 @@ class Progress:
         self.pending_snapshot: Index = 0
         """Index of the snapshot that was sent; 0 outside SNAPSHOT."""
         self.recent_active = False
-        """The member has answered since the leader last checked for a quorum."""
+        """The member has responded since the leader last checked for a quorum."""
         self.waiting = False
-        """Send no append until an answer arrives. In PROBE the one append has been sent; in REPLICATE `inflights` is
+        """Send no append until a response arrives. In PROBE the one append has been sent; in REPLICATE `inflights` is
         full."""
         self.inflights = inflights
         """Empty outside REPLICATE."""
@@ -96,7 +96,7 @@ class Progress:
         self.sent_commit: Index = 0
         """Highest commit index sent, so that it is not sent twice."""
         self.read_round = 0
-        """Highest ReadIndex round that the member has answered in this term."""
+        """Highest ReadIndex round that the member has acknowledged in this term."""
 
     @property
     def paused(self) -> bool:
@@ -108,7 +108,7 @@ class Progress:
         return self.sent_commit < committed and self.sent_commit < self.next - 1
 
     def reset(self, next_index: Index) -> None:
-        """A new term or role begins: forget what was learned before."""
+        """A new term or role starts: forget what was learned before."""
         self._enter(ProgressState.PROBE)
         self.match = 0
         self.next = next_index
@@ -154,9 +154,9 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: Index, hint: Index) -> bool:
-        """The member has refused an append after index `rejected` and suggests to try after `hint`.
+        """The member has rejected an append after index `rejected` and suggests retrying after `hint`.
 
-        Lowers `next`, but never to `match` or below. Returns False if the refusal is out of date.
+        Lowers `next`, but never to `match` or below. Returns False if the rejection is out of date.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
@@ -166,8 +166,8 @@ class Progress:
         if self.next - 1 != rejected:
             return False
         if rejected <= self.match:
-            # Its disk has lost what it had acknowledged. The same append would be refused again, as fast as the network
-            # allows, so the next one waits for a heartbeat.
+            # Its disk has lost what it had acknowledged. The same append would be rejected again, as fast as the
+            # network allows, so the next one waits for a heartbeat.
             return False
         self.next = max(min(rejected, hint + 1), self.match + 1)
         self.sent_commit = min(self.sent_commit, self.next - 1)
@@ -207,12 +207,12 @@ class Tracker:
         self.voters: frozenset[NodeId] = frozenset()
         """Voters of both halves of a joint configuration."""
         self.votes: dict[NodeId, bool] = {}
-        """Answers in the current election. Only the first answer of a member counts."""
+        """Responses in the current election. Only the first response of a member counts."""
         self._incoming: list[Progress] = []
         self._outgoing: list[Progress] = []
 
     def switch(self, conf: ConfState, next_index: Index) -> None:
-        """Put a configuration in force. Members that stay keep their Progress; new ones are probed at next_index."""
+        """Switch to a configuration. Members that stay keep their Progress; new ones are probed at next_index."""
         known = self.progress
         self.progress = {}
         learners = set(conf.learners)
@@ -247,14 +247,14 @@ class Tracker:
         return majority_value([p.match for p in incoming])
 
     def confirmed_round(self) -> int:
-        """Highest ReadIndex round that a quorum has answered."""
+        """Highest ReadIndex round that a quorum has acknowledged."""
         return joint_value(
             [p.read_round for p in self._incoming],
             [p.read_round for p in self._outgoing],
         )
 
     def quorum_active(self) -> bool:
-        """A quorum has answered since the `recent_active` flags were last cleared."""
+        """A quorum has responded since the `recent_active` flags were last cleared."""
         active = joint_value(
             [int(p.recent_active) for p in self._incoming],
             [int(p.recent_active) for p in self._outgoing],
@@ -262,6 +262,6 @@ class Tracker:
         return active > 0
 
     def record_vote(self, node_id: NodeId, granted: bool) -> VoteResult:
-        """Record an answer and return the result so far. Answers of members without a vote do not count."""
+        """Record a response and return the result so far. Responses of members without a vote do not count."""
         self.votes.setdefault(node_id, granted)
         return joint_vote(self.conf.voters, self.conf.voters_outgoing, self.votes)

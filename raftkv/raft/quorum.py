@@ -34,7 +34,7 @@ def joint_value(incoming: Iterable[int], outgoing: Iterable[int]) -> int:
 
 
 def majority_vote(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """The result so far. votes: the answers received, True for yes."""
+    """The result so far. votes: the votes received, True for yes."""
     needed = len(voters) // 2 + 1
     if not voters:
         return VoteResult.WON

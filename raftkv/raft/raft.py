@@ -112,14 +112,14 @@ class Raft:
         self.vote: NodeId = hard.vote
         """The candidate that got our vote in `term`. Changes at most once per term (thesis §3.4)."""
         if self.log.last_term > hard.term:
-            # A crash interrupted a save: it wrote entries of a newer term, but not the hard state behind them. A vote
-            # of that term was never sent, because votes are sent only after a complete save.
+            # A crash interrupted a save: it wrote entries of a newer term, but not the hard state after them. A vote of
+            # that term was never sent, because votes are sent only after a complete save.
             self.term, self.vote = self.log.last_term, NOBODY
         changes = list(self._changes(self.log.committed, self.log.last_index))
         if len(changes) > 1:
             # Such a crash can also lose the commit index. But a leader applies each membership change before the next
             # one enters the log, so all but the last are committed. Without them, we would campaign in a configuration
-            # that is two changes old. A quorum of it need not share a member with the quorum of today.
+            # that is two changes old. A quorum of it need not share a member with a quorum of the current one.
             self.log.commit_to(changes[-2])
         self.tracker = Tracker(self.id, config.max_inflight_msgs, config.max_inflight_bytes)
         self.tracker.switch(conf, self.log.last_index + 1)
@@ -128,16 +128,16 @@ class Raft:
         self.lead: NodeId = NOBODY
         """The leader of `term`, or 0 if unknown."""
         self.removed_leader: NodeId = NOBODY
-        """The leader of `term`, if a change that is applied here took its vote. Its disk may be slower, so it may still
-        lead."""
+        """The leader of `term`, if a change that is applied here removed it from the voters. Its disk may be slower, so
+        it may still lead."""
         self.lead_transferee: NodeId = NOBODY
-        """Leader only: the member that leadership is being transferred to. Proposals are refused meanwhile."""
+        """Leader only: the member that leadership is being transferred to. Proposals are rejected meanwhile."""
         self.pending_conf_index: Index = 0
         """Leader only: the log holds no membership change after this index. The next change may enter the log once
         this index is applied (thesis §4.1)."""
         self.uncommitted = Inflights(UNLIMITED, UNLIMITED)
         """Leader only: the data of this term's proposals, until a quorum has them. Committed entries do not count, also
-        while they wait to be applied: that takes long while the store is defragmented."""
+        while they wait to be applied: that can take a long time while the store is defragmented."""
         self.unapplied = Inflights(UNLIMITED, UNLIMITED)
         """Leader only: the data of what this node has not applied, also of earlier leaders' entries."""
         self.commit_advanced = False
@@ -147,7 +147,7 @@ class Raft:
         self.heartbeat_elapsed = 0
         """Leader only: ticks since the last heartbeat."""
         self.save_elapsed = 0
-        """Leader only: ticks in which saves were under way and none finished."""
+        """Leader only: ticks in which saves were in progress and none finished."""
         self.randomized_election_timeout = 0
         """Current election timeout in ticks, drawn from [election_ticks, 2 * election_ticks)."""
         self.messages: list[Message] = []
@@ -211,8 +211,8 @@ class Raft:
         waited = 0 if self.role is Role.LEADER else self.election_elapsed
         self.become_follower(message.term, message.sender if kind in _FROM_LEADER else NOBODY)
         if kind is MessageType.VOTE:
-            # Only a vote that is granted begins the wait anew (Raft paper, figure 2). Otherwise candidates with short
-            # logs could keep the member with the longest one from ever campaigning.
+            # Only a vote that is granted resets the election timer (Raft paper, figure 2). Otherwise candidates with
+            # short logs could keep the member with the longest one from ever campaigning.
             self.election_elapsed = waited
         return True
 
@@ -220,9 +220,9 @@ class Raft:
         """Most messages of older terms are simply late and are dropped. Two kinds come from a node that is stuck."""
         kind = message.type
         if kind in (MessageType.HEARTBEAT, MessageType.APP):
-            # A leader that does not know of our newer term. With check_quorum or pre_vote, we cannot tell it by
-            # starting an election, because the others would ignore us. So we answer: the answer carries our term. That
-            # member may lead this term by now, and would take an APP_RESP with index 0 for an empty log.
+            # A leader that does not know of our newer term. With check_quorum or pre_vote, we cannot inform it by
+            # starting an election, because the others would ignore us. So we respond, and the response carries our
+            # term. That member may lead this term by now, and would take an APP_RESP with index 0 for an empty log.
             if self.config.check_quorum or self.config.pre_vote:
                 self._send_after_sync(Message(MessageType.HEARTBEAT_RESP, message.sender))
         elif kind is MessageType.PRE_VOTE:
@@ -337,7 +337,7 @@ class Raft:
             self._bcast_heartbeat()
 
     def _check_quorum(self) -> bool:
-        """Step down if no quorum answers: such a leader could only mislead its clients."""
+        """Step down if no quorum responds: such a leader could only mislead its clients."""
         tracker = self.tracker
         if not tracker.quorum_active():
             self.become_follower(self.term, NOBODY)
@@ -377,16 +377,16 @@ class Raft:
         return self.role is not Role.LEADER and self._promotable and not self._has_unapplied_change()
 
     def _has_unapplied_change(self) -> bool:
-        """A membership change is committed, but not applied here. It may have changed the voters, so we would ask the
-        wrong quorum."""
+        """A membership change is committed, but not applied here. It may have changed the voters, so we would solicit
+        the wrong quorum."""
         return any(self._changes(self.log.applied, self.log.committed))
 
     def _changes(self, after: Index, last: Index) -> Iterator[Index]:
-        """The membership changes in the log behind `after`, up to `last`."""
+        """The membership changes in the log after `after`, up to `last`."""
         return (entry.index for entry in self._entries(after, last) if entry.type is EntryType.CONF_CHANGE)
 
     def _entries(self, after: Index, last: Index) -> Iterator[Entry]:
-        """The log behind `after`, up to `last`."""
+        """The entries after `after`, up to `last`."""
         while after < last:
             for entry in self.log.entries(after + 1, _SCAN_BYTES):
                 after = entry.index
@@ -395,7 +395,7 @@ class Raft:
 
     def _start_pre_vote(self) -> None:
         self.become_pre_candidate()
-        # A pre-vote promises nothing, so our own counts at once, without a save.
+        # A pre-vote promises nothing, so our own counts immediately, without a save.
         if self.tracker.record_vote(self.id, True) is VoteResult.WON:
             self._start_election(transfer=False)
             return
@@ -438,7 +438,7 @@ class Raft:
                 response.term = message.term  # our own term may be older, and the candidate would drop the response
             return
         if not grant:
-            self._send(self._vote_response(message, grant))  # a refusal promises nothing, so it needs no save
+            self._send(self._vote_response(message, grant))  # a rejection promises nothing, so it needs no save
             return
         # The vote goes to disk before the response is sent. After a crash in between, this node would not remember the
         # vote and could vote again in the same term (thesis §3.8).
@@ -462,7 +462,7 @@ class Raft:
 
         This matters after a leader has removed itself and its last messages were lost. The others then have the
         removal in their logs, do not know that it is committed, and still need votes of the old configuration. With two
-        voters, the removed one may have the longer log: it refuses its vote and never campaigns itself. With more, the
+        voters, the removed one may have the longer log: it denies its vote and never campaigns itself. With more, the
         members that stay may be a quorum of the new configuration but not of the old one.
         """
         if self.log.matches(message.commit, message.log_term):
@@ -475,7 +475,7 @@ class Raft:
     def _record_vote(self, voter: NodeId, granted: bool) -> None:
         result = self.tracker.record_vote(voter, granted)
         if result is VoteResult.LOST:
-            self.become_follower(self.term, NOBODY)  # a refusal does not say which member leads
+            self.become_follower(self.term, NOBODY)  # a rejection does not say which member leads
         elif result is VoteResult.WON:
             if self.role is Role.PRE_CANDIDATE:
                 self._start_election(transfer=False)
@@ -484,11 +484,11 @@ class Raft:
 
     # -- proposals (Raft paper §5.3) -----------------------------------------------------------
     #
-    # A refused proposal (ProposalDropped) is in no log and never will be. One that is not refused can still be lost,
+    # A rejected proposal (ProposalDropped) is in no log and never will be. One that is not rejected can still be lost,
     # if its leader is deposed.
 
     def propose(self, entries: Sequence[Entry]) -> None:
-        """Leader: number the entries, append and send them. Raises ProposalDropped, and appends none then."""
+        """Leader: number the entries, append and send them. Raises ProposalDropped, in which case none is appended."""
         self._check_accepts_proposals()
         size = 0
         has_change = False
@@ -500,7 +500,7 @@ class Raft:
             entries = self._admit_conf_changes(entries)
         term, index = self.term, self.log.last_index
         numbered = []
-        size = 0  # count again: a refused membership change is now empty, and only appended bytes are subtracted later
+        size = 0  # count again: a rejected membership change is now empty, and only appended bytes are subtracted later
         for entry in entries:
             index += 1
             size += len(entry.data)
@@ -508,7 +508,8 @@ class Raft:
         self._append_and_send(numbered, size)
 
     def propose_data(self, payloads: Sequence[bytes]) -> None:
-        """Leader: the same for normal entries of our own clients. Every write comes this way, so it is short."""
+        """Leader: the same for normal entries of our own clients. This is the hot path of every write, so it is kept
+        short."""
         self._check_accepts_proposals()
         size = 0
         term, index = self.term, self.log.last_index
@@ -548,7 +549,7 @@ class Raft:
         self.propose(message.entries)
 
     def _forward_proposal(self, message: Message) -> None:
-        """Follower: the leader does not answer. The entry appears in the log, or it does not."""
+        """Follower: the leader does not respond. The entry appears in the log, or it does not."""
         if self.lead == NOBODY:
             raise ProposalDropped("no leader")
         if self.config.disable_proposal_forwarding:
@@ -628,7 +629,7 @@ class Raft:
         progress.sent_commit = max(progress.sent_commit, commit)
 
     def bcast_commit(self) -> None:
-        """Tell the commit index to followers that do not know it yet.
+        """Send the commit index to followers that do not know it yet.
 
         Called just before messages are sent. Appends and heartbeats carry the commit index too, so under load this
         sends nothing more.
@@ -692,8 +693,8 @@ class Raft:
         progress.recent_active = True
         progress.waiting = False
         if progress.match < self.log.last_index or progress.state is ProgressState.PROBE:
-            # Its acknowledgement may still be on the way, or our last appends were lost. An append, even without
-            # entries, makes the member say what it has.
+            # Its acknowledgement may still be in flight, or our last appends were lost. An append, even without
+            # entries, makes the member report its position.
             self._send_append(message.sender)
         if message.sender == self.lead_transferee and progress.match == self.log.last_index:
             # It does not campaign: TIMEOUT_NOW was lost, or came while the member had a membership change to apply.
@@ -760,10 +761,10 @@ class Raft:
         self._send_after_sync(Message(MessageType.APP_RESP, message.sender, index=index, round=message.round))
 
     def _reject_append(self, message: Message) -> None:
-        """Tell the highest index at which the logs may match, so that the leader skips whole terms."""
+        """Report the highest index at which the logs may match, so that the leader skips whole terms."""
         hint = min(message.index, self.log.last_index)
         hint, hint_term = self.log.find_conflict_by_term(hint, message.log_term)
-        # A refusal promises nothing, so it need not wait for the disk.
+        # A rejection promises nothing, so it need not wait for the disk.
         self._send(
             Message(
                 MessageType.APP_RESP,
@@ -779,9 +780,9 @@ class Raft:
     # -- this node's own disk and state machine ------------------------------------------------
 
     def on_saved(self, hard_state: HardState | None) -> None:
-        """The oldest save under way is on disk. hard_state: what it contained.
+        """The oldest save in progress is on disk. hard_state: what it contained.
 
-        Only now a candidate counts its own vote and a leader its own copy of the entries (thesis §10.2.1). A crash
+        Only now does a candidate count its own vote, and a leader its own copy of the entries (thesis §10.2.1). A crash
         before this point could have lost them.
         """
         self.save_elapsed = 0
@@ -806,7 +807,7 @@ class Raft:
 
     def _send_snapshot(self, to: NodeId, progress: Progress) -> bool:
         if not progress.recent_active:
-            return False  # the member does not answer; a snapshot would only load the network
+            return False  # the member is not responding; a snapshot would only load the network
         try:
             snapshot = self.log.snapshot()
         except SnapshotUnavailable:
@@ -814,7 +815,7 @@ class Raft:
         assert snapshot.index, "entries were removed from the log, but no snapshot replaces them"
         conf = snapshot.conf_state
         if to not in {*conf.voters, *conf.voters_outgoing, *conf.learners}:
-            return False  # older than the member, which would ignore it; a newer snapshot must be made first
+            return False  # older than the member, which would ignore it; a newer snapshot must be created first
         progress.become_snapshot(snapshot.index)
         self._send(Message(MessageType.SNAP, to, snapshot=snapshot))
         return True
@@ -827,7 +828,7 @@ class Raft:
         if not ok:
             progress.pending_snapshot = 0
         progress.become_probe()
-        # After a success, wait for the acknowledgement; after a failure, try again with the next heartbeat response.
+        # After a success, wait for the acknowledgement; after a failure, retry with the next heartbeat response.
         progress.waiting = True
 
     def _on_snapshot(self, message: Message) -> None:
@@ -840,7 +841,7 @@ class Raft:
         self._acknowledge(message, self.log.committed)
 
     def _restore(self, sender: NodeId, snapshot: Snapshot) -> None:
-        """Install the snapshot unless the log already has its entries. Its configuration takes effect at once."""
+        """Install the snapshot unless the log already has its entries. Its configuration takes effect immediately."""
         log = self.log
         if snapshot.index <= log.committed:
             return
@@ -882,19 +883,19 @@ class Raft:
         return change.leaves_joint == bool(self.tracker.conf.voters_outgoing)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """A committed change takes effect. Raises BadConfChange, and changes nothing then."""
+        """A committed change takes effect. Raises BadConfChange, in which case nothing changes."""
         if self.log.unstable.snapshot is not None:
             return self.tracker.conf  # that of the snapshot, which is newer than the change
         conf = apply_change(self.tracker.conf, change)
         if self.role is Role.LEADER:
             self._send_commit_to_old_members()
-        # A new member most likely has an empty log. The first append, at the end of our log, costs one refusal, which
-        # says where to begin.
+        # A new member most likely has an empty log. The first append, at the end of our log, costs one rejection, which
+        # says where to start.
         old_voters = self.tracker.voters
         self.tracker.switch(conf, self.log.last_index + 1)
         if self.role is not Role.FOLLOWER and self.id not in self.tracker.voters:
             # Removed or demoted. A leader leads until the change is committed, and steps down now (thesis §4.2.2). A
-            # candidate must not go on either: the others may still vote for it, and it would refuse all proposals.
+            # candidate must not continue either: the others may still vote for it, and it would reject all proposals.
             self.become_follower(self.term, NOBODY)
         elif self.role is Role.LEADER:
             self._lead_new_configuration()
@@ -909,8 +910,8 @@ class Raft:
         return conf
 
     def _send_commit_to_old_members(self) -> None:
-        """Last chance to say that the change is committed: a removed follower is sent nothing afterwards, and a removed
-        leader sends nothing. Without this, the remaining one of two voters could not win an election."""
+        """Last chance to announce that the change is committed: a removed follower is sent nothing afterwards, and a
+        removed leader sends nothing. Without this, the remaining one of two voters could not win an election."""
         self.bcast_commit()
         for peer in self.tracker.peers:
             if self.tracker.progress[peer].paused:
@@ -920,10 +921,10 @@ class Raft:
         tracker = self.tracker
         if self.lead_transferee and self.lead_transferee not in tracker.voters:
             self.lead_transferee = NOBODY
-        # With fewer voters, the copies and answers that exist already may be a quorum now.
+        # With fewer voters, the existing acknowledgements and read confirmations may be a quorum now.
         self._after_progress()
         for peer in tracker.peers:
-            # New members get an append even without entries: their refusal says what they need.
+            # New members get an append even without entries: their rejection says what they need.
             self._send_append(peer, if_empty=not tracker.progress[peer].match)
         if self.read_only.waiting:
             self._respond_to_confirmed_reads()
@@ -941,7 +942,7 @@ class Raft:
 
     # -- leadership transfer (thesis §3.10) ----------------------------------------------------
     #
-    # The leader refuses proposals, brings the target up to date and tells it to campaign at once. After an election
+    # The leader rejects proposals, brings the target up to date and tells it to campaign immediately. After an election
     # timeout without success, it accepts proposals again.
 
     def transfer_leader(self, target: NodeId) -> None:
@@ -973,7 +974,7 @@ class Raft:
     # -- linearizable reads (ReadIndex, thesis §6.4) -------------------------------------------
 
     def request_read(self, requester: NodeId, context: bytes) -> bool:
-        """Leader: begin a read. Returns False if too many are pending; this one is dropped then."""
+        """Leader: start a read. Returns False if too many are pending; this one is dropped then."""
         if self.read_only.full:
             return False
         if not self.committed_in_term:
@@ -998,7 +999,7 @@ class Raft:
                 self._start_read(requester, context)
 
     def _on_read_round(self, progress: Progress, round_: int) -> None:
-        """A member has answered a message that carried this round, so it still followed us then."""
+        """A member has responded to a message that carried this round, so it still followed us then."""
         if round_ > progress.read_round and self.role is Role.LEADER:
             progress.read_round = round_
             if self.read_only.waiting:
@@ -1019,7 +1020,7 @@ class Raft:
 
     def forward_read(self, context: bytes) -> None:
         """Follower or learner: ask the leader, which must be known. Only for reads of this node: the leader sends the
-        answer to it."""
+        response to it."""
         forwarded = Message(MessageType.READ_INDEX, self.lead, context=context)
         self._send(forwarded)
         forwarded.term = 0  # valid for the next leader too
@@ -1046,7 +1047,7 @@ def _check_entries(message: Message) -> None:
 # -- which role handles which message ------------------------------------------------------
 #
 # A role ignores the messages that are not in its table: they are late, or meant for a role that this node no longer
-# has. `step` handles vote requests itself, since every role answers them alike.
+# has. `step` handles vote requests itself, since every role handles them alike.
 
 _ON_LEADER_MESSAGE: Final[Mapping[MessageType, Callable[[Raft, Message], None]]] = {
     MessageType.APP: Raft._on_append,

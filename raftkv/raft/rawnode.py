@@ -6,7 +6,7 @@
 Ready may be taken while earlier ones are still being saved, so that disks and network work at the same time. Saves must
 finish in order.
 
-No method waits, and none may be called from two threads at once.
+No method waits, and none may be called from two threads concurrently.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from .types import (
 
 @dataclass(slots=True, frozen=True)
 class PeerStatus:
-    """What a leader knows about a member."""
+    """A leader's view of a member."""
 
     match: Index
     next: Index
@@ -137,14 +137,14 @@ class RawNode:
         try:
             raft.step(message)
         except ProposalDropped:
-            # A proposal that another member forwarded. It gets no answer: its client times out or tries again.
+            # A proposal that another member forwarded. It gets no response: its client times out or retries.
             return
 
     def read_index(self, context: bytes) -> bool:
-        """Ask for an index at which a read that begins now is linearizable. Ready.read_states has the answer.
+        """Ask for an index at which a read that starts now is linearizable. Ready.read_states has the response.
 
         Returns False if no leader is known or too many reads are pending on this node. Even after True, the request or
-        its answer can be lost; then ask again.
+        its response can be lost; then retry.
         """
         raft = self._raft
         if raft.role is Role.LEADER:
@@ -155,7 +155,7 @@ class RawNode:
         return True
 
     def transfer_leader(self, target: NodeId) -> None:
-        """Transfer the leadership. Ignored if the target cannot lead; given up after an election timeout."""
+        """Transfer leadership. Ignored if the target cannot lead; aborted after an election timeout."""
         raft = self._raft
         if raft.role is Role.LEADER:
             raft.transfer_leader(target)
@@ -165,8 +165,8 @@ class RawNode:
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         """A committed change is being applied. Call this before `advance_apply` of its entry.
 
-        Raises BadConfChange, and changes nothing then, if the change is impossible in the current configuration. Do not
-        call it for a change that the state machine has refused.
+        Raises BadConfChange, and changes nothing, if the change is impossible in the current configuration. Do not call
+        it for a change that the state machine has rejected.
         """
         return self._raft.apply_conf_change(change)
 
@@ -186,7 +186,7 @@ class RawNode:
     # -- what is to be done ----------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Whether ready() would contain anything. Takes the same time however much is waiting."""
+        """Whether ready() would contain anything. Takes constant time."""
         raft = self._raft
         hard, soft, log = self._hard, self._soft, raft.log
         return bool(
@@ -204,7 +204,7 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Everything there is to do now. Each thing is handed out once, so the caller must do it; see Ready."""
+        """All pending work. Each item is handed out once, so the caller must do it; see Ready."""
         raft = self._raft
         log = raft.log
         soft = None
@@ -228,7 +228,7 @@ class RawNode:
             )
             self._begin_save(ready)
         else:
-            # Everything is on disk already, so messages_after_sync may be sent at once.
+            # Everything is on disk already, so messages_after_sync may be sent immediately.
             ready = Ready(soft, None, [], None, committed, False, messages + after_sync, [], read_states)
         return ready
 
@@ -272,7 +272,7 @@ class RawNode:
 
     @property
     def has_applied_all(self) -> bool:
-        """All that is committed, as far as this node knows."""
+        """Every entry that this node knows to be committed has been applied."""
         log = self._raft.log
         return log.applied == log.committed
 

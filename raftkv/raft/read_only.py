@@ -1,10 +1,10 @@
 """Linearizable reads that wait until their leader has proved that it still leads (ReadIndex, thesis §6.4).
 
-A read notes the commit index. Then a quorum must answer a message that the leader sent after the read arrived. This
+A read notes the commit index. Then a quorum must respond to a message that the leader sent after the read arrived. This
 proves that there was no newer leader when the read arrived, so the noted index covers every write committed before it.
 
-Rounds are numbered. Each read opens a new one. Every heartbeat and append carries the newest number, and its answer
-repeats it. Answers with number n from a quorum confirm all rounds up to n. So a lost heartbeat only costs time, and
+Rounds are numbered. Each read opens a new one. Every heartbeat and append carries the newest number, and its response
+repeats it. Responses with number n from a quorum confirm all rounds up to n. So a lost heartbeat only costs time, and
 appends confirm reads as well.
 
 Leaders only; emptied at every change of role.
@@ -33,13 +33,13 @@ class ReadOnly:
     def __init__(self, max_pending: int) -> None:
         self._max_pending = max_pending
         self.round = 0
-        """Newest round of this term. Every term starts at 0 again; answers of older terms are dropped, so their rounds
-        cannot be mistaken for ours."""
+        """Newest round of this term. Every term starts at 0 again; responses of older terms are dropped, so their
+        rounds cannot be mistaken for ours."""
         self.held: list[tuple[NodeId, bytes]] = []
         """Reads that arrived before the first commit of the term, while our commit index may still be too low."""
         self.waiting: deque[PendingRead] = deque()
         """Reads that wait for their round, oldest first. `held` and `waiting` share one bound; when it is reached, a
-        new read is dropped and its requester tries again."""
+        new read is dropped and its requester retries."""
 
     def reset(self) -> None:
         self.round = 0

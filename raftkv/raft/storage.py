@@ -37,7 +37,7 @@ class Storage(Protocol):
     def snapshot(self) -> Snapshot:
         """The newest snapshot, not older than first_index - 1. Raises SnapshotUnavailable.
 
-        Make a new one after every applied membership change. A snapshot is not sent to a member that it does not
+        Create a new one after every applied membership change. A snapshot is not sent to a member that it does not
         contain, so a new member would wait until there is a newer one.
         """
         ...
@@ -120,7 +120,7 @@ class MemoryStorage:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries, replacing everything from the first one's index on.
 
-        Skips entries that have been compacted. A gap after last_index is a mistake of the caller.
+        Skips entries that have been compacted. A gap after last_index is a bug in the caller.
         """
         if not entries:
             return

@@ -3,7 +3,7 @@
 They only hold data. `raftkv.raft.codec` encodes them, except for a configuration change, which is the data of an entry
 and is encoded in `confchange`.
 
-No value is changed after it has been passed on. The types that are created often are not frozen all the same, because a
+No value is changed after it has been passed on. The types that are created often are nevertheless not frozen, because a
 frozen dataclass takes three times as long to create.
 """
 
@@ -95,7 +95,7 @@ class ConfChangeTransition(IntEnum):
 class ConfChangeSingle(NamedTuple):
     type: ConfChangeType
     node_id: NodeId
-    """0 changes nothing. A change that was refused when it was applied is recorded like this."""
+    """0 changes nothing. A change that was rejected when it was applied is recorded like this."""
 
 
 class ConfChange(NamedTuple):
@@ -132,11 +132,11 @@ class MessageType(IntEnum):
     APP = 1
     """AppendEntries. entries: those after (index, log_term). commit: the leader's commit index."""
     APP_RESP = 2
-    """index: the logs match up to here. With reject, `index` was refused; hint and log_term say where to try next."""
+    """index: the logs match up to here. With reject, `index` was rejected; hint and log_term say where to try next."""
     VOTE = 3
     """RequestVote. (index, log_term): the candidate's last entry."""
     VOTE_RESP = 4
-    """reject: the vote was refused. (commit, log_term): the voter's newest committed entry."""
+    """reject: the vote was denied. (commit, log_term): the voter's newest committed entry."""
     PRE_VOTE = 5
     """Asks for a vote in `term` without starting that term (thesis §9.6)."""
     PRE_VOTE_RESP = 6
@@ -149,11 +149,11 @@ class MessageType(IntEnum):
     READ_INDEX = 10
     """context: a read on a follower that needs a read index. Has no term."""
     READ_INDEX_RESP = 11
-    """index, context: the answer to READ_INDEX."""
+    """index, context: the response to READ_INDEX."""
     TRANSFER_LEADER = 12
     """A follower asks the leader to transfer its leadership to the member with the id `index`."""
     TIMEOUT_NOW = 13
-    """Start an election at once, without a pre-vote (thesis §3.10)."""
+    """Start an election immediately, without a pre-vote (thesis §3.10)."""
 
 
 @dataclass(slots=True)
@@ -173,7 +173,7 @@ class Message:
     hint: Index = 0
     """In a rejected append: the highest index at which the logs may match. log_term is the follower's term there."""
     round: int = 0
-    """The leader's ReadIndex round. Answers repeat it: an answer with n confirms all rounds up to n."""
+    """The leader's ReadIndex round. Responses repeat it: a response with n confirms all rounds up to n."""
     transfer: bool = False
     """In a vote request: the leader ordered this election, so members do not defend that leader against it."""
     context: bytes = b""
@@ -208,7 +208,7 @@ class ReadState:
 
 @dataclass(slots=True)
 class Ready:
-    """What the caller of RawNode has to do now:
+    """The work that the caller of RawNode must do now:
 
     1. Send `messages`, at any time.
     2. If `needs_save`: save `snapshot`, then `entries`, then `hard_state`, with an fsync if `must_sync`, and pass the
@@ -218,7 +218,7 @@ class Ready:
     4. Serve each read in `read_states` once its index is applied.
 
     Steps 1, 3 and 4 need not wait for step 2, with one exception: `apply_after_save`. The next Ready may be taken while
-    saves are still under way.
+    saves are still in progress.
     """
 
     soft_state: SoftState | None = None
@@ -234,7 +234,7 @@ class Ready:
     """To be applied. They are committed and on this node's disk. Each is handed out exactly once."""
     apply_after_save: bool = False
     """One of `committed_entries` changes the membership: apply them only when this Ready is saved. Otherwise a node
-    could forget in a power cut that a member was removed, and wait for the vote of a machine that is gone."""
+    could forget after a power loss that a member was removed, and wait for the vote of a machine that is gone."""
     messages: list[Message] = field(default_factory=list)
     messages_after_sync: list[Message] = field(default_factory=list)
     """Votes, vote requests and acknowledgements. Sent before the save, they could be forgotten in a crash."""

@@ -1,1 +1,1 @@
-"""What a member keeps on disk: the WAL and the LMDB backend."""
+"""A member's on-disk storage: the WAL and the LMDB backend."""

@@ -1,4 +1,4 @@
-"""Streaming encryption to public keys in the age format (age-encryption.org/v1), through the library pyrage.
+"""Streaming encryption to public keys in the age format (age-encryption.org/v1), using pyrage.
 
 No message here quotes a line of a key file or an argument that may be a private key.
 """
@@ -20,7 +20,7 @@ Write: TypeAlias = Callable[[bytes], object]
 
 _MAGICS: Final = (b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE-----")
 HEAD_BYTES: Final = max(map(len, _MAGICS))
-"""What `is_encrypted` needs of a file."""
+"""Number of leading bytes that `is_encrypted` needs."""
 _PRIVATE: Final = "AGE-SECRET-KEY-"
 _MAX_KEY_FILE_BYTES: Final = 1 << 20
 _MAX_QUEUED_CHUNKS: Final = 4
@@ -55,7 +55,7 @@ def _library() -> Any:
 
 
 def read_recipients(values: Iterable[str]) -> Recipients:
-    """Each value is a public key, or the name of a file with some. Raises EncryptionError."""
+    """Each value is a public key, or the path of a file of public keys. Raises EncryptionError."""
     hint = "Pass a public key (age1...) or a file with one key per line. `age-keygen -y FILE` prints the public key"
     found = set()
     for value in map(str.strip, values):
@@ -73,7 +73,7 @@ def read_recipients(values: Iterable[str]) -> Recipients:
 
 
 class Identities:
-    """Private keys; perhaps none."""
+    """A possibly empty set of private keys."""
 
     def __init__(self, files: Sequence[str] = ()) -> None:
         """Raises EncryptionError."""
@@ -89,14 +89,14 @@ class Identities:
                 raise EncryptionError(f"{where} is not an age X25519 private key", hint) from None
 
     def require(self, recipients: Recipients, name: str) -> None:
-        """Raises EncryptionError unless they can decrypt `name`, which is encrypted to these."""
+        """Raises EncryptionError unless one of the keys can decrypt `name`, which is encrypted to `recipients`."""
         if not any(str(key.to_public()) in recipients for key in self._keys):
             raise self._no_key(f"{name} is encrypted to {' and '.join(recipients)}")
 
     def decrypt(self, chunks: Iterable[bytes], write: Write, name: str) -> None:
-        """What was written is complete only if this returns. `name`: for messages.
+        """The output is complete only if this returns. `name`: for messages.
 
-        Raises EncryptionError, CorruptCiphertext, and what `chunks` and `write` raise."""
+        Raises EncryptionError, CorruptCiphertext, and any error of `chunks` or `write`."""
         if not self._keys:
             raise self._no_key(f"{name} is encrypted")
         library = _library()
@@ -120,7 +120,7 @@ NO_IDENTITIES: Final = Identities()
 
 
 def _key_lines(file: str, hint: str) -> list[tuple[str, str]]:
-    """(where it is, line) without comments and blank lines. There is at least one."""
+    """(location, line) pairs, without comments and blank lines. There is at least one."""
     try:
         with Path(file).open("rb") as opened:
             data = opened.read(_MAX_KEY_FILE_BYTES)
@@ -139,18 +139,18 @@ def _key_lines(file: str, hint: str) -> list[tuple[str, str]]:
 
 
 def encrypt(chunks: Iterable[bytes], write: Write, recipients: Recipients) -> None:
-    """Raises what `chunks` and `write` raise. Then the output lacks its end, so that it cannot be decrypted."""
+    """Propagates errors of `chunks` and `write`. The output is then truncated, and cannot be decrypted."""
     library = _library()
     _Streams(chunks, write).run(library.encrypt_io, [library.x25519.Recipient.from_str(each) for each in recipients])
 
 
 class _LibraryFailure(Exception):
-    """Not one of the input or the output."""
+    """A failure in pyrage itself, as opposed to the input or the output."""
 
 
 class _Streams:
-    """The input and the output of one call of pyrage. It turns their exceptions into text, and ignores that of the last
-    write, so a full disk would pass for success. They are kept here and raised again."""
+    """The input and the output of one pyrage call. pyrage turns their exceptions into text and ignores an error in the
+    last write, so a full disk would look like success. This class records them and re-raises them."""
 
     def __init__(self, chunks: Iterable[bytes], write: Write) -> None:
         self._chunks = filter(None, chunks)
@@ -190,7 +190,7 @@ class _Streams:
 
 
 class _Aborted(Exception):
-    """The producer has given up."""
+    """The producer aborted."""
 
 
 class Encryptor:
@@ -205,13 +205,13 @@ class Encryptor:
         self._thread.start()
 
     def write(self, data: bytes) -> None:
-        """Raises what the output has raised."""
+        """Re-raises any error of the output."""
         if self._failure is not None:
             raise self._failure
         self._queue.put(data)
 
     def finish(self) -> None:
-        """Raises what the output has raised."""
+        """Re-raises any error of the output."""
         self._stop()
         if self._failure is not None:
             raise self._failure

@@ -6,8 +6,8 @@
 
 flags: 1 reject, 2 transfer, 4 has a snapshot, 8 has entries. The other bits must be 0.
 
-All types of messages have the same head. This wastes up to 90 bytes per message, but frequent messages carry batches of
-entries, which are much larger.
+All types of messages have the same header. This wastes up to 90 bytes per message, but frequent messages carry batches
+of entries, which are much larger.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes) -> Message:
-    """Raises WireError for bytes that encode_message does not write. `RawNode.step` checks what the message says."""
+    """Raises WireError for bytes that encode_message does not write. `RawNode.step` validates the content."""
     if len(data) < _HEAD.size:
         raise WireError(f"a message of {len(data)} bytes is too short; its header alone has {_HEAD.size}")
     (

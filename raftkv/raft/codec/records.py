@@ -24,7 +24,7 @@ from raftkv.raft import ENTRY_HEADER_SIZE_BYTES, ConfState, Entry, EntryType, Ha
 
 FORMAT_VERSION: Final = 1
 MAX_ENTRY_SIZE_BYTES: Final = 1 << 30
-"""Larger than any batch of requests. A greater length means damaged data."""
+"""Larger than any batch of requests. A greater length means corrupt data."""
 
 _HARD_STATE: Final = struct.Struct(">BQQQ")
 _ENTRIES: Final = struct.Struct(">BI")

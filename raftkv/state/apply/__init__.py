@@ -1,8 +1,7 @@
 """raftkv.state.apply: applies committed log entries and returns their results.
 
-Start with `applier`. `batch` has the format of an entry, `handlers` says what each request does, `txn` runs
-transactions, `access` checks permissions, and `state_hash` computes the hash by which members notice that their states
-differ.
+Start with `applier`. `batch` has the format of an entry, `handlers` executes each request, `txn` runs transactions,
+`access` checks permissions, and `state_hash` computes the hash by which members notice that their states differ.
 """
 
 from raftkv.state.apply.access import (

@@ -1,4 +1,4 @@
-"""Which permissions a request needs.
+"""The permissions that each kind of request needs.
 
 A check raises AuthError or returns, and changes nothing. With authentication disabled, all checks pass. `raftkv.api`
 uses the same checks for reads, which are not log entries.
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Caller(NamedTuple):
-    """The user that makes a request, and the objects that show the user's permissions."""
+    """The user that makes a request, and the objects needed to check the user's permissions."""
 
     identity: Identity
     auth: AuthStore
@@ -96,7 +96,7 @@ def check_lease_read(caller: Caller, lease_id: int) -> None:
 def _check_lease_keys(caller: Caller, lease_id: int, of_kind: Callable[[Permissions], KeyRanges]) -> None:
     """Passes if the lease does not exist: the request itself reports that.
 
-    A lease may have a million keys, and each put on it is checked. So this goes from one range of the user's
+    A lease may have a million keys, and each put on it is checked. So this skips from one range of the user's
     permissions to the next."""
     identity, auth, lessor, txn = caller
     auth.check_authenticated(identity)

@@ -18,8 +18,8 @@ NOSPACE: Final = rpc_pb2.NOSPACE
 CORRUPT: Final = rpc_pb2.CORRUPT
 
 _BY_MEMBER: Final = b"\x01"
-"""Stored with an alarm that a member has raised. Alarms of clients have nothing there, and neither has any alarm of the
-first release: those stay until a client disarms them."""
+"""Stored with an alarm that a member has raised. Alarms raised by clients, and all alarms of the first release, have an
+empty value: those stay until a client disarms them."""
 
 
 class Alarms:
@@ -30,7 +30,7 @@ class Alarms:
         self._active: list[tuple[int, int]] = []
         """(member id, alarm type), sorted."""
         self._by_member: set[tuple[int, int]] = set()
-        """Those that a member has raised, and not a client. The result of no entry depends on it."""
+        """Alarms raised by a member rather than a client. No entry's result depends on this."""
 
     def load(self, txn: ReadTxn) -> None:
         stored = [(unpack_alarm(key), origin) for key, origin in txn.cursor(self._tables.alarms)]
@@ -56,7 +56,7 @@ class Alarms:
     def activate(
         self, txn: WriteTxn, member_id: int, alarm_type: int, *, by_client: bool = False
     ) -> list[tuple[int, int]]:
-        """Returns the alarm, even if it was active already. Returns nothing for NONE and unknown types."""
+        """Returns the alarm, even if it was already active. Returns nothing for NONE and unknown types."""
         if alarm_type not in (NOSPACE, CORRUPT):
             return []
         alarm = (member_id, alarm_type)

@@ -6,9 +6,9 @@ random numbers or on local settings. Only the bodies of responses are local: see
 Every commit of the database includes the consistent index, the index of the last applied entry. After a crash, entries
 after it are applied again, so each entry takes effect exactly once.
 
-One generator, `_apply_requests`, applies the requests of an entry. Usually it is run to its end at once. If a request
-exceeds the work budget, the rest of the entry is *long*: the caller runs the same generator in steps, on a transaction
-that readers do not see until the last step.
+One generator, `_apply_requests`, applies the requests of an entry. Usually it runs to completion immediately. If a
+request exceeds the work budget, the rest of the entry is *long*: the caller runs the same generator in steps, on a
+transaction that readers do not see until the last step.
 """
 
 from __future__ import annotations
@@ -53,9 +53,10 @@ class Policy(NamedTuple):
     """A member's local choices. They decide how entries are applied, and never what the entries do."""
 
     max_work: int | None = None
-    """The work that one call of `apply` may do (see `work`), and the most requests of one entry. None: no limit."""
+    """The work that one call of `apply` may do (see `work`), and the maximum number of requests in one entry. None: no
+    limit."""
     max_response_bytes: Callable[[Batch], int] | None = None
-    """How much the responses of a batch may hold. None or 0: no client waits for them at this member."""
+    """The size limit for the responses of a batch. None or 0: no client waits for them at this member."""
 
 
 class LongApplied(NamedTuple):
@@ -66,11 +67,11 @@ class LongApplied(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """What a call of `Applier.apply` has done."""
+    """The outcome of one `Applier.apply` call."""
 
     applied: list[Applied]
     events: Sequence[RevisionEvents]
-    """Of all new revisions, for watchers."""
+    """The events of all new revisions, for watchers."""
     long_entry: Steps[LongApplied] | None
     """The rest of the next entry, which raises like `apply`. Nothing else may be written until it is done. If it is
     abandoned, the member must stop; the next start applies the entry again."""
@@ -132,7 +133,8 @@ class Applier:
     def apply(self, entries: Sequence[Entry], policy: Policy = _OFFLINE) -> Progress:
         """Apply committed entries in the backend's open transaction, as many as `policy.max_work` allows.
 
-        Raises MalformedEntry and disk errors. Everything since the last commit is undone then; the member must stop.
+        Raises MalformedEntry and disk errors. Everything since the last commit is then rolled back, and the member must
+        stop.
         """
         txn = self._backend.begin_write()
         try:
@@ -194,7 +196,7 @@ class Applier:
                 yield
 
     def _apply_long(self, begun: Scope, batch: Batch, results: list[Result], events_crc: int) -> Steps[LongApplied]:
-        """Apply the rest of an entry. `results`, `events_crc`: of the requests that are applied already.
+        """Apply the rest of an entry. `results` and `events_crc` cover the requests that are already applied.
 
         The first step only hides further changes from readers, and tells the backend if they see a part of the entry.
         """
@@ -246,7 +248,8 @@ class Applier:
         self.hashes.note(entry.index, self.state_hash)
 
     def _before_commit(self, txn: WriteTxn) -> None:
-        """Write what belongs to every commit: the consistent index, the state hash, and what the store has delayed."""
+        """Write what belongs to every commit: the consistent index, the state hash, and the store's buffered
+        counters."""
         self._store.flush(txn)
         meta = self._backend.tables.meta
         txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term), db=meta)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import WriteTxn
 
 AuthChange: TypeAlias = "Callable[[AuthStore, WriteTxn, bytes], None]"
-"""Raises AuthError, and changes nothing then."""
+"""Raises AuthError, in which case nothing changes."""
 
 
 def _enable(auth: AuthStore, txn: WriteTxn, _message: bytes) -> None:
@@ -29,7 +29,7 @@ def _disable(auth: AuthStore, txn: WriteTxn, _message: bytes) -> None:
 def _add_user(auth: AuthStore, txn: WriteTxn, message: bytes) -> None:
     request = rpc_pb2.AuthUserAddRequest.FromString(message)
     no_password = request.options.no_password
-    # If the name is refused, that error comes first, even if the hash is invalid too.
+    # If the name is rejected, that error comes first, even if the hash is invalid too.
     password = b"" if no_password or not request.name or auth.user(request.name) else _hash(request.hashedPassword)
     auth.user_add(txn, request.name, password, no_password)
 
@@ -95,8 +95,7 @@ _BASE64: Final = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z
 
 
 def _hash(encoded: str) -> bytes:
-    """Decode a password hash that a client has sent. Raises PasswordlessUser if it is not base64: etcd answers so
-    too."""
+    """Decode a password hash that a client has sent. Raises PasswordlessUser if it is not base64, as etcd does."""
     if not _BASE64.fullmatch(encoded):
         raise PasswordlessUser
     return b64decode(encoded)

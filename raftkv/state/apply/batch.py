@@ -1,12 +1,12 @@
-"""The format of a log entry, which has many requests, and the kinds of requests.
+"""The format of a log entry, which holds many requests, and the kinds of requests.
 
 An entry's data, with big-endian integers:
 
     format 1B | proposer member id 8B | batch number 8B | count 4B | count x (kind 1B, length 4B, request)
 
-A request is the client's protobuf message, byte for byte. For requests that etcd's API does not have, it is a message
-of raftkv. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position
-in the batch.
+A request is the client's protobuf message, byte for byte. For requests that etcd's API does not have, it is a raftkv
+message. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position in
+the batch.
 
 Both formats have this layout. They differ in what the state hash covers, and so in what each member must compute.
 """
@@ -32,7 +32,7 @@ LOCAL_RESPONSES: Final = 2
 
 
 class Kind(IntEnum):
-    """The numbers are on disk, so never use one again."""
+    """The numbers are on disk, so never reuse one."""
 
     PUT = 1
     """etcdserverpb.PutRequest"""
@@ -119,7 +119,7 @@ class Batch(NamedTuple):
     proposer: int
     number: int
     requests: list[tuple[int, bytes]]
-    """(kind, message). Unknown kinds are kept here, and refused when they are applied."""
+    """(kind, message). Unknown kinds are kept here, and rejected when they are applied."""
     format: int = HASHED_RESPONSES
 
 
@@ -142,7 +142,7 @@ def encode_batch(
 
 
 def count_requests(data: bytes) -> int:
-    """Number of requests in an entry's data, without decoding them. 0 if the entry is empty or damaged."""
+    """Number of requests in an entry's data, without decoding them. 0 if the entry is empty or corrupt."""
     return int(_HEAD.unpack_from(data)[3]) if len(data) >= HEAD_BYTES else 0
 
 

@@ -1,16 +1,17 @@
-"""Why a log entry's request is refused, apart from the errors of `mvcc`, `lease`, `membership` and `auth`.
+"""Errors with which a log entry's request is rejected, apart from the errors of `mvcc`, `lease`, `membership` and
+`auth`.
 
     ApplyError
     ├── NoSpaceAlarm      a NOSPACE alarm is active in the cluster
     └── CorruptAlarm      a CORRUPT alarm is active in the cluster
 
-A refusal is a result: it is the same on every member, and the request has changed nothing. MalformedEntry and errors of
-the disk are not results: they stop the member.
+A rejection is a result: it is the same on every member, and the request has changed nothing. MalformedEntry and disk
+errors are not results: they stop the member.
 """
 
 
 class ApplyError(Exception):
-    """A request was refused and has changed nothing."""
+    """A request was rejected and has changed nothing."""
 
 
 class NoSpaceAlarm(ApplyError):
@@ -22,7 +23,8 @@ class CorruptAlarm(ApplyError):
 
 
 class ResponseTooLarge(Exception):
-    """The request succeeded, but this member does not build its response. Unlike a refusal, this is a local result."""
+    """The request succeeded, but this member does not build its response. Unlike a rejection, this is a local
+    result."""
 
     def __init__(self, limit_bytes: int, revision: int) -> None:
         super().__init__(limit_bytes, revision)
@@ -31,4 +33,4 @@ class ResponseTooLarge(Exception):
 
 
 class MalformedEntry(Exception):
-    """A committed entry cannot be read. It is damaged, or a newer version wrote it. The member must stop."""
+    """A committed entry cannot be read. It is corrupt, or a newer version wrote it. The member must stop."""

@@ -1,7 +1,7 @@
 """Estimates the disk space that applying log entries needs. Writing beyond the reserved space can kill the process.
 
-`batch_growth` counts each request as one key and as large as it is. Space for more is reserved while the request is
-applied. If the disk may not have that space, `Growth` tells before anything is changed.
+`batch_growth` counts each request as one key of the request's own size. Space for more is reserved while the request is
+applied. If the disk may not have that space, `Growth` finds that out before anything is changed.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Growth:
         return 0 if state is None else len(state.value)
 
     def _keys_of_lease(self, lease_id: int) -> int:
-        """Looks only at these keys: hundreds of leases may expire at once."""
+        """Reads only this lease's keys: hundreds of leases may expire together."""
         if lease_id not in self._lessor:
             return 0
         count = key_bytes = 0
@@ -89,8 +89,8 @@ class Growth:
 
 
 def _with_new_pages(keys: int, new_bytes: int) -> int:
-    """The space for deleting so many keys, which adds `new_bytes` to the tables, counted in keys. A delete writes each
-    key twice, and long keys need more than `Backend` reserves for their pages."""
+    """The space for deleting this many keys, which adds `new_bytes` to the tables, counted in keys. A delete writes
+    each key twice, and long keys need more than `Backend` reserves for their pages."""
     return keys + -(-COPIES_OF_VALUE * new_bytes // (PAGES_PER_REQUEST * ENTRY_BYTES))
 
 
@@ -115,7 +115,8 @@ class KeyCounter:
         return keys
 
     def of_request(self, kind: int, message: bytes) -> int:
-        """The most keys that one request may touch. It must not be wrapped with its user (`Kind.AS_USER`)."""
+        """The maximum number of keys that one request may touch. It must not be wrapped with its user
+        (`Kind.AS_USER`)."""
         if kind == Kind.DELETE_RANGE:
             return self._of_delete(rpc_pb2.DeleteRangeRequest.FromString(message))
         if kind == Kind.TXN:
@@ -147,7 +148,7 @@ class KeyCounter:
 
 
 def put_bytes(entries: Sequence[Entry], value_bytes: Callable[[bytes], int]) -> int:
-    """An upper bound of what the puts in these entries add beside the size of their requests: for long keys, for keys
+    """An upper bound of what the puts in these entries add beyond the size of their requests: for long keys, for keys
     on leases, and for values that they keep. value_bytes(key): the size of a key's value now. Raises MalformedEntry."""
     total = largest = 0
     for kind, message in requests_in(entries):
@@ -167,7 +168,7 @@ def _puts(kind: int, message: bytes) -> Iterator[rpc_pb2.PutRequest]:
 
 
 def _puts_of_txn(txn: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.PutRequest]:
-    """Of both branches."""
+    """The puts of both branches."""
     for op in (*txn.success, *txn.failure):
         if op.HasField("request_put"):
             yield op.request_put

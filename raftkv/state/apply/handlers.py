@@ -1,4 +1,4 @@
-"""What each kind of request does to the store, leases, members, alarms and users.
+"""The handlers that apply each kind of request to the store, leases, members, alarms and users.
 
 Every kind has one handler. Those that may touch many keys are generators. They charge their work to the budget before
 their first write, so that `applier` can still decide to run them in steps.
@@ -54,7 +54,8 @@ _parse_put: Final = rpc_pb2.PutRequest.FromString
 
 
 class Scope:
-    """Where the requests of one entry are applied. For a long entry, `store` is a fork and `txn` is hidden."""
+    """The context in which the requests of one entry are applied. For a long entry, `store` is a fork and `txn` is
+    hidden."""
 
     __slots__ = ("budget", "entry", "responder", "store", "txn", "writer")
 
@@ -115,7 +116,8 @@ class Handlers:
         }
 
     def apply(self, scope: Scope, kind: int, message: bytes) -> Steps[Response]:
-        """Apply one request. Raises its rejection or OverBudget, and has changed nothing then; or ResponseTooLarge.
+        """Apply one request. Raises its rejection or OverBudget, in which case nothing has changed, or
+        ResponseTooLarge.
 
         Alarms are checked before permissions, as in etcd 3.6."""
         identity = None

@@ -1,7 +1,7 @@
 """Applies a membership change: a ConfChange of Raft that has a MemberChange as its context.
 
 Raft must know which members vote; `raftkv.state.membership` keeps their names and URLs. One entry changes both in one
-transaction. If either part is impossible, the whole change is refused, and nothing has changed.
+transaction. If either part is impossible, the whole change is rejected, and nothing has changed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MemberChange = peer_pb2.MemberChange
 
 
 class _Operation(NamedTuple):
-    """What an operation does in Raft's configuration, and in the list of members."""
+    """The effect of an operation on Raft's configuration and on the list of members."""
 
     type: ConfChangeType
     check: Callable[[Members, Member], None]
@@ -108,7 +108,7 @@ def decode_member_change(data: bytes) -> tuple[ConfChange, MemberChange]:
 
 
 def leave_joint(conf_state: ConfState) -> ConfState:
-    """The configuration after a joint one. Raises ImpossibleChange, for instance if it was left already."""
+    """The configuration after a joint one. Raises ImpossibleChange, for instance if it was already left."""
     return _next_conf_state(conf_state, ConfChange())
 
 
@@ -117,7 +117,7 @@ def change_members(
 ) -> tuple[ConfState, bytes]:
     """Apply a decoded change. Returns the new configuration of Raft, and the response body without its header.
 
-    Raises MembershipError, and changes nothing then. ImpossibleChange is one of them: Raft cannot make the change.
+    Raises MembershipError, in which case nothing changes. ImpossibleChange is one of them: Raft cannot make the change.
     """
     operation = _OPERATIONS[request.operation]
     is_learner = request.operation == MemberChange.ADD_LEARNER

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import ReadTxn
 
 SCANS_PER_STEP: Final = 8
-"""Most ranges that one step reads, not counting single keys."""
+"""Maximum ranges that one step reads, not counting single keys."""
 
 
 class TooManyRanges(Exception):
@@ -54,10 +54,10 @@ class ReadOnlyTxn:
     )
 
     is_joined: Final = True
-    """`chunks` returns at once, without more work."""
+    """`chunks` returns immediately, without more work."""
 
     def __init__(self, store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest, max_bytes: int = UNLIMITED) -> None:
-        """`max_bytes`: no further range begins beyond it. The last one may have any size, like a Range."""
+        """`max_bytes`: no further range starts beyond it. The last one may have any size, like a Range."""
         self._max_bytes = max_bytes
         self._store = store
         self._request = request
@@ -69,11 +69,11 @@ class ReadOnlyTxn:
         self._scan: RangeScan | None = None
         """The range that is being read."""
         self._responses: list[list[bytes]] = []
-        """For each complete range, the pieces of its RangeResponse after the header."""
+        """For each complete range, the chunks of its RangeResponse after the header."""
         self._done_bytes = 0
         """Their size."""
         self._scans, self._step_end_bytes = 0, BYTES_PER_STEP
-        """The step ends at MAX_WALKS, or when the responses have this size."""
+        """The step ends at SCANS_PER_STEP, or when the responses have this size."""
         self.is_done = False
 
     def _plan(self, branch: Iterable[rpc_pb2.RequestOp]) -> list[RangeScan] | MvccError:
@@ -96,12 +96,12 @@ class ReadOnlyTxn:
 
     @property
     def held_bytes(self) -> int:
-        """Memory that the results take so far."""
+        """Memory held by the results so far."""
         return self._done_bytes + (0 if self._scan is None else self._scan.held_bytes)
 
     @property
     def expected_bytes(self) -> int:
-        """Memory that the results may take in the end, without the ranges that have not begun."""
+        """Memory that the results may take in the end, without the ranges that have not started."""
         return self._done_bytes + (0 if self._scan is None else self._scan.expected_bytes)
 
     def steps(self) -> Steps[None]:

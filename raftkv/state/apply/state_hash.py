@@ -6,8 +6,8 @@ keeps the last ones, which show where that was.
 
 The hash must not include anything local, such as the time, the grouping of entries into commits, or the progress of
 compaction. All members must compute it in the same way. Members of two versions would consider each other corrupt if
-you changed the computation or the class name of a refusal, or the bytes of a response to an entry of the first format
-(`batch.HASHED_RESPONSES`). Of later entries' results only revisions and refusals count.
+you changed the computation or the class name of a rejection, or the bytes of a response to an entry of the first format
+(`batch.HASHED_RESPONSES`). For entries of the later format, only revisions and rejections count.
 
 It detects bugs and broken hardware, not attacks. So the data only goes through a CRC, which takes about 0.2 µs per put,
 and one digest per entry combines the parts.
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 _MIX: Final = Struct(">QQQQII")
 _HASH_BYTES: Final = 8
 _REJECTED: Final = (1 << 64) - 1
-"""Takes the place of the revision for a refusal."""
+"""Takes the place of the revision for a rejection."""
 NO_EVENTS: Final = 0
-"""What `sum_of` returns for an entry without events."""
+"""The result of `sum_of` for an entry without events."""
 
 LARGE_EVENT_BYTES: Final = 2000
-"""Copying events of this size takes longer than a call for each."""
+"""Copying events of this size costs more than one CRC call per event."""
 
 RECENT_HASHES: Final = 16_384
 """Number of hashes that a member keeps. They take 128 KiB, and last for ten seconds or more at full load."""
@@ -62,7 +62,7 @@ def sum_of(events: Sequence[RevisionEvents]) -> int:
 
 
 class EventSum:
-    """Computes `sum_of` piece by piece, for entries with too many events to keep."""
+    """Computes `sum_of` incrementally, for entries with too many events to keep."""
 
     __slots__ = ("crc",)
 

@@ -2,7 +2,7 @@
 
 It is the CRC-32C of all tables in a fixed order, each with its name. It leaves out what can differ between members that
 applied the same entries: the last index, versions, and ids of the member. It also leaves out what follows from the
-rest: the tables history, blocks and lease_keys. Keys and values are hashed as users know them, not as they are divided
+rest: the tables history, blocks and lease_keys. Keys and values are hashed as clients see them, not as they are split
 or compressed in the tables.
 
 Members with the same entries have the same checksum, once they have finished their compactions. Each member deletes
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import ReadTxn, Tables
 
 RECORDS_PER_STEP: Final = 2000
-"""Most records per step. They take a few milliseconds."""
+"""Maximum records per step. They take a few milliseconds."""
 BYTES_PER_STEP: Final = 4 << 20
-"""Most bytes per step. The last record may exceed it."""
+"""Maximum bytes per step. The last record may exceed it."""
 
 _WHOLE_TABLES: Final = ("leases", "auth_users", "auth_roles", "members", "members_removed")
 """Hashed as they are on disk."""

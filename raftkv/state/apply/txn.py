@@ -1,11 +1,11 @@
-"""Runs transactions in three steps, each for the whole transaction with everything nested in it:
+"""Runs transactions in three phases, each for the whole transaction with everything nested in it:
 
 1. `choose` evaluates the compares against the state before the transaction. Its result is the tree of operations that
    will run.
 2. `check` looks for everything that could reject one of them, in the same state. So a rejected transaction has changed
    nothing. All members check the revisions of ranges, although only one of them reads the ranges.
-3. `run` runs the operations. None of them can fail any more. Ranges see the writes before them. The `Responder` says
-   whether ranges and previous values are read at all.
+3. `run` runs the operations. None of them can fail at this point. Ranges see the writes before them. The `Responder`
+   decides whether ranges and previous values are read at all.
 
 Whatever may read or delete many keys is a generator (see `steps`). The caller must validate the request, and adds
 the header of the response.
@@ -135,7 +135,8 @@ def _check_put(
     lease_first: bool,
 ) -> None:
     """deleted_from: an earlier operation deletes all keys from this one on. A put cannot keep the value or lease of a
-    deleted key. Validation refuses such transactions, except when the deletion has no end. etcd 3.5 crashes then.
+    deleted key. Validation rejects such transactions, except when the deletion has no end. etcd 3.5 crashes in that
+    case.
 
     lease_first: check the lease before the key, as in a Put request. etcd 3.6 checks the key first."""
     has_no_lease = put.lease and put.lease not in lessor
@@ -153,7 +154,7 @@ def _check_put(
 
 
 class _StepSize:
-    """Counts what all compares of a transaction have read since the last yield: many short ones take long too."""
+    """Counts what all compares of a transaction have read since the last yield: many short ones add up too."""
 
     __slots__ = ("_keys", "_read_bytes")
 

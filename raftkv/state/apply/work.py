@@ -13,14 +13,14 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import ReadTxn
 
 BYTES_PER_KEY: Final = 2048
-"""Reading so many bytes of values takes at most as long as processing a key."""
+"""Bytes of values that take no longer to read than one key takes to process."""
 
 MAX_TXN_WORK: Final = 10_000_000
 MAX_TXN_PASSES: Final = 4
-"""A transaction may scan the whole store so many times, and MAX_TXN_WORK keys more."""
+"""A transaction may scan the whole store this many times, plus MAX_TXN_WORK keys."""
 
 _VALUE_WORK: Final = (1536 << 10) // BYTES_PER_KEY
-"""For a single value, whose size only reading it would tell: the largest with default settings."""
+"""Work for a single value, whose size is unknown until it is read: assumes the default maximum."""
 _EDGE_KEYS: Final = 512
 """A count reads the keys of the blocks at both ends of its interval."""
 
@@ -45,7 +45,7 @@ class WorkBudget:
             raise OverBudget
 
     def check_requests(self, count: int) -> None:
-        """Raises OverBudget if an entry with so many requests is long, however short each of them is."""
+        """Raises OverBudget if an entry with this many requests is long, however short each of them is."""
         if self.limit is not None and count > self.limit:
             raise OverBudget
 
@@ -62,7 +62,7 @@ def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, w
 
 def scans_too_much(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> bool:
     """Whether the transaction must stay out of the log. Every member evaluates its compares and walks the intervals
-    that it deletes, also in a replay. The proposer reads its ranges too. All later writes wait for that."""
+    that it deletes, also during replay. The proposer reads its ranges too. All later writes wait for that."""
     work = _txn_work(store, txn, request)
     if work <= MAX_TXN_WORK:
         return False
@@ -70,7 +70,7 @@ def scans_too_much(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> b
 
 
 def _txn_work(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> int:
-    """With the more expensive branch."""
+    """The work of the compares and of the more expensive branch."""
     work = 0
     for compare in request.compare:
         if compare.range_end:

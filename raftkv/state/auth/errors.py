@@ -1,4 +1,4 @@
-"""Why a request is refused when authentication is involved.
+"""Errors of authentication and authorization.
 
     AuthError
     ├── UserEmpty              the request has no user name, or the caller is not authenticated
@@ -22,13 +22,13 @@
     │   never a result of a log entry:
     └── InvalidAuthToken       the token is unknown or has expired
 
-`raftkv.api` translates each error into etcd's code and text. Do not rename these classes: the name of a refusal is part
-of the state hash (`raftkv.state.apply.state_hash`), so members of two versions would consider each other corrupt.
+`raftkv.api` translates each error into etcd's code and text. Do not rename these classes: the name of a rejection is
+part of the state hash (`raftkv.state.apply.state_hash`), so members of two versions would consider each other corrupt.
 """
 
 
 class AuthError(Exception):
-    """A request was refused and has changed nothing."""
+    """A request was rejected and has changed nothing."""
 
 
 class UserEmpty(AuthError):

@@ -11,7 +11,7 @@ from raftkv.pb import auth_pb2
 TO_THE_END: Final = b"\x00"
 """A range_end that means all keys from the given one on."""
 _INFINITY: Final = b""
-"""In this module, the end of a range without an end. No real range ends here, since no key sorts before it."""
+"""In this module, the end of an unbounded range. No real range ends here, since no key sorts before it."""
 
 _READERS: Final = frozenset({auth_pb2.Permission.READ, auth_pb2.Permission.READWRITE})
 _WRITERS: Final = frozenset({auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE})
@@ -59,14 +59,14 @@ class KeyRanges:
         return key < end and range_end <= end and range_end != TO_THE_END
 
     def end_of(self, key: bytes) -> bytes | None:
-        """The end of the range that has this key: the first key after it, or b"" if it has no end. None: no range has
+        """The end of the range that has this key: the first key after it, or b"" if it is unbounded. None: no range has
         the key."""
         at = bisect_right(self._starts, key) - 1
         return self._ends[at] if at >= 0 and self.cover(key, b"") else None
 
 
 class Permissions(NamedTuple):
-    """What a user may do."""
+    """A user's effective permissions."""
 
     is_root: bool
     """Has the role root, so may do everything."""

@@ -1,9 +1,9 @@
 """Users, roles and their permissions, in memory and in their tables. Also whether authentication is enabled.
 
 Every change is part of the transaction that applies its log entry, so it is stored together with the consistent index.
-A refused change has changed nothing. If a transaction that was passed in is aborted, call `load` again.
+A rejected change has changed nothing. If a transaction that was passed in is aborted, call `load` again.
 
-The rights of a user are computed at the first check and kept until any user or role changes. So a check takes two
+The permissions of a user are computed at the first check and kept until any user or role changes. So a check takes two
 dictionary lookups and a bisect.
 """
 
@@ -64,7 +64,7 @@ class AuthStore:
         self._roles: dict[str, auth_pb2.Role] = {}
         """Messages in both dictionaries are replaced, never modified."""
         self._permissions: dict[str, Permissions] = {}
-        """Rights of the users that were checked since the last change."""
+        """Permissions of the users that were checked since the last change."""
         self.enabled = False
         self.revision = FIRST_REVISION
         """The authRevision. Every change of a user or role raises it, and identities of older revisions become
@@ -90,10 +90,10 @@ class AuthStore:
         """The database was reopened, so its old table handles are invalid."""
         self._tables = tables
 
-    # --- on and off ---------------------------------------------------------------------------------------------------
+    # --- enable and disable -------------------------------------------------------------------------------------------
 
     def enable(self, txn: WriteTxn) -> None:
-        """Does nothing if it is enabled already. Raises RootUserNotExist or RootRoleNotExist."""
+        """Does nothing if it is already enabled. Raises RootUserNotExist or RootRoleNotExist."""
         if self.enabled:
             return
         root = self._users.get(ROOT)
@@ -105,7 +105,7 @@ class AuthStore:
         self.enabled = True
 
     def disable(self, txn: WriteTxn) -> None:
-        """Also removes all tokens. Does nothing if it is disabled already."""
+        """Also removes all tokens. Does nothing if it is already disabled."""
         if not self.enabled:
             return
         txn.delete(Meta.AUTH_ENABLED, db=self._tables.meta)
@@ -147,7 +147,7 @@ class AuthStore:
         self._changed(txn)
 
     def user_grant_role(self, txn: WriteTxn, name: str, role: str) -> None:
-        """Does nothing if the user has the role already. Raises UserNotFound or RoleNotFound."""
+        """Does nothing if the user already has the role. Raises UserNotFound or RoleNotFound."""
         user = self._must_get_user(name)
         if role != ROOT and role not in self._roles:
             raise RoleNotFound
@@ -246,7 +246,7 @@ class AuthStore:
         return self._users.get(name)
 
     def role(self, name: str) -> auth_pb2.Role | None:
-        """The permissions in it are sorted by key. If the role root was added, it shows a permission for all keys."""
+        """The permissions in it are sorted by key. If the root role was added, it shows a permission for all keys."""
         role = self._roles.get(name)
         return _ROOT_ROLE if role is not None and name == ROOT else role
 
@@ -259,7 +259,7 @@ class AuthStore:
         return sorted(self._roles)
 
     def has_root_role(self, user: str) -> bool:
-        """The user exists and has the role root."""
+        """The user exists and has the root role."""
         return user in self._users and self._permissions_of(user).is_root
 
     # --- checks: each raises an error or returns nothing; with authentication disabled, all pass ---------------------
@@ -282,7 +282,7 @@ class AuthStore:
             raise PermissionDenied
 
     def check_root(self, identity: Identity) -> None:
-        """The caller has the role root now, so the identity may be of an older revision. Raises UserEmpty, UserNotFound
+        """The caller has the root role now, so the identity may be of an older revision. Raises UserEmpty, UserNotFound
         or PermissionDenied."""
         if not self.enabled:
             return
@@ -368,7 +368,7 @@ class AuthStore:
         txn.put(_table_key(name), record, db=table)
 
     def _changed(self, txn: WriteTxn) -> None:
-        """A user or role has changed, so all computed rights and earlier identities become invalid."""
+        """A user or role has changed, so all computed permissions and earlier identities become invalid."""
         self.revision += 1
         txn.put(Meta.AUTH_REVISION, pack_u64(self.revision), db=self._tables.meta)
         self._permissions.clear()

@@ -1,6 +1,6 @@
 """The buckets in etcd's database, and the layout of their keys and values. Numbers are big endian, messages protobuf.
 
-    key               revision -> KeyValue; of a deleted key only its name
+    key               revision -> KeyValue; for a deleted key, only its name
     meta              see `Meta`
     lease             lease id 8B -> Lease
     alarm             AlarmMember -> nothing
@@ -11,7 +11,7 @@
     members_removed   member id in hexadecimal -> "removed"
     cluster           see `Cluster`
 
-A revision is `main 8B _ sub 8B`, with a `t` behind it for a tombstone.
+A revision is `main 8B _ sub 8B`, with a `t` after it for a tombstone.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Meta:
     STORAGE_VERSION: Final = b"storageVersion"
     """Such as 3.6.0. Since 3.6."""
     SCHEDULED_COMPACTION: Final = b"scheduledCompactRev"
-    """A revision: reads of older ones are refused."""
+    """A revision: reads of older ones are rejected."""
     FINISHED_COMPACTION: Final = b"finishedCompactRev"
     """A revision: everything that was superseded up to here is removed."""
 

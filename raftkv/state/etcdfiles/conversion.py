@@ -1,4 +1,4 @@
-"""Writes the content of etcd's database as a store of raftkv: everything but the members."""
+"""Writes the content of etcd's database as a raftkv store: everything but the members."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ Progress = Callable[[int, int], None]
 _MIN_TTL_S: Final = 2
 """etcd raises shorter TTLs when it starts, if it has the default election timeout."""
 _MAX_TIMES: Final = 8
-"""A store is never so many times as large as etcd's database."""
+"""Upper bound on the size of the store, as a multiple of the size of etcd's database."""
 _STEP_ITEMS: Final = 4096
 """Revisions between two reports of progress."""
 
 
 def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None) -> None:
-    """Makes the file `path`. Raises CorruptionError, NoSpaceError, OSError; then there is no file."""
+    """Creates the file `path`. Raises CorruptionError, NoSpaceError or OSError, and then leaves no file."""
     store = NewStore(path, _MAX_TIMES * database.size_bytes)
     try:
         leases = _write_leases(store, database)
@@ -79,7 +79,7 @@ def _reported(database: EtcdDatabase, progress: Progress | None) -> Iterator[His
 
 
 def _write_leases(store: NewStore, database: EtcdDatabase) -> frozenset[int]:
-    """Their ids."""
+    """Returns the lease ids."""
     ids = []
     for lease in database.leases():
         ttl_s = granted_ttl_s(lease.TTL, _MIN_TTL_S)

@@ -1,7 +1,7 @@
-"""What etcd's database contains. `buckets.py` has its layout.
+"""Reads the content of etcd's database. `buckets.py` has its layout.
 
-The file comes from elsewhere, and even one with the right checksum may be of another program. So every value is
-checked, and anything unexpected raises a CorruptionError that names the file.
+The file is untrusted, and even one with a valid checksum may come from another program. So every value is checked, and
+anything unexpected raises a CorruptionError that names the file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftkv.state.membership import Member
 from raftkv.storage.backend.errors import CorruptionError
 
 NEWEST: Final = (3, 7)
-"""The newest etcd whose files are known."""
+"""The newest etcd version whose files are supported."""
 TAKE_ANOTHER: Final = "take a new snapshot from a running member: raftkv snapshot save"
 
 _MAX_MAIN: Final = (1 << 63) - 1
@@ -43,7 +43,7 @@ class EtcdDatabase:
     __slots__ = ("_file", "path", "revision", "version")
 
     def __init__(self, path: Path) -> None:
-        """Raises CorruptionError unless it is the whole database of an etcd that is known, OSError."""
+        """Raises CorruptionError unless it is a complete database of a supported etcd version, OSError."""
         self.path = path
         with self._as_corruption():
             self._file = BboltReader(path)
@@ -56,7 +56,7 @@ class EtcdDatabase:
                     "pass an etcd snapshot or data directory",
                 )
             self.version = self.meta(buckets.Meta.STORAGE_VERSION).decode("ascii", "replace")
-            """Of the storage format, such as 3.6.0; empty before 3.6."""
+            """The storage version, such as 3.6.0; empty before 3.6."""
             self._reject_newer()
         except BaseException:
             self._file.close()
@@ -80,7 +80,7 @@ class EtcdDatabase:
 
     @property
     def read_bytes(self) -> int:
-        """How much was read so far."""
+        """Bytes read so far."""
         return self._file.read_bytes
 
     @contextmanager
@@ -200,7 +200,7 @@ class EtcdDatabase:
         return int.from_bytes(raw, "big")
 
     def voters(self) -> frozenset[int]:
-        """The members with a vote, as of `position`."""
+        """The voting members, as of `position`."""
         try:
             if raw := self.meta(buckets.Meta.CONF_STATE):
                 state: dict[str, Any] = json.loads(raw)
@@ -252,7 +252,7 @@ class EtcdDatabase:
         return record
 
     def summary(self) -> Summary:
-        """What `etcdutl snapshot status` prints. Reads everything."""
+        """The values that `etcdutl snapshot status` prints. Reads everything."""
         crc, extend = 0, google_crc32c.extend
         counter, main = _KeyCounter(*self.compaction()), 0
         max_bytes = self.read_bytes + 2 * self.size_bytes
@@ -299,7 +299,7 @@ class Summary(NamedTuple):
 class _KeyCounter:
     """Counts the keys that exist at the end of a history, without remembering all of them.
 
-    Above the compact revision each key begins with version 1 and ends with a tombstone. Below, a finished compaction
+    Above the compact revision each key starts with version 1 and ends with a tombstone. Below, a finished compaction
     has left one revision of each key. An unfinished one has left more, so there the keys are remembered.
     """
 

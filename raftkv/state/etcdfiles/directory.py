@@ -1,10 +1,10 @@
-"""The data directory of a stopped etcd member: which files a start of etcd would use, and up to which log entry.
+"""The data directory of a stopped etcd member: which files etcd would use on startup, and up to which log entry.
 
     member/snap/db                  the database
-    member/snap/INDEX.snap.db       one that was received from another member, and is newer if etcd was stopped then
-    member/wal/                     the log, unless it has a directory of its own
+    member/snap/INDEX.snap.db       a snapshot received from a peer; newer than db if etcd stopped before installing it
+    member/wal/                     the WAL, unless --wal-dir is set
 
-The directory is only read, and locked meanwhile as etcd does it, so that no etcd starts on it.
+The directory is only read, and locked meanwhile in the same way as etcd locks it, so that no etcd starts on it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _COPY_V2_KEYS: Final = (
     "raftkv supports only the v3 API; copy the keys with a program that reads them through the v2 API"
 )
 _V2_KEYS: Final = b"/1/"
-"""Where the store of etcd 2 has the keys of users."""
+"""The prefix of user keys in the etcd 2 store."""
 _V2_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
 
 
@@ -38,7 +38,7 @@ class EtcdDirectory:
     __slots__ = ("_lock", "applied", "database", "last", "log")
 
     def __init__(self, data_dir: Path, wal_dir: Path | None = None) -> None:
-        """`wal_dir`: the directory of the log, if it is not in `data_dir`. Reads the log.
+        """`wal_dir`: the directory of the WAL, if it is not in `data_dir`. Reads the WAL.
 
         Raises LockedError if etcd uses the directory, CorruptionError, OSError.
         """
@@ -77,7 +77,7 @@ class EtcdDirectory:
         os.close(self._lock)
 
     def _use_received(self, path: Path) -> None:
-        """If the log continues behind a snapshot that the database does not have yet, its file is the database."""
+        """If the WAL continues after a snapshot that the database does not have yet, its file is the database."""
         if self.log.snapshot <= self.applied:
             return
         received = path.with_name(f"{self.log.snapshot:016x}.snap.db")
@@ -89,9 +89,9 @@ class EtcdDirectory:
         self.applied = self.database.position()[0]
 
     def _last_committed(self) -> int:
-        """All entries behind `applied` up to this one must be applied.
+        """All entries after `applied` up to this one must be applied.
 
-        If this member alone has a vote, every entry in its log is committed, up to the first membership change.
+        If this member is the sole voter, every entry in its WAL is committed, up to the first membership change.
         """
         log, applied = self.log, self.applied
         if applied > log.last:
@@ -101,7 +101,7 @@ class EtcdDirectory:
             found = f"it ends at log entry {applied}, but the WAL starts at {log.first}: entries are missing"
             raise CorruptionError(self.database.path, found, USE_SNAPSHOT)
         last = max(applied, min(log.commit, log.last))
-        # Rather from the log: the database may still list members of a cluster that it was restored from.
+        # Prefer the WAL: the database may still list members of a cluster that it was restored from.
         known, state = log.configuration or (applied, None)
         voters = set(self.database.voters() if state is None else state.voters)
         for entry in log.entries(known + 1, last):
@@ -131,7 +131,7 @@ class EtcdDirectory:
 
     @property
     def left_out(self) -> int:
-        """Entries at the end of the log of which this member does not know whether they are committed."""
+        """Entries at the end of the WAL that this member does not know to be committed."""
         return self.log.last - self.last
 
 
@@ -146,7 +146,7 @@ def _change_voters(voters: set[int], entry: Entry) -> None:
 
 
 def _check(data_dir: Path, path: Path, wal_dir: Path) -> None:
-    """Raises CorruptionError unless there is a database and a log."""
+    """Raises CorruptionError unless there is a database and a WAL."""
     has_wal = has_log(wal_dir)
     if not is_file(path):
         if has_wal:

@@ -33,17 +33,18 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.snapshot.live_store import LiveStore
 
 FORMAT: Final = b"3.6.0"
-"""The oldest version with a name for what is written. etcd 3.6 refuses the name of a later one, though 3.7 stores the
-same."""
+"""The oldest storage version that describes the output. etcd 3.6 rejects a later version, although 3.7 has the same
+format."""
 _SUB: Final = b"_\0\0\0\0"
 """Between the 8 bytes of a main revision and the 4 bytes of raftkv's sub revision, which has 8 bytes in etcd."""
 _KV_HEAD_BYTES: Final = 2
-"""An event has at least so many more bytes than its KeyValue."""
+"""An event has at least this many more bytes than its KeyValue."""
 _BATCH: Final = 1000
 
 
 def etcd_buckets(store: LiveStore) -> list[Bucket]:
-    """All buckets that etcd expects. Raises SchemaError if a record is damaged; the bucket `key`, when it is read."""
+    """All buckets that etcd expects. Raises SchemaError if a record is corrupt; for the bucket `key`, only when it is
+    read."""
     txn, tables = store.txn, store.tables
     return [
         KeyBucket(txn, store.views, tables.events),
@@ -53,7 +54,7 @@ def etcd_buckets(store: LiveStore) -> list[Bucket]:
         SmallBucket(buckets.AUTH, _auth(txn, tables.meta)),
         SmallBucket(buckets.AUTH_USERS, _users(txn, tables)),
         SmallBucket(buckets.AUTH_ROLES, _roles(txn, tables)),
-        # Without the version of the cluster: its members agree on one, and an older etcd refuses that of a later one.
+        # Omits the cluster version: the members negotiate one, and an older etcd rejects a newer version.
         SmallBucket(buckets.CLUSTER, ()),
         SmallBucket(buckets.MEMBERS, _members(txn, tables)),
         SmallBucket(buckets.MEMBERS_REMOVED, _removed(txn, tables)),
@@ -72,7 +73,7 @@ class KeyBucket:
         self._events = events
 
     def sizes(self) -> Iterator[Sequence[int]]:
-        """At most a few bytes more than the truth. Reads only the start of a long value."""
+        """Overestimates by a few bytes at most. Reads only the start of a long value."""
         more = REVISION_BYTES - _KV_HEAD_BYTES
         events = self._views.cursor(self._events).iternext(keys=False)
         while batch := [event_bytes(event) + more for event in islice(events, _BATCH)]:
@@ -83,7 +84,7 @@ class KeyBucket:
             key = revision[:8] + _SUB + revision[8:]
             first = event[0]
             if first == KV_TAG:
-                yield key, event[2:] if event[1] < 0x80 else key_value(event)  # as key_value, in less time
+                yield key, event[2:] if event[1] < 0x80 else key_value(event)  # a faster key_value
             elif first == DELETE_TYPE:
                 yield key + TOMBSTONE, key_only(event_key(event))
             elif first == COMPRESSED:

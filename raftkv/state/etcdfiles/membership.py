@@ -1,7 +1,7 @@
 """Reads the member list of a stopped etcd member.
 
-Neither the database nor the log says it alone. The database may still list members of a cluster that it was restored
-from, and lacks the newest changes. The log also has changes that etcd rejected when it applied them.
+Neither the database nor the WAL is enough by itself. The database may still list members of a cluster that it was
+restored from, and lacks the newest changes. The WAL also has changes that etcd rejected when it applied them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.state.etcdfiles.directory import EtcdDirectory
 
 _BOOTSTRAP_TERM: Final = 1
-"""Of the entries that add the first members. They are never rejected."""
+"""Term of the entries that add the first members. They are never rejected."""
 
 
 class Membership(NamedTuple):

@@ -1,4 +1,4 @@
-"""Whether a directory is that of an etcd. Each start of a member asks, so this imports next to nothing."""
+"""Detects etcd data directories. This runs at every startup, so it imports very little."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftkv.system.paths import is_directory, is_file
 DATABASE: Final = Path("member", "snap", "db")
 LOG: Final = Path("member", "wal")
 STORE: Final = Path("member", "snap", "data.mdb")
-"""That of raftkv."""
+"""raftkv's data file."""
 CONVERTED_NOTE: Final = (
     b"raftkv has converted this data directory. This note takes the place of etcd's database, so that etcd fails to\n"
     b"start here. etcd's files, without any later write, are in the subdirectories `etcd` here and beside the log.\n"
@@ -21,15 +21,15 @@ CONVERTED_NOTE: Final = (
 LOG_FILE: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 """Its sequence and the index of its first entry."""
 _FIRST_RECORD_PREFIX: Final = b"\x08\x04"
-"""The first record of each file of the log: type 4. It begins behind its length, which has 8 bytes."""
+"""Each WAL segment starts with a record of type 4, after its 8-byte length."""
 
 
 def is_etcd_directory(data_dir: Path) -> bool:
-    """Whether it has etcd's database or log, and was not converted. False if it cannot be read."""
+    """Whether it has etcd's database or WAL, and was not converted. False if it cannot be read."""
     try:
         if is_converted(data_dir):
             return False
-        # An etcd that is started on raftkv's directory creates an empty database before it fails on the log.
+        # An etcd that is started on raftkv's directory creates an empty database before it fails on the WAL.
         return is_etcd_log(data_dir / LOG) or (is_file(data_dir / DATABASE) and not is_file(data_dir / STORE))
     except OSError:
         return False
@@ -45,7 +45,7 @@ def is_converted(data_dir: Path) -> bool:
 
 
 def is_etcd_log(wal_dir: Path) -> bool:
-    """Whether an etcd has written the log in this directory. False if it cannot be read."""
+    """Whether etcd wrote the WAL in this directory. False if it cannot be read."""
     try:
         if not has_log(wal_dir):
             return False
@@ -57,5 +57,5 @@ def is_etcd_log(wal_dir: Path) -> bool:
 
 
 def has_log(directory: Path) -> bool:
-    """Whether there are files with the names of etcd's log."""
+    """Whether there are files named like etcd's WAL segments."""
     return is_directory(directory) and any(LOG_FILE.fullmatch(name) for name in os.listdir(directory))

@@ -16,7 +16,7 @@ _WRITE_BYTES: Final = 1 << 18
 
 
 def write_snapshot(store_fd: str, target_fd: str) -> None:
-    """In a process of its own."""
+    """Runs in the child process."""
     store = LiveStore(int(store_fd))
     with open(int(target_fd), "wb", _WRITE_BYTES) as target:
         target.write(NUMBER.pack(store.txn_id))

@@ -1,6 +1,6 @@
 """The format in which the child process sends a snapshot, and its parser.
 
-number of LMDB's snapshot u64 | size of the file u64 | the file | its SHA-256
+LMDB transaction id u64 | size of the file u64 | the file | its SHA-256
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _DIGEST_BYTES: Final = hashlib.sha256().digest_size
 
 
 class SnapshotPipeParser:
-    """Takes apart what comes through the pipe."""
+    """Parses the output of the child process incrementally."""
 
     __slots__ = ("_buffer", "_returned_bytes", "size_bytes", "txn_id")
 
@@ -24,12 +24,12 @@ class SnapshotPipeParser:
         self._buffer = bytearray()
         self._returned_bytes = 0
         self.txn_id = -1
-        """Number of LMDB's snapshot; -1: not known yet."""
+        """LMDB transaction id of the snapshot; -1: not known yet."""
         self.size_bytes = -1
-        """Of the file; -1: not known yet."""
+        """Size of the file; -1: not known yet."""
 
     def add(self, chunk: bytes) -> bytes:
-        """Returns what `chunk` adds to the file, without the checksum."""
+        """Returns the bytes that `chunk` adds to the file, without the checksum."""
         buffer = self._buffer
         buffer += chunk
         if self.size_bytes < 0:
@@ -45,7 +45,7 @@ class SnapshotPipeParser:
         return ready
 
     def digest(self) -> bytes:
-        """The SHA-256, after the end of the pipe. Raises BackendError if that came too early."""
+        """The SHA-256, after EOF. Raises BackendError if the output was truncated."""
         if self._returned_bytes != self.size_bytes or len(self._buffer) != _DIGEST_BYTES:
             raise BackendError(f"the snapshot ended after {self._returned_bytes:,} of {self.size_bytes:,} bytes")
         return bytes(self._buffer)

@@ -1,15 +1,15 @@
-"""Reads etcd's log: which entries it has, and which of them are known to be committed.
+"""Reads etcd's WAL: which entries it has, and which of them are known to be committed.
 
-The log is a row of files, `SEQUENCE-INDEX.wal`, both numbers in hexadecimal; INDEX is that of the first entry. A file
-is filled with zeros before it is used. It has records, each behind its length:
+The WAL is a sequence of files, `SEQUENCE-INDEX.wal`, both numbers in hexadecimal; INDEX is that of the first entry. A
+file is filled with zeros before it is used. It has records, each preceded by its length:
 
     length    u64, little endian: the size of the record in the lower 56 bits, in the highest byte 0x80 + padding
     record    a protobuf `Record`, then up to 7 zero bytes
 
-The checksum in a record covers the data of all records before it, too. Each file begins with the checksum so far.
+The checksum in a record covers the data of all records before it, too. Each file starts with the checksum so far.
 
 The last record may be incomplete: it was being written when etcd stopped, and was never acknowledged. Everything else
-that is damaged is refused, as etcd does.
+that is corrupt is rejected, as etcd does.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _SECTOR_BYTES: Final = 512
 
 
 class _Type(IntEnum):
-    """Of a record."""
+    """The type of a record."""
 
     METADATA = 1
     ENTRY = 2
@@ -59,9 +59,9 @@ class _Segment(NamedTuple):
 
 
 class EtcdLog:
-    """The log of a stopped member, from a little before a given entry to its end.
+    """The WAL of a stopped member, from a little before a given entry to its end.
 
-    Knows where each entry is, and reads it again when it is asked for: the log may be larger than the memory.
+    Knows where each entry is, and reads it again on demand: the WAL may be larger than memory.
     """
 
     __slots__ = ("_marks", "_places", "_segments", "cluster_id", "commit", "directory", "first", "member_id")
@@ -91,8 +91,8 @@ class EtcdLog:
 
     @property
     def configuration(self) -> tuple[int, ConfState] | None:
-        """An entry, and Raft's configuration as of it. Changes of membership behind it count too. None: the files that
-        were read do not say."""
+        """An entry, and Raft's configuration as of it. Later membership changes must be applied to it. None: the files
+        that were read do not record it."""
         for mark in reversed(self._marks):
             if self.first <= mark.index + 1 <= self.commit + 1 and mark.conf_state.voters:
                 return mark.index, mark.conf_state
@@ -104,7 +104,7 @@ class EtcdLog:
         return self.first + len(self._places) - 1
 
     def entries(self, first: int, last: int) -> Iterator[Entry]:
-        """The entries with these indexes, which the log must have."""
+        """The entries with these indexes, which the WAL must have."""
         places = self._places[first - self.first : last + 1 - self.first]
         for number, offsets in groupby(places, key=itemgetter(0)):
             with self._segments[number].path.open("rb") as file:
@@ -144,7 +144,7 @@ class EtcdLog:
         self._marks.append(SnapshotMark.FromString(data))
 
     def _on_entry(self, entry: Entry, place: tuple[int, int]) -> None:
-        """A later entry with the same index replaces the earlier one and all behind it: those were not committed."""
+        """A later entry with the same index replaces the earlier one and all after it: those were not committed."""
         if self.first <= entry.index <= self.last + 1:
             del self._places[entry.index - self.first :]
         else:
@@ -203,7 +203,7 @@ class _SegmentReader:
                 self._require_torn_tail(offset, "the file ends inside its length field")
 
     def _decoded(self, raw: bytes, record_bytes: int) -> Record | None:
-        """None if it is damaged."""
+        """None if it is corrupt."""
         try:
             record = Record.FromString(raw[:record_bytes])
         except DecodeError:
@@ -222,7 +222,7 @@ class _SegmentReader:
     def _require_torn_tail(self, offset: int, found: str, raw: bytes | None = None) -> None:
         """Returns if the record can be one that was being written when etcd stopped. Raises CorruptionError otherwise.
 
-        `raw`: its bytes, if all are there. Then a part of it, a whole sector, must still be zeros.
+        `raw`: its bytes, if all are there. A whole sector of it must then still be zeros.
         """
         if self._is_last and (raw is None or _has_empty_sector(offset + _LENGTH.size, raw)):
             return

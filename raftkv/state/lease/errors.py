@@ -1,18 +1,18 @@
-"""Why a lease request is refused.
+"""Errors of lease requests.
 
     LeaseError
     ├── LeaseNotFound       there is no such lease
     ├── LeaseExists         the id is in use
     ├── LeaseTTLTooLarge    the TTL is greater than MAX_TTL_S
-    ├── LeaseExpired        expired, but not revoked yet: wait for the revoke, then answer with TTL 0
+    ├── LeaseExpired        expired, but not revoked yet: wait for the revoke, then respond with TTL 0
     └── NotPrimaryLessor    only the leader knows when leases expire
 
-The first three are results of log entries, and the same on every member. LeaseExpired is an answer of the leader only.
+The first three are results of log entries, and the same on every member. LeaseExpired is raised only on the leader.
 """
 
 
 class LeaseError(Exception):
-    """A lease request was refused and has changed nothing."""
+    """A lease request was rejected and has changed nothing."""
 
 
 class LeaseNotFound(LeaseError):

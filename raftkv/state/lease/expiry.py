@@ -1,7 +1,7 @@
 """When leases expire, as counted by the leader.
 
 Deadlines are seconds of a monotonic clock that the caller reads and passes in. They are not replicated: a new leader
-starts to count anew, and other members do not count. An expired lease still exists until a log entry revokes it.
+restarts the countdown, and other members do not count. An expired lease still exists until a log entry revokes it.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import Final
 REVOKE_RATE: Final = 1000
 """After a change of leader, at most this many leases expire per second. The others get more time."""
 LEASES_PER_STEP: Final = 5000
-"""Leases whose time a new leader starts at once: some 15 ms. The others follow with each look for expired ones, those
-that expire first before the others. So none is late."""
+"""Leases whose timers a new leader starts in one step: about 15 ms. Each check for expired leases starts the next ones,
+shortest TTL first, so none expires late."""
 REVOKE_RETRY_S: Final = 7.0
 """An expired lease that still exists after this time is reported again, because its revoke was lost."""
 _STALE_SLACK: Final = 64
@@ -34,7 +34,7 @@ class Lease:
         self.ttl_s = ttl_s
         """Granted TTL."""
         self.remaining_s = remaining_s
-        """Time that the last checkpoint left. The next leader starts from it. 0: the whole TTL."""
+        """Remaining time at the last checkpoint. The next leader starts from it. 0: the whole TTL."""
         self.expires_at_s = math.inf
         """Deadline on the leader's clock. inf: not counted, or not yet."""
 
@@ -108,38 +108,38 @@ class ExpiryClock:
         self._began_s = now_s
         self._extend_s = extend_s
         self._inherited = iter(sorted(leases, key=lambda lease: lease.remaining_s or lease.ttl_s))
-        """Leases of the last leader whose time has not started yet. Some may have been renewed or revoked since."""
+        """Leases of the last leader whose timer has not started yet. Some may have been renewed or revoked since."""
         self._spread: deque[float] = deque(maxlen=REVOKE_RATE)
-        """The last of their deadlines."""
+        """The most recent deadlines assigned to them."""
         self._start_inherited()
 
     def add(self, lease: Lease) -> None:
-        """A lease was granted. Applying an entry does not read the clock, so the lease's time starts with the next call
-        that passes it in. A lease can live a little longer than its TTL, but never shorter."""
+        """A lease was granted. Applying an entry does not read the clock, so the lease's timer starts with the next
+        call that passes it in. A lease can live a little longer than its TTL, but never shorter."""
         self._fresh[lease.id] = lease
 
     def drop(self, lease: Lease) -> None:
         """A lease was revoked."""
-        lease.expires_at_s = 0.0  # so that its time is not started later
+        lease.expires_at_s = 0.0  # so that its timer is not started later
         self._fresh.pop(lease.id, None)
         self._deadlines.discard(lease)
         self._checkpoints.discard(lease)
 
     def start_fresh(self, now_s: float) -> None:
-        """Start the time of leases granted since the last call."""
+        """Start the timers of leases granted since the last call."""
         for lease in self._fresh.values():
             self._start(lease, now_s, now_s + lease.ttl_s)
         self._fresh.clear()
 
     def deadline_s(self, lease: Lease) -> float:
-        """Also of a lease whose time has not started yet."""
+        """The deadline, even of a lease whose timer has not started yet."""
         if lease.expires_at_s == math.inf:
             return self._began_s + (lease.remaining_s or lease.ttl_s) + self._extend_s
         return lease.expires_at_s
 
     def _start_inherited(self) -> None:
-        """Start the time of the next LEASES_PER_STEP. Each deadline is put off as little as possible so that no second
-        has more than REVOKE_RATE of them."""
+        """Start the timers of the next LEASES_PER_STEP leases. Each deadline is postponed as little as possible so that
+        no second has more than REVOKE_RATE of them."""
         spread = self._spread
         for lease in islice(self._inherited, LEASES_PER_STEP):
             if lease.expires_at_s == math.inf:
@@ -150,14 +150,14 @@ class ExpiryClock:
                 self._start(lease, self._began_s, deadline_s)
 
     def renew(self, lease: Lease, now_s: float) -> bool:
-        """Set the deadline to now + granted TTL. Returns False if the lease has expired already."""
+        """Set the deadline to now + granted TTL. Returns False if the lease has already expired."""
         if lease.expires_at_s <= now_s:
             return False
         deadline_s = now_s + lease.ttl_s
         if lease.expires_at_s == math.inf:
             self._start(lease, now_s, deadline_s)
         elif deadline_s < lease.expires_at_s:
-            # The deadline moves forward: the first one of a new leader had extra time. Without a new heap entry, the
+            # The deadline moves earlier: the first one of a new leader had extra time. Without a new heap entry, the
             # lease would expire too late.
             self._deadlines.push(deadline_s, lease)
         lease.expires_at_s = deadline_s

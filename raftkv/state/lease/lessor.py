@@ -1,6 +1,6 @@
 """The lessor: all leases, the keys attached to them, and on the leader, when they expire.
 
-Keep two kinds of methods apart. Granting, revoking, attaching and checkpointing apply log entries: they do the same on
+There are two kinds of methods. Granting, revoking, attaching and checkpointing apply log entries: they do the same on
 every member, are stored with the transaction, and do not depend on time. Renewing and expiring happen on the leader
 only, in memory; `now_s` is the time in seconds of a monotonic clock. They never change what is stored: an expired lease
 is revoked by a log entry like any other.
@@ -46,12 +46,12 @@ KEYS_PER_STEP: Final = 500
 _ORDERED_BYTES: Final = LEASE_ID.size + SHORT_KEY_PREFIX_BYTES
 """The first bytes of a key in `lease_keys`. Up to here, the table has the order of the user keys."""
 LISTED_KEYS: Final = 5000
-"""Keys that are listed in one step: some milliseconds."""
+"""Keys that are listed in one step: a few milliseconds."""
 EXPIRED_LIMIT: Final = 500
-"""Most leases that `expired` returns at once."""
+"""Maximum leases that one `expired` call returns."""
 CHECKPOINT_INTERVAL_S: Final = 300.0
 CHECKPOINT_LIMIT: Final = 1000
-"""Most checkpoints in one log entry."""
+"""Maximum checkpoints in one log entry."""
 
 
 class Lessor:
@@ -76,7 +76,7 @@ class Lessor:
         self.renewed = 0
 
     def load(self, txn: ReadTxn) -> None:
-        """Read all leases from disk, at start and after a snapshot was installed. Stops counting their time.
+        """Read all leases from disk, at start and after a snapshot was installed. Stops their timers.
 
         Attached keys stay on disk, so the time depends on the number of leases, not of keys. Raises SchemaError.
         """
@@ -135,8 +135,8 @@ class Lessor:
             self._clock.drop(lease)
 
     def _first_entries(self, txn: ReadTxn, lease_id: int) -> list[tuple[bytes, bytes]]:
-        """The next keys of a slice. Long keys are cut in the table, so those with the same beginning may be out of
-        order. They all go into the same slice."""
+        """The keys of the next step. Long keys are truncated in the table, so those with the same prefix may be out of
+        order. They all go into the same step."""
         entries: list[tuple[bytes, bytes]] = []
         for entry in self._entries(txn, lease_id):
             if len(entries) >= KEYS_PER_STEP and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
@@ -173,7 +173,7 @@ class Lessor:
         lease.remaining_s = remaining_s if 0 < remaining_s < lease.ttl_s else 0
         txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, lease.remaining_s), db=self._tables.leases)
 
-    # --- answered by any member -----------------------------------------------------------------------------
+    # --- served by any member -------------------------------------------------------------------------------
 
     def keys(self, txn: ReadTxn, lease_id: int) -> list[bytes]:
         """Attached keys, sorted. Raises LeaseNotFound."""
@@ -198,7 +198,7 @@ class Lessor:
         first, prefix = None, b""
         for entry, key in self._entries(txn, lease_id, start[:SHORT_KEY_PREFIX_BYTES]):
             if first is not None and entry[:_ORDERED_BYTES] != prefix:
-                break  # long keys with the same beginning may be out of order, but all others are greater
+                break  # long keys with the same prefix may be out of order, but all others are greater
             if key >= start and (first is None or key < first):
                 first, prefix = key, entry[:_ORDERED_BYTES]
         return first
@@ -223,7 +223,7 @@ class Lessor:
     def promote(self, now_s: float, extend_s: float) -> None:
         """This member leads and has applied the first entry of its term: start counting. extend_s: an election
         timeout."""
-        self.demote()  # ends the times that an earlier call has started
+        self.demote()  # stops the timers that an earlier call has started
         self._clock = ExpiryClock(self._leases.values(), now_s, extend_s, self._checkpoint_interval_s)
 
     def demote(self) -> None:
@@ -233,10 +233,10 @@ class Lessor:
             lease.expires_at_s = math.inf
 
     def renew(self, lease_id: int, now_s: float, heard_s: float = math.inf) -> int:
-        """Restart the lease's time and return its TTL. If `has_checkpoint`, the caller must first propose a checkpoint
-        of 0. `heard_s`: a lease that ran out after this time may still be renewed.
+        """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must first propose a checkpoint
+        of 0. `heard_s`: a lease that expired after this time may still be renewed.
 
-        Raises NotPrimaryLessor, LeaseNotFound (the answer is then TTL 0) or LeaseExpired.
+        Raises NotPrimaryLessor, LeaseNotFound (the response is then TTL 0) or LeaseExpired.
         """
         clock = self._started_clock(now_s)
         lease = self._lease(lease_id)
@@ -255,7 +255,7 @@ class Lessor:
         """Whole seconds left, rounded towards zero. Negative if the lease has expired and is not revoked yet.
 
         Right after a grant or renewal it is less than the TTL, even if the clock has not moved since. Raises
-        NotPrimaryLessor or LeaseNotFound (the answer is then TTL -1).
+        NotPrimaryLessor or LeaseNotFound (the response is then TTL -1).
         """
         clock = self._started_clock(now_s)
         left_s = clock.deadline_s(self._lease(lease_id)) - now_s
@@ -303,6 +303,6 @@ class Lessor:
             for key, value in cursor.iternext():
                 if not key.startswith(prefix):
                     return
-                # A long key is cut in the table, and the value then has the whole key.
+                # A long key is truncated in the table, and the value then has the full key.
                 is_whole = not value and len(key) <= LEASE_ID.size + KEY_CHUNK
                 yield key, key[LEASE_ID.size :] if is_whole else unpack_lease_key(key, value)[1]

@@ -17,6 +17,6 @@ def min_ttl_s(election_ticks: int, heartbeat_ms: int) -> int:
 
 
 def granted_ttl_s(requested_s: int, minimum_s: int) -> int:
-    """The TTL to propose for a request; also for negative ones. A TTL that is too large is only refused when the entry
+    """The TTL to propose for a request; also for negative ones. A TTL that is too large is only rejected when the entry
     is applied, because an active alarm must be reported first, and is only known there."""
     return max(requested_s, minimum_s)

@@ -1,7 +1,7 @@
-"""raftkv.state.membership: the members of the cluster, and the ids that were removed for ever.
+"""raftkv.state.membership: the members of the cluster, and the ids of removed members.
 
 Log entries change the members, with the same result on every member. Raft has its own list of voters and learners;
-`raftkv.state.apply` changes both together. `checks` has what the leader checks before it proposes a change.
+`raftkv.state.apply` changes both together. `checks` has the checks that the leader runs before it proposes a change.
 """
 
 from raftkv.state.membership.checks import STEADY_S, Links, check_add, check_promote, check_remove

@@ -1,6 +1,6 @@
 """Checks before a membership change is proposed: would the cluster still have a quorum afterwards?
 
-They use what only this member knows: its connections, and on the leader, how much of the log the others have. They
+They use local knowledge:  its connections, and on the leader, how much of the log the others have. They
 protect operators from mistakes; the safety of the cluster does not depend on them. Applying a change must have the same
 result on every member, so it does not use these checks. It has its own (`Members.check_add` and others).
 
@@ -30,7 +30,7 @@ STEADY_S: Final = 5.0
 """A shorter connection does not count, because a member that often disconnects is of no use for a quorum."""
 
 READY_TENTHS: Final = 9
-"""Part of the leader's log that a learner must have before it is promoted, in tenths."""
+"""Fraction of the leader's log that a learner must have before it is promoted, in tenths."""
 
 
 class Links(NamedTuple):

@@ -1,8 +1,8 @@
-"""Why a membership request is refused.
+"""Errors of membership requests.
 
     MembershipError
     ├── MemberNotFound         there is no such member
-    ├── MemberRemoved          a removed member had this id; ids are never used again
+    ├── MemberRemoved          a removed member had this id; ids are never reused
     ├── MemberExists           the id is in use
     ├── PeerURLExists          another member has this peer URL
     ├── MemberNotLearner       only a learner can be promoted
@@ -15,13 +15,13 @@
     ├── UnhealthyCluster       too few voters are connected
     └── LearnerNotReady        the learner lacks too much of the log
 
-`raftkv.api` translates each error into etcd's code and text. Do not rename these classes: the name of a refusal is part
-of the state hash (`raftkv.state.apply.state_hash`), so members of two versions would consider each other corrupt.
+`raftkv.api` translates each error into etcd's code and text. Do not rename these classes: the name of a rejection is
+part of the state hash (`raftkv.state.apply.state_hash`), so members of two versions would consider each other corrupt.
 """
 
 
 class MembershipError(Exception):
-    """A membership request was refused and has changed nothing."""
+    """A membership request was rejected and has changed nothing."""
 
 
 class MemberNotFound(MembershipError):

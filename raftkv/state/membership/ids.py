@@ -1,4 +1,4 @@
-"""Ids of members and clusters, computed as in etcd. The members of a new cluster compute the same ids independently."""
+"""Member and cluster ids, computed as in etcd. The members of a new cluster compute the same ids independently."""
 
 import hashlib
 from collections.abc import Iterable

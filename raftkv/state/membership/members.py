@@ -1,7 +1,7 @@
 """The records of all members, in memory and in the tables `members` and `members_removed`.
 
 Every change is part of the transaction that applies its log entry, so it is stored together with the consistent index.
-A refused change has changed nothing. The `check_` methods raise the same errors in advance, for callers that must
+A rejected change has changed nothing. The `check_` methods raise the same errors in advance, for callers that must
 change something else too.
 """
 
@@ -103,7 +103,7 @@ class Members:
         self._removed: set[int] = set()
 
     def load(self, txn: ReadTxn) -> None:
-        """Read all records. Raises SchemaError if one is damaged."""
+        """Read all records. Raises SchemaError if one is corrupt."""
         members = (Member.from_bytes(raw) for _, raw in txn.cursor(self._tables.members))
         self._by_id = {member.id: member for member in members}
         self._removed = {unpack_u64(key) for key, _ in txn.cursor(self._tables.members_removed)}
@@ -126,7 +126,7 @@ class Members:
 
     @property
     def removed(self) -> list[int]:
-        """Ids of removed members, sorted. They are never used again."""
+        """Ids of removed members, sorted. They are never reused."""
         return sorted(self._removed)
 
     # --- changes that `raftkv.state.apply` makes together with Raft's own configuration ---
@@ -149,7 +149,7 @@ class Members:
         self._must_get(member_id)
 
     def remove(self, txn: WriteTxn, member_id: int) -> None:
-        """The id can never be used again. Raises MemberNotFound, also if the member was removed before."""
+        """The id can never be reused. Raises MemberNotFound, also if the member was removed before."""
         self.check_remove(member_id)
         key = pack_u64(member_id)
         txn.delete(key, db=self._tables.members)

@@ -1,7 +1,7 @@
 """Counters of live keys, so that counting a range need not read all its keys.
 
-The keys are divided into blocks of neighbours. A block holds the keys from its first key up to the next block's. It has
-two numbers: its entries in `current`, and how many of them are live (the others are tombstones that compaction will
+The keys are divided into blocks of adjacent keys. A block holds the keys from its first key up to the next block's. It
+has two numbers: its entries in `current`, and how many of them are live (the others are tombstones that compaction will
 remove). Blocks are split and merged by their entries. So counting a part of a block is cheap, however many of its keys
 were deleted.
 
@@ -26,7 +26,7 @@ TARGET_ENTRIES: Final = 256
 """Entries in a block after a split. A block is split when it has twice as many, so counting a part reads at most
 that."""
 FLUSH_CHANGES: Final = 2048
-"""After so many creations and deletions the table is updated early. That takes a few milliseconds."""
+"""After this many creations and deletions the table is updated early. That takes a few milliseconds."""
 
 COUNTERS: Final = Struct(">II")
 """live, entries: value in `blocks`."""
@@ -80,11 +80,11 @@ class Blocks:
         return copy
 
     def rebind(self, tables: Tables) -> None:
-        """Takes the table handles of the reopened environment. The data is the same."""
+        """Switches to the table handles of the reopened environment. The data is the same."""
         self._tables = tables
 
     def change(self, key: bytes, live: int, entries: int) -> None:
-        """Adds to the counters of the block with `key`. Hot: every new key comes here."""
+        """Adds to the counters of the block with `key`. Hot path: called for every new key."""
         starts = self.starts
         at = bisect_right(starts, key) - 1
         self.live[at] += live
@@ -126,8 +126,8 @@ class Blocks:
     def key_bytes(self, start: bytes, end: bytes | None) -> int:
         """About the total length of the live keys in all blocks that overlap [start, end).
 
-        Neighbours usually have keys of similar length, so the boundaries of a block stand for all its keys. The
-        outermost blocks have only one boundary that is a key; for these it is the longest possible length.
+        Adjacent keys usually have similar lengths, so the boundaries of a block represent all its keys. The outermost
+        blocks have only one boundary that is a key, so the maximum length is assumed for them.
         """
         first = bisect_right(self.starts, start or FIRST_KEY) - 1
         last = len(self.starts) if end is None else bisect_left(self.starts, end)
@@ -161,11 +161,11 @@ class Blocks:
         return end is None or (last < len(self.starts) and self.starts[last] == end)
 
     def flush(self, txn: WriteTxn) -> None:
-        """Updates the table, and splits or merges blocks that grew or shrank. Before every commit."""
+        """Updates the table, and splits or merges blocks that grew or shrank. Call it before every commit."""
         for start in sorted(self._dirty):
             at = bisect_left(self.starts, start)
             if at == len(self.starts) or self.starts[at] != start:
-                continue  # merged into its neighbour a moment ago
+                continue  # merged into its neighbour earlier in this loop
             if self.entries[at] > self._split_above[at]:
                 self._split(txn, at)
             elif at and self._fits_left(at):

@@ -1,7 +1,7 @@
-"""The keys and prefixes right below a prefix, as a directory lists them.
+"""The keys and prefixes directly below a prefix, like a directory listing.
 
-It jumps from one prefix to the next, and the block counters count the keys below it. So it takes as long as its result,
-not as the store.
+It jumps from one prefix to the next, and the block counters count the keys below it. So its cost depends on the size of
+the result, not of the store.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.handles import ReadTxn
 
 CHILDREN_PER_STEP: Final = 50
-"""Per step: a few milliseconds."""
+"""Children per step: a few milliseconds."""
 KEYS_PER_STEP: Final = 2000
-"""Deleted keys that a step may pass."""
+"""Deleted keys that a step may skip."""
 
 
 class Child(NamedTuple):
@@ -36,7 +36,7 @@ class Child(NamedTuple):
     keys: int
     """1 for a key."""
     size_bytes: int
-    """Of the newest event of a key. 0 for a prefix."""
+    """Size of the newest event of a key. 0 for a prefix."""
     revision: int
     """Main revision of that event."""
 
@@ -71,13 +71,13 @@ def list_children(
 
 
 def _child(store: Store, txn: ReadTxn, prefix: bytes, key: bytes, record: bytes) -> Child:
-    """The child of `prefix` that the live `key` is, or is in."""
+    """The child of `prefix` that equals or contains the live `key`."""
     name = prefix_of(key, len(prefix), 1)
     if name == prefix:
         revision = record[:REVISION_BYTES]
         size = event_bytes(stored_at(txn, store.tables, revision))
         return Child(key, False, 1, size, unpack_revision(revision)[0])
-    # Not with `Store.range`, whose calls are counted as those of clients.
+    # Not with `Store.range`, whose calls are counted as client requests.
     scan = RangeScan(store, txn, RangeQuery(name, prefix_end(name) or b"\0", count_only=True), store.current_revision)
     for _ in scan.steps():
         pass

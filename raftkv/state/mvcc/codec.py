@@ -1,9 +1,9 @@
 """KeyValues and events as bytes. Encoded by hand, because every write passes here; decoded by protobuf.
 
-A *frame* is `12 len KeyValue`. That is field 2 of RangeResponse (kvs), of PutResponse (prev_kv) and of Event (kv)
-alike. So the same bytes are stored, returned and sent to watchers, without encoding them again. The event of a put is
-its frame (the type PUT is 0, so it is left out). The event of a delete is `08 01` and a frame with only key and
-mod_revision.
+An *encoded KeyValue* is `12 len KeyValue`, with its field tag and length. That is field 2 of RangeResponse (kvs), of
+PutResponse (prev_kv) and of Event (kv) alike. So the same bytes are stored, returned and sent to watchers, without
+encoding them again. The event of a put is its encoded KeyValue (the type PUT is 0, so it is left out). The event of a
+delete is `08 01` and an encoded KeyValue with only key and mod_revision.
 """
 
 from __future__ import annotations
@@ -20,22 +20,23 @@ from raftkv.storage.backend.errors import SchemaError
 
 _SMALL: Final = 1 << 11
 _VARINTS: Final = tuple(varint(n) for n in range(_SMALL))
-"""Varints of most lengths and versions. A look-up takes a fifth of the time of a call."""
+"""Varints of most lengths and versions. A lookup takes a fifth of the time of a call."""
 _CONTINUED: Final = tuple(bytes((n | 0x80,)) for n in range(128))
 """Seven bits of a varint that continues."""
 _KEY_HEADS: Final = tuple(b"\x0a" + n for n in _VARINTS)
 _VALUE_HEADS: Final = tuple(b"\x2a" + n for n in _VARINTS)
 _KV_HEADS: Final = tuple(b"\x12" + n for n in _VARINTS)
 _NUMBERS_MAX: Final = 3 * 11 + 6
-"""Most bytes that tags, lengths and three numbers add to key and value in a small KeyValue."""
+"""Maximum bytes that tags, lengths and three numbers add to key and value in a small KeyValue."""
 
 _FIRST_VERSION: Final = b"\x20\x01"
 
 DELETE_TYPE: Final = 0x08
-"""First byte of the event of a delete (field 1, type). The event of a put begins with 0x12, as every frame."""
+"""First byte of the event of a delete (field 1, type). The event of a put starts with 0x12, like every encoded
+KeyValue."""
 
 KV_TAG: Final = 0x12
-"""First byte of a frame, and so of the event of a put."""
+"""First byte of an encoded KeyValue, and so of the event of a put."""
 
 _KEY_TAG: Final = 0x0A
 _CREATE_TAG: Final = 0x10
@@ -67,12 +68,12 @@ def number(n: int) -> bytes:
 
 
 def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
-    """The frame of a put: the same bytes as from protobuf, so without fields that are zero."""
+    """The encoded KeyValue of a put: the same bytes as from protobuf, so without fields that are zero."""
     return encode_put(key, b"\x10" + number(create) + b"\x18" + number(mod) + b"\x20" + number(version), value, lease)
 
 
 def mod_field(mod: int) -> bytes:
-    """What all puts of one revision share of their numbers: the field mod, and the tag of the version."""
+    """The bytes that all puts of one revision share: the mod_revision field, and the tag of the version field."""
     return b"\x18" + number(mod) + b"\x20"
 
 
@@ -87,12 +88,12 @@ def key_only(key: bytes) -> bytes:
 
 
 def wrap_kv(key_value: bytes) -> bytes:
-    """The frame of a serialized KeyValue."""
+    """Adds the field tag and length to a serialized KeyValue."""
     return b"\x12" + number(len(key_value)) + key_value
 
 
 def encode_put(key: bytes, numbers: bytes, value: bytes, lease: int) -> bytes:
-    """The frame of a put. `numbers`: its fields create, mod and version (2, 3, 4), encoded. Hot."""
+    """The encoded KeyValue of a put. `numbers`: its fields create, mod and version (2, 3, 4), encoded. Hot path."""
     key_size, size = len(key), len(value)
     if size and not lease and key_size + size < _SMALL - _NUMBERS_MAX:
         head = _KEY_HEADS[key_size] + key + numbers + _VALUE_HEADS[size]
@@ -126,7 +127,7 @@ def delete_events(keys: Sequence[bytes], mod: int) -> list[bytes]:
 
 
 def parse_event(event: bytes) -> KeyState:
-    """Decodes an event, or a frame, which is the event of a put. A delete has version 0.
+    """Decodes an event, or an encoded KeyValue, which is the event of a put. A delete has version 0.
 
     Raises SchemaError if the bytes are not an event, because they come from disk.
     """
@@ -138,7 +139,7 @@ def parse_event(event: bytes) -> KeyState:
 
 
 def key_of(event: bytes) -> bytes:
-    """The user key in the frame of a put."""
+    """The user key in the encoded KeyValue of a put."""
     begin, end = locate_key(event)
     return event[begin:end]
 
@@ -164,14 +165,14 @@ def live_change(stored: bytes) -> tuple[bytes, int]:
 
 
 def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
-    """Length of a put's frame up to its value: key and numbers."""
+    """Length of a put's encoded KeyValue up to its value: key and numbers."""
     size = len(value)
     value_bytes = 1 + len(number(size)) + size if size else 0
     return len(event) - value_bytes - (1 + len(varint(lease)) if lease else 0)
 
 
 def key_value(event: bytes) -> bytes:
-    """The serialized KeyValue in the event of a put: the frame without its tag and length."""
+    """The serialized KeyValue in the event of a put: the encoded KeyValue without its tag and length."""
     at = 1
     while event[at] & 0x80:
         at += 1

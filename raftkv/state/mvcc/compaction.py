@@ -1,13 +1,13 @@
 """Compaction: removes old revisions, in small steps that continue after a restart.
 
-Reads of them are refused from the moment it is scheduled. The steps then walk `events` from the old to the new compact
+Reads of them are rejected as soon as it is scheduled. The steps then walk `events` from the old to the new compact
 revision, so the cost depends on the writes since the last compaction, not on the size of the store. An event at
 revision r supersedes the key's older revisions, which are removed from `history` and `events`. A tombstone below the
 compact revision is removed too, also from `current` if it is the key's newest record. A tombstone exactly at the
-compact revision stays until the next compaction, for watchers that start there (CMP-07).
+compact revision stays until the next compaction, for watchers that start there.
 
-Invariant: every event before `_position` has been processed for the present compact revision. Processing an event twice
-changes nothing, so after a crash the work continues from the last committed position. Reads that began before have
+Invariant: every event before `_position` has been processed for the current compact revision. Processing an event twice
+changes nothing, so after a crash the work continues from the last committed position. Reads that started before have
 their own snapshot.
 """
 
@@ -46,7 +46,7 @@ class Compaction:
         self.finished = NEVER
         """Everything superseded up to this revision is removed. Never above the compact revision."""
         self._position = pack_revision(0, 0)
-        """Where the next step begins, a key of `events`."""
+        """Where the next step starts, a key of `events`."""
         self.removed = 0
         """Events removed since start, for metrics."""
         self.unhashed: tuple[int, int] | None = None
@@ -68,7 +68,7 @@ class Compaction:
         self.unhashed = None
 
     def follow(self, other: Compaction) -> None:
-        """Takes over the progress of a Compaction of the same tables."""
+        """Adopts the progress of a Compaction of the same tables."""
         self.finished, self._position, self.unhashed = other.finished, other._position, other.unhashed
 
     def schedule(self, txn: WriteTxn, revision: int) -> None:

@@ -4,8 +4,8 @@ Everything before the value stays uncompressed, so compaction and watches find t
 
     mark u8 0x13, head length u16, rest length u32, head, rest compressed by zstd        (big endian)
 
-The event is `head + rest`. No uncompressed event begins with 0x13 (see frames.py), so both forms can be in one table.
-An event is only compressed if that saves enough room.
+The event is `head + rest`. No uncompressed event starts with 0x13 (see codec.py), so both forms can be in one table. An
+event is only compressed if that saves enough space.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ COMPRESSED: Final = 0x13
 _PREFIX: Final = struct.Struct(">BHI")
 _MAX_HEAD_BYTES: Final = (1 << 16) - 1
 _MAX_REST_BYTES: Final = 1 << 30
-"""Far above any request. A damaged length must not allocate absurd memory."""
+"""Far above any request. A corrupt length must not allocate absurd memory."""
 
 MIN_COMPRESSED_BYTES: Final = 1500
 """Shorter events stay uncompressed: they share pages with others, and puts would take a quarter longer."""
@@ -33,11 +33,11 @@ directions."""
 
 _PAGE_BYTES: Final = 4096
 _IN_LEAF_BYTES: Final = 2000
-"""LMDB gives a longer value pages of its own. The first one has a header of 16 bytes."""
+"""LMDB stores a longer value in overflow pages. The first one has a header of 16 bytes."""
 
 DENSE_BYTES: Final = 11 << 10
-"""From here on the denser level is used. Objects of Kubernetes then need a page or more less, and a fifth more time to
-compress. Smaller ones take one page with both."""
+"""From this size on, the higher compression level is used. It saves Kubernetes objects at least one page, and takes 20%
+longer. Smaller ones take one page with both."""
 _FAST_LEVEL: Final = -1
 _DENSE_LEVEL: Final = 1
 
@@ -70,7 +70,7 @@ def disk_bytes(size_bytes: int) -> int:
 
 
 def decompress_event(stored: bytes) -> bytes:
-    """The event of a stored form, compressed or not. Raises SchemaError if the bytes are damaged."""
+    """The event of a stored form, compressed or not. Raises SchemaError if the bytes are corrupt."""
     if stored[:1] != b"\x13":
         return stored
     try:

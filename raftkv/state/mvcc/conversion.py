@@ -1,8 +1,8 @@
-"""Converts a store of format 1 to the present format while it is in use.
+"""Converts a store of format 1 to the current format while it is in use.
 
 Format 1 kept the value of every live key in `current` too, and compressed nothing. Both formats are valid side by side,
 so the conversion can stop anywhere and continue after a restart. Each step rewrites a few records and stores the
-position. No revision and no answer changes, and a converted store has the same hash.
+position. Revisions and responses do not change, and a converted store has the same hash.
 """
 
 from __future__ import annotations

@@ -1,19 +1,19 @@
-"""Why the store refuses a request.
+"""Errors with which the store rejects a request.
 
     MvccError
     ├── CompactedError          the revision is below the compact revision
     ├── FutureRevisionError     the revision does not exist yet
     └── KeyNotFoundError        ignore_value or ignore_lease for a key that does not exist
 
-All three are mistakes of the client, so every member raises the same one for the same log entry. A damaged file is
-different: it raises `raftkv.storage.backend.errors.SchemaError`.
+All three are client errors, so every member raises the same one for the same log entry. A corrupt file is different: it
+raises `raftkv.storage.backend.errors.SchemaError`.
 """
 
 from __future__ import annotations
 
 
 class MvccError(Exception):
-    """Base of these refusals."""
+    """Base of these rejections."""
 
 
 class CompactedError(MvccError):
@@ -26,7 +26,7 @@ class CompactedError(MvccError):
 
 
 class FutureRevisionError(MvccError):
-    """`revision` is above `current`, the newest there is."""
+    """`revision` is above `current`, the newest revision."""
 
     def __init__(self, revision: int, current: int) -> None:
         super().__init__(f"revision {revision} is in the future, {current} is the newest")

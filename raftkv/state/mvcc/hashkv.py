@@ -5,8 +5,8 @@ It is a CRC-32 Castagnoli of "key" and then, in order, of the revision key and t
 - every revision above the compact revision, up to the hashed one, tombstones included;
 - of older revisions, those that are still the state of their key at the hashed revision
 
-(MT-22, MT-23; etcd hashes what its function `Keep` selects). So revisions that compaction has yet to remove do not
-count, and the hash does not depend on its progress (MT-21).
+This is the set that etcd's `Keep` function selects. So revisions that compaction has yet to remove do not count, and
+the hash does not depend on its progress.
 
 One special case: if no key exists at the hashed revision, etcd does not filter, and hashes everything up to the compact
 revision that a finished compaction leaves, except tombstones exactly there. Both sums are computed, and the right one
@@ -35,7 +35,7 @@ BYTES_PER_STEP: Final = 4 << 20
 """Bytes of events per step, before compression. The last one may exceed it."""
 
 _BUCKET: Final = b"key"
-"""etcd begins with the name of its bucket."""
+"""etcd starts with the name of its bucket."""
 
 
 class HashResult(NamedTuple):
@@ -46,7 +46,7 @@ class HashResult(NamedTuple):
     """-1: never compacted."""
     hash_revision: int
     revision: int
-    """The current revision when the hash began: header.revision."""
+    """The current revision when the hash started: header.revision."""
 
 
 def etcd_revision(revision: bytes) -> bytes:
@@ -83,7 +83,7 @@ class _Sums:
         return self._crc if self._any_alive else self._crc_if_dead
 
     def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
-        """Adds the events of one step. Returns where the next step begins, or None at the end."""
+        """Adds the events of one step. Returns where the next step starts, or None at the end."""
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
         events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
         cursor = txn.cursor(self._state.tables.events)

@@ -1,10 +1,10 @@
-"""Fills an empty store with a whole history at once, such as that of an etcd.
+"""Bulk-loads a complete history, such as etcd's, into an empty store.
 
-`events` has the order of revisions, in which the history comes. The other tables have the order of keys, so the newest
-revision of a key is known only at the end. In between, the revisions are sorted: in memory, and in files if there are
-many. Then every table is written once, from its first entry to its last. That is ten times as fast as a Writer.
+`events` is ordered by revision, like the input. The other tables are ordered by key, so the newest revision of a key is
+known only at the end. In between, the revisions are sorted: in memory, and in files if there are many. Then every table
+is written once, from its first entry to its last. That is ten times as fast as a Writer.
 
-Keys longer than KEY_CHUNK are in several places of the tables. They are rare, and come last, one by one.
+Keys longer than KEY_CHUNK span several table entries. They are rare, and are written last, one by one.
 """
 
 from __future__ import annotations
@@ -41,15 +41,15 @@ HistoryItem: TypeAlias = tuple[int, int, bytes, int, int, int, bytes]
 deleted. A plain tuple, because there are millions."""
 
 RUN_ITEMS: Final = 1_000_000
-"""Revisions that are sorted in memory at once: about 250 MB with short keys."""
+"""Revisions that are sorted in memory at a time: about 250 MB with short keys."""
 RUN_BYTES: Final = 64 << 20
-"""Most bytes of their keys."""
+"""Maximum total size of their keys."""
 _BATCH_ITEMS: Final = 10_000
-"""Keys that are written at once."""
+"""Keys per write batch."""
 _BATCH_BYTES: Final = 2 << 20
-"""Bytes of events that are written at once. The last one may exceed it."""
+"""Bytes of events per write batch. The last one may exceed it."""
 _ENTRY_BYTES: Final = 100
-"""What an event takes here beside its own bytes."""
+"""Memory overhead of an event."""
 
 _Record: TypeAlias = tuple[bytes, bytes]
 """(key, record of `current`)."""
@@ -61,7 +61,7 @@ def load_history(
 ) -> None:
     """Writes all tables of keys. `on_leased(key, lease)` is called for each key that has a lease at the end.
 
-    `history`: ascending revisions, which are checked already. Sorts in files beside the store, which it deletes.
+    `history`: ascending revisions, already validated. Sorts in temporary files next to the store, which it deletes.
     """
     short, long = _Sorter(store.path, "short"), _Sorter(store.path, "long")
     try:
@@ -77,8 +77,8 @@ def load_history(
 
 
 def set_revisions(store: NewStore, current: int, compacted: int, finished: int) -> None:
-    """`compacted`: the compact revision, -1 for never. `finished`: up to this one, everything superseded is removed
-    already; the member removes the rest."""
+    """`compacted`: the compact revision, -1 for never. `finished`: up to this one, everything superseded is already
+    removed; the member removes the rest."""
     meta, put = store.tables.meta, store.txn.put
     put(Meta.CURRENT_REVISION, pack_u64(current), db=meta)
     if compacted < 0:
@@ -123,7 +123,7 @@ def _write_events(
 def _compressed(event: bytes) -> bytes:
     state = parse_event(event)
     if event != encode_kv(*state):
-        return event  # it has a field that is not known here
+        return event  # it has a field that is unknown to raftkv
     return compress_event(event, put_head_bytes(event, state.value, state.lease))
 
 
@@ -217,7 +217,7 @@ class _Sorter:
         self._bytes = 0
 
     def sorted(self) -> Iterator[_Record]:
-        """By key, then by age: they come in the order of their age, and equal keys stay in their order."""
+        """By key, then by revision: records are added in revision order, and the sort is stable."""
         self._records.sort(key=_KEY)
         if not self._runs:
             return iter(self._records)

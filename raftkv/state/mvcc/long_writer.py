@@ -1,7 +1,7 @@
 """The writer for one entry with very many changes. It does not keep them in memory.
 
-Everything that needs the changes gets them at once: their bytes go to a callback, which hashes them, and of their keys
-only a few intervals are kept. Watchers read the events from the store.
+Changes are consumed immediately: their bytes go to a callback, which hashes them, and their keys are summarised as a
+few intervals. Watchers read the events from the store.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class LongWriter(Writer):
         self._emit_changes()
 
     def _emit_changes(self) -> None:
-        """Forget the newest changes. Their keys are ascending."""
+        """Pass on the buffered changes and drop them. Their keys are ascending."""
         changes = self._changes
         if changes:
             self._on_events(b"".join([change[1] for change in changes]))

@@ -1,8 +1,8 @@
-"""A range in key order, read in pieces at one revision, for a client that reads at its own speed.
+"""A range in key order, read in chunks at one revision, for a client that reads at its own pace.
 
-Between two pieces only a revision and a key are kept. A snapshot would stop the reuse of free pages for as long as the
-client takes. Each piece is read from the newest state, as of the first piece's revision. So a compaction may
-overtake a slow client, as it may overtake one that pages with limits.
+Between two chunks only a revision and a key are kept. A snapshot would stop the reuse of free pages for as long as the
+client reads. Each chunk is read from the newest state, as of the first chunk's revision. So a compaction may overtake a
+slow client, as it may overtake one that pages with limits.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ class RangePages:
         self._resume = query.key
         self._limit = query.limit or 1 << 63
         self.revision = query.revision or state.current_revision
-        """The revision of all pieces."""
+        """The revision of all chunks."""
         self.returned = 0
-        """Number of keys in the pieces so far."""
+        """Number of keys in the chunks so far."""
         self.done = query.end is not None and query.end <= query.key
-        """There are no more pieces."""
+        """There are no more chunks."""
 
     @property
     def limit_reached(self) -> bool:
@@ -54,7 +54,7 @@ class RangePages:
     def next(self, txn: ReadTxn) -> bytes:
         """The next kvs, encoded as fields of RangeResponse; may be empty. `txn`: the newest state.
 
-        As large as a slice of RangeScan at most, and a cached run more. Raises CompactedError.
+        At most the size of one RangeScan step plus one cached run. Raises CompactedError.
         """
         self._state.check_readable(self.revision)
         cache, keys_only = self._state.range_cache, self._query.keys_only
@@ -69,7 +69,7 @@ class RangePages:
                 chunk, keys_left = self._read(txn, border if run is None else run.end, newer, keys_left, bytes_left)
                 chunks.append(chunk)
                 if self._resume != border:
-                    break  # the slice has enough keys or bytes
+                    break  # the step has enough keys or bytes
             bytes_left -= len(chunks[-1])
         return b"".join(chunks)
 
@@ -92,7 +92,7 @@ class RangePages:
     def _read(
         self, txn: ReadTxn, border: bytes | None, newer: bytes, keys_left: int, bytes_left: int
     ) -> tuple[bytes, int]:
-        """Reads from the tables up to `border`, the end of the query or of the slice. The second result is
+        """Reads from the tables up to `border`, the end of the query or of the step. The second result is
         `keys_left`."""
         query, tables, start = self._query, self._state.tables, self._resume
         end = border if query.end is None or (border is not None and border < query.end) else query.end
@@ -122,7 +122,7 @@ class RangePages:
         return b"".join(encoded_kvs), keys_left
 
     def _encoded_kv(self, txn: ReadTxn, key: bytes, record: bytes, newer: bytes) -> bytes | None:
-        """None if the key did not exist. An older frame has its value even if only keys are wanted."""
+        """None if the key did not exist. An older KeyValue includes its value even if only keys are wanted."""
         tables = self._state.tables
         if record >= newer:
             return older_kv(txn, tables, key, self.revision)

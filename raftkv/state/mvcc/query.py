@@ -1,6 +1,6 @@
 """A RangeRequest, prepared once: interval, order, filters, and how many keys must be fetched.
 
-The API refuses invalid requests. Here an unknown sort target means the key, as in etcd 3.5.
+The API rejects invalid requests. Here an unknown sort target means the key, as in etcd 3.5.
 """
 
 from __future__ import annotations
@@ -111,23 +111,23 @@ class RangeQuery:
         """None: sorted by key, the order in which keys are read."""
         self.descend = sort_order == DESCEND
         self.wants_value = sort_target == VALUE
-        # Without a sort order, but with a sort target, etcd cuts to the limit before it sorts, unless there are filters
-        # (RNG-15). In key order the walk can always stop at the limit.
+        # Without a sort order, but with a sort target, etcd truncates to the limit before it sorts, unless there are
+        # filters. In key order the walk can always stop at the limit.
         implicit = sort_order == NONE and filters is None
         self.fetch = self.limit + 1 if self.limit and (self.by_key or implicit) else 0
-        """Fetching may stop after so many matches: one more than the limit, to know whether there are more. 0:
+        """Fetching may stop after this many matches: one more than the limit, to know whether there are more. 0:
         never."""
         self.point = not range_end and not (self.revision or keys_only or count_only or filters)
         """A plain read of the newest state of one key."""
 
     @property
     def by_key(self) -> bool:
-        """In ascending key order, asked for or by default."""
+        """In ascending key order, explicitly or by default."""
         return self.sort_key is None and not self.descend
 
     @property
     def plain(self) -> bool:
-        """The answer is the stored frames in key order, unchanged."""
+        """The response is the stored KeyValues in key order, unchanged."""
         return not (self.keys_only or self.descend or self.filters or self.sort_key)
 
     @staticmethod

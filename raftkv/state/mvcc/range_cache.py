@@ -1,11 +1,11 @@
-"""A cache for lists: frames of neighbouring keys, joined.
+"""A cache for lists: the encoded KeyValues of adjacent keys, concatenated.
 
 A prefix that is listed once is usually listed again: by every API server when it starts, by every controller after a
 broken watch. The second list has nothing to look up and nothing to decompress.
 
-A *run* covers an interval and has the frames of all live keys there. The first write into the interval removes it. So a
-run in the cache is right for the newest state, and for every older revision that is not compacted, back to the newest
-change in it.
+A *run* covers an interval and has the KeyValues of all live keys there. The first write into the interval removes it.
+So a run in the cache is valid for the newest state, and for every older revision that is not compacted, back to the
+newest change in it.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from typing import Final, NamedTuple
 from raftkv.state.mvcc.codec import key_of
 
 RUN_BYTES: Final = 32 << 10
-"""Usual size of a run, and so of what one write removes: a few of Kubernetes' pods."""
+"""Target size of a run, and so of what one write invalidates: a few Kubernetes pods."""
 MIN_RUN_KEYS: Final = 4
-"""A run of large objects still has so many. A list pays for each run, and writes hit it no more often than one of
+"""Minimum keys per run, even for large objects. A list pays for each run, and writes hit it no more often than one of
 pods."""
 MIN_RUN_BYTES: Final = 4 << 10
-"""Smaller ones are read from the tables as fast."""
+"""Smaller runs are just as fast to read from the tables."""
 ADMIT_ONE_IN: Final = 8
-"""When the cache is full, only one in so many new runs replaces the oldest. Otherwise a list that is larger than the
-cache would always remove the runs that the next list needs first."""
+"""When the cache is full, only one in this many new runs evicts the oldest. Otherwise a list that is larger than the
+cache would always evict the runs that the next list needs first."""
 
 
 class Run(NamedTuple):
@@ -35,9 +35,9 @@ class Run(NamedTuple):
     end: bytes | None
     """None: up to the last key."""
     body: bytes
-    """Their frames, joined."""
+    """Their encoded KeyValues, concatenated."""
     ends: tuple[int, ...]
-    """Offset of each frame's end in `body`."""
+    """End offset of each KeyValue in `body`."""
     newest: bytes
     """Main revision (8B) of the newest change in the interval."""
 
@@ -45,13 +45,13 @@ class Run(NamedTuple):
         return self.body[self.ends[number - 1] if number else 0 : self.ends[number]]
 
     def slice(self, begin: int, end: int) -> bytes:
-        """The frames from number `begin` to before `end`, joined."""
+        """The KeyValues from number `begin` to before `end`, joined."""
         if not begin and end == len(self.ends):
             return self.body  # usual for a list. Compiled code would copy it
         return self.body[self.ends[begin - 1] if begin else 0 : self.ends[end - 1]]
 
     def skip(self, key: bytes) -> int:
-        """Number of the first frame whose key is at least `key`."""
+        """Number of the first KeyValue whose key is at least `key`."""
         if key <= self.start:
             return 0
         return bisect_left(range(len(self.ends)), key, key=lambda number: key_of(self.encoded_kv(number)))
@@ -71,10 +71,10 @@ class RangeCache:
         """Starts of the runs, the oldest run first."""
         self._rejected = 0
         self._used = False
-        """A list has looked for a run since the last `clear_unused`."""
+        """A list has queried the cache since the last `clear_unused`."""
         self.held_bytes = 0
         self.changes = 0
-        """Number of writes so far. Frames that were read before the newest write may be outdated, and must not be
+        """Number of writes so far. KeyValues that were read before the newest write may be outdated, and must not be
         added."""
 
     def __len__(self) -> int:
@@ -106,10 +106,11 @@ class RangeCache:
         for start in self._starts[begin:end]:
             del self._by_age[start]
         self.held_bytes -= sum([len(run.body) for run in self._runs[begin:end]])
-        del self._starts[begin:end], self._runs[begin:end]  # at once: one by one, each would move all behind it
+        # One operation: deleting one by one would shift the tail each time.
+        del self._starts[begin:end], self._runs[begin:end]
 
     def clear(self) -> None:
-        """After the store was replaced or loaded again."""
+        """Call it after the store was replaced or reloaded."""
         self.changes += 1
         self._starts.clear()
         self._runs.clear()
@@ -117,19 +118,20 @@ class RangeCache:
         self.held_bytes = 0
 
     def clear_unused(self) -> None:
-        """Gives the memory back if there was no list since the last call. Lists come in bursts: many clients read the
-        same keys when a member or an API server has restarted."""
+        """Frees the memory if there was no list since the last call. Lists come in bursts: many clients read the same
+        keys when a member or an API server has restarted."""
         if self.held_bytes and not self._used:
             self.clear()
         self._used = False
 
     def add(self, start: bytes, end: bytes | None, encoded_kvs: list[bytes], newest: bytes) -> None:
-        """Adds the frames of all live keys in [start, end), if large as several runs. `newest`: as in Run."""
+        """Adds the KeyValues of all live keys in [start, end), split into several runs if they are large. `newest`: as
+        in Run."""
         if not self._budget_bytes or sum(map(len, encoded_kvs)) < MIN_RUN_BYTES:
             return
         run, border = self.find(start)
         if run is not None or (border is not None and (end is None or border < end)):
-            return  # a list at an old revision read an interval that is cached already
+            return  # a list at an old revision read an interval that is already cached
         begin, size = 0, 0
         for number, encoded_kv in enumerate(encoded_kvs):
             if size >= RUN_BYTES and number - begin >= MIN_RUN_KEYS:

@@ -1,6 +1,6 @@
 """Reads one key at one revision.
 
-That takes three tables: `current` has the numbers of a key's newest revision, `history` its superseded revisions, and
+That takes three tables: `current` has the metadata of a key's newest revision, `history` its superseded revisions, and
 `events` the bytes of all revisions. Callers check first whether a revision may be read.
 """
 
@@ -44,12 +44,12 @@ def newer_than(revision: int) -> bytes:
 
 
 def event_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
-    """The event at a revision that another table names. For a put this is its frame."""
+    """The event at a revision that another table refers to. For a put this is its encoded KeyValue."""
     return decompress_event(stored_at(txn, tables, revision))
 
 
 def stored_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
-    """The stored form of that event (packing.py)."""
+    """The stored form of that event (compression.py)."""
     stored = txn.get(revision, None, tables.events)
     if stored is None:
         raise SchemaError(f"events: revision {revision.hex()} is missing")
@@ -59,7 +59,7 @@ def stored_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
 def older_revision(history: Cursor, key: bytes, revision: int) -> bytes | None:
     """The newest superseded revision (12B) of `key` up to the main revision `revision`; None if there is none.
 
-    Leaves `history`, a cursor on that table, at the answer.
+    Leaves `history`, a cursor on that table, at the result.
     """
     short = short_key(key)
     if history.set_range_dup(short, pack_revision(revision, LAST_SUB)):
@@ -71,7 +71,7 @@ def older_revision(history: Cursor, key: bytes, revision: int) -> bytes | None:
 
 def revisions_of(txn: ReadTxn, tables: Tables, key: bytes, compacted: int) -> Iterator[bytes]:
     """The stored revisions (12B) of `key`, the newest first. `compacted`: the compact revision. What was superseded
-    before it is left out, whether it is removed already or not."""
+    before it is left out, whether it has been removed yet or not."""
     record = get_record(txn, tables, key)
     if record is None:
         return
@@ -87,13 +87,14 @@ def revisions_of(txn: ReadTxn, tables: Tables, key: bytes, compacted: int) -> It
 
 
 def older_kv(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
-    """The frame of `key` at `revision`, if its record in `current` is newer. None: the key did not exist then."""
+    """The encoded KeyValue of `key` at `revision`, if its record in `current` is newer. None: the key did not exist
+    then."""
     stored = older_stored(txn, tables, key, revision)
     return None if stored is None else decompress_event(stored)
 
 
 def older_stored(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
-    """The stored form of that frame."""
+    """The stored form of that encoded KeyValue."""
     superseded = older_revision(txn.cursor(tables.history), key, revision)
     if superseded is None:
         return None
@@ -102,7 +103,7 @@ def older_stored(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> byt
 
 
 def encoded_kv_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
-    """The frame of `key` at `revision`; None if the key did not exist then."""
+    """The encoded KeyValue of `key` at `revision`; None if the key did not exist then."""
     record = get_record(txn, tables, key)
     if record is None:
         return None
@@ -112,7 +113,7 @@ def encoded_kv_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> by
 
 
 def newest_state(txn: ReadTxn, tables: Tables, key: bytes, *, with_value: bool = True) -> KeyState | None:
-    """The newest state of `key`; None if it does not exist. Without the value this is only one look-up."""
+    """The newest state of `key`; None if it does not exist. Without the value this is only one lookup."""
     record = get_record(txn, tables, key)
     return None if record is None or len(record) == HEADER_BYTES else _state(txn, tables, key, record, with_value)
 
@@ -120,7 +121,7 @@ def newest_state(txn: ReadTxn, tables: Tables, key: bytes, *, with_value: bool =
 def newest_states(
     txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, *, with_value: bool = True
 ) -> Iterator[KeyState]:
-    """The newest state of each live key in [start, end), in key order. Reads each when it is asked for."""
+    """The newest state of each live key in [start, end), in key order. Reads lazily."""
     for key, record in walk(txn, tables, start, end):
         if len(record) > HEADER_BYTES:
             yield _state(txn, tables, key, record, with_value)

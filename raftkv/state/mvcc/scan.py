@@ -32,20 +32,20 @@ from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES, pack_r
 KEYS_PER_STEP: int = 2000
 """Keys or events per step: 1 to 4 ms."""
 BYTES_PER_STEP: Final = 1 << 20
-"""Bytes of frames or events per step. The last one may exceed it."""
+"""Bytes of KeyValues or events per step. The last one may exceed it."""
 CACHE_SPEEDUP: Final = 8
-"""A step takes so many times more bytes from the cache, because these are neither looked up nor copied."""
+"""A step may take this many times more bytes from the cache, because these need no lookup or copy."""
 FEW_EVENTS: Final = 512
-"""Up to so many revisions after the read one, reading their events is cheap enough in any case."""
+"""Up to this many revisions after the read one, reading their events is cheap enough in any case."""
 
 
 class RangeResult(NamedTuple):
-    """The answer of a Range. `body` follows the encoded header in a RangeResponse."""
+    """The result of a Range. `body` follows the encoded header in a RangeResponse."""
 
     body: bytes
     """Fields 2 (kvs), 3 (more) and 4 (count) of RangeResponse, encoded."""
     total: int
-    """The field count."""
+    """The `count` field."""
     returned: int
     """Number of kvs in the body."""
     more: bool
@@ -93,19 +93,19 @@ class RangeScan:
         """The key from which the current phase continues."""
         self._resume_event = pack_revision(self._revision + 1, 0)
         self._encoded_kvs: list[bytes] = []
-        """Frames of the current slice, if the result is in key order."""
+        """KeyValues of the current step, if the result is in key order."""
         self._joined: list[bytes] = []
-        """The frames of earlier slices, each slice as one piece."""
+        """The KeyValues of earlier steps, one chunk per step."""
         self._joined_count = 0
-        """Number of frames in `_joined`."""
+        """Number of KeyValues in `_joined`."""
         self.held_bytes = 0
-        """Memory that the result takes so far."""
+        """Memory held by the result so far."""
         self._order: Ordering | None = None
         """The result so far, if it is not in key order."""
         self._edges: list[tuple[bytes, bytes | None]] = []
         """Intervals whose live keys must still be counted, the next one at the end."""
         self._by_counters = False
-        """Whether to count with the block counters, which are of the newest state. If not, keys are counted one by
+        """Whether to count with the block counters, which reflect the newest state. If not, keys are counted one by
         one."""
         self._planned = 0
         """Live keys in the interval without its edges, according to the block counters."""
@@ -136,7 +136,7 @@ class RangeScan:
 
     @property
     def is_joined(self) -> bool:
-        """The pieces of the result exist already, except the last ones."""
+        """The chunks of the result are already built, except the last ones."""
         return self.query.by_key
 
     @property
@@ -159,11 +159,12 @@ class RangeScan:
         return RangeResult(body, self._count, found, more, self._newest)
 
     def chunks(self) -> Iterator[bytes]:
-        """The body of `result` in pieces, for a result that is too large to be copied at once. Can be called once."""
+        """The body of `result` in chunks, for a result that is too large to be copied in one operation. Can be called
+        once."""
         _, more = self._cut()
         if self._order is None:
             joined = self._joined
-            joined.reverse()  # each piece is freed when it is handed over, which is cheap at the end of a list
+            joined.reverse()  # each chunk is freed when it is yielded, which is cheap at the end of a list
             while joined:
                 yield joined.pop()
             yield b"".join(self._encoded_kvs)
@@ -175,7 +176,7 @@ class RangeScan:
         yield range_tail(more, self._count)
 
     def _cut(self) -> tuple[int, bool]:
-        """Cuts the result to the limit. Returns (number of kvs, whether there are more)."""
+        """Truncates the result to the limit. Returns (number of kvs, whether there are more)."""
         limit = self.query.limit
         found = self._joined_count + len(self._encoded_kvs) if self._order is None else self._order.found
         if not 0 < limit < found:
@@ -187,7 +188,7 @@ class RangeScan:
     # --- fetching ---
 
     def _collect_plain(self) -> bool:
-        """Takes whole frames in key order, from the cache if it has them, else from the tables."""
+        """Collects complete KeyValues in key order, from the cache if it has them, else from the tables."""
         query, cache = self.query, self._state.range_cache
         newer = newer_than(self._revision)
         # A compaction that has overtaken this scan may have removed tombstones, which `newest` of a run then lacks.
@@ -221,7 +222,7 @@ class RangeScan:
         is_enough = 0 < query.fetch <= self._joined_count + end - begin
         if is_enough:
             end = begin + query.fetch - self._joined_count
-        # The one frame beyond the limit only shows that there are more. It stays separate, to be cut off later.
+        # The one KeyValue beyond the limit only shows that there are more. It stays separate, to be dropped later.
         joined_end = min(end, begin + query.limit - self._joined_count) if query.limit else end
         if joined_end > begin:
             chunk = run.slice(begin, joined_end)
@@ -234,7 +235,7 @@ class RangeScan:
     def _read_up_to(
         self, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
     ) -> tuple[bytes | None, bytes | None, int]:
-        """Reads from the tables until the interval or the slice ends, or the query has enough.
+        """Reads from the tables until the interval or the step ends, or the query has enough.
 
         Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
         """
@@ -270,14 +271,14 @@ class RangeScan:
         return (last if is_enough else None), end, keys_left
 
     def _join(self) -> None:
-        """Joins the frames of this slice, which are in their final order. One piece takes less memory."""
+        """Joins the KeyValues of this step, which are in their final order. One chunk takes less memory."""
         if self._encoded_kvs:
             self._joined.append(b"".join(self._encoded_kvs))
             self._joined_count += len(self._encoded_kvs)
             self._encoded_kvs.clear()
 
     def _collect_filtered(self) -> bool:
-        """Takes the keys that pass the filters, in any order. Leaves out values that only the sort needs (RNG-09)."""
+        """Takes the keys that pass the filters, in any order. Leaves out values that only the sort needs."""
         query, order = self.query, self._order
         filters, sort_key = query.filters, query.sort_key
         newer = newer_than(self._revision)
@@ -291,12 +292,12 @@ class RangeScan:
                 seen += 1
                 if encoded_kv is None and query.wants_value:
                     encoded_kv = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
-                if encoded_kv is not None:  # it takes its time even if the answer has no values, or not this key
+                if encoded_kv is not None:  # reading it costs time even if the response omits the value or the key
                     bytes_left -= len(encoded_kv)
                 fields, lease = self._fields(key, record, encoded_kv)
                 if filters is None or filters.admit(fields):
                     if query.keys_only:
-                        # If no values are needed, etcd 3.7 answers from its index, which has no leases.
+                        # If no values are needed, etcd 3.7 responds from its index, which has no leases.
                         shown = lease if query.wants_value or self._state.follows_36 else 0
                         encoded_kv = encode_kv(key, fields.create, fields.mod, fields.version, b"", shown)
                         bytes_left -= len(encoded_kv)
@@ -329,7 +330,7 @@ class RangeScan:
             self.held_bytes = self._order.held_bytes
 
     def _fields(self, key: bytes, record: bytes, encoded_kv: bytes | None) -> tuple[Fields, int]:
-        """`encoded_kv`: if it was read already. Without it the numbers come from the record, and the value is empty."""
+        """`encoded_kv`: if it was already read. Without it the numbers come from the record, and the value is empty."""
         if encoded_kv is not None:
             state = parse_event(encoded_kv)
             return Fields(key, state.create, state.mod, state.version, state.value), state.lease
@@ -357,7 +358,8 @@ class RangeScan:
     # --- counting ---
 
     def _plan_count(self) -> None:
-        """Decides how to count the keys that are not fetched. Now, because the block counters are of this moment."""
+        """Decides how to count the keys that are not fetched. This must happen now, while the block counters match the
+        snapshot."""
         query = self.query
         whole, edges = self._state.blocks.plan(query.key, query.end)
         since = self._newest - self._revision

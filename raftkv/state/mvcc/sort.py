@@ -1,8 +1,8 @@
-"""The result of a range that is not in ascending key order: sorting, and cutting to the limit.
+"""The result of a range that is not in ascending key order: sorting, and truncating to the limit.
 
-What one slice of a scan finds is a *run*. Each run is sorted by itself, and the runs are merged while the result is
-handed out: sorting a million keys at once would block the event loop for a second. With a limit, only those frames are
-kept that can still be part of the answer.
+The keys that one step of a scan finds are a *run*. Each run is sorted by itself, and the runs are merged while the
+result is consumed: sorting a million keys in one call would block the event loop for a second. With a limit, only those
+KeyValues are kept that can still be part of the response.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ from operator import itemgetter
 from typing import Final
 
 KV_OVERHEAD_BYTES: Final = 150
-"""Memory for a separate frame besides its bytes: the object, its place in a list, and its sort value."""
+"""Memory overhead of a separate KeyValue: the object, its place in a list, and its sort value."""
 MAX_BEST: Final = 10_000
-"""Up to this limit, only the best frames are kept. Sorting them again after every slice takes a millisecond or two."""
+"""Up to this limit, only the best KeyValues are kept. Sorting them again after every step takes a millisecond or
+two."""
 
 _value = itemgetter(0)
 _encoded_kv = itemgetter(1)
 
 
 class SortedRuns:
-    """Sorts by a value of each frame. Frames of equal value stay in key order."""
+    """Sorts by a value of each KeyValue. KeyValues of equal value stay in key order."""
 
     __slots__ = ("_descend", "_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
 
@@ -34,13 +35,13 @@ class SortedRuns:
         self._run: list[tuple[bytes | int, bytes]] = []
         self._runs: list[list[tuple[bytes | int, bytes]]] = []
         self.found = 0
-        """Number of frames added."""
+        """Number of KeyValues added."""
         self.kept = 0
-        """Number of frames in memory."""
+        """Number of KeyValues in memory."""
         self.max_kept = limit if limit <= MAX_BEST else 0
-        """Most frames to keep after a slice; 0: all."""
+        """Maximum KeyValues to keep after a step; 0: all."""
         self.held_bytes = 0
-        """Memory for the frames that are kept."""
+        """Memory for the KeyValues that are kept."""
 
     def add(self, value: bytes | int, encoded_kv: bytes) -> None:
         self._run.append((value, encoded_kv))
@@ -49,7 +50,7 @@ class SortedRuns:
         self.held_bytes += _cost(value, encoded_kv)
 
     def end_run(self) -> None:
-        """Call it after each slice. The keys of the next slice are greater."""
+        """Call it after each step. The keys of the next step are greater."""
         run, self._run = self._run, []
         if self.max_kept and self._runs:
             run[:0] = self._runs.pop()
@@ -62,16 +63,16 @@ class SortedRuns:
             self._runs.append(run)
 
     def encoded_kvs(self) -> Iterator[bytes]:
-        """The frames in order, up to the limit. Can be called once, because each frame is freed when it is handed
-        out."""
+        """The KeyValues in order, up to the limit. Can be called once, because each KeyValue is freed when it is
+        yielded."""
         self.end_run()
         merged = merge(*map(_drain, self._runs), key=_value, reverse=self._descend)
         return map(_encoded_kv, islice(merged, self._limit or None))
 
 
 class Backwards:
-    """Sorts by descending key, which is the walk backwards. With a limit, only frames that may be among the last are
-    kept."""
+    """Sorts by descending key, which reverses the scan order. With a limit, only KeyValues that may be among the last
+    are kept."""
 
     __slots__ = ("_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
 
@@ -82,7 +83,7 @@ class Backwards:
         self.found = 0
         self.kept = 0
         self.max_kept = limit
-        """About so many frames are kept after a slice; 0: all."""
+        """About this many KeyValues are kept after a step; 0: all."""
         self.held_bytes = 0
 
     def add(self, value: bytes | int, encoded_kv: bytes) -> None:
@@ -120,6 +121,6 @@ def _cost(value: bytes | int, encoded_kv: bytes) -> int:
 
 
 def _drain(run: list[tuple[bytes | int, bytes]]) -> Iterator[tuple[bytes | int, bytes]]:
-    run.reverse()  # each frame is freed when it is handed over, which is cheap at the end of a list
+    run.reverse()  # each KeyValue is freed when it is yielded, which is cheap at the end of a list
     while run:
         yield run.pop()

@@ -1,4 +1,4 @@
-"""What the store keeps in memory: the handles of its tables, its revisions, and the counters of its keys.
+"""The store's in-memory state: the handles of its tables, its revisions, and the counters of its keys.
 
 Scans, writers, hashes and compaction all work on one StoreState; everything else is in the tables. `Store` (store.py)
 is a StoreState with the operations that the rest of raftkv calls.
@@ -40,7 +40,7 @@ class StoreState:
     def __init__(
         self, tables: Tables, *, block_entries: int = TARGET_ENTRIES, compress: bool = True, cache_bytes: int = 0
     ) -> None:
-        """`cache_bytes`: memory for the cache of lists."""
+        """`cache_bytes`: memory for the range cache."""
         self.tables = tables
         self.current_revision = FIRST_REVISION
         """Main revision of the newest change. Never decreases, and survives restart and compaction."""
@@ -51,8 +51,8 @@ class StoreState:
         self.compress = compress
         """Whether large values that are written from now on are compressed. Both forms can be read."""
         self.follows_36 = False
-        """Answer like etcd 3.6 where 3.7 answers differently. Members compare the results of entries, so all of them
-        change at the same entry: the one that raises the cluster's version."""
+        """Behave like etcd 3.6 where 3.7 differs. Members compare the results of entries, so all of them change at the
+        same entry: the one that raises the cluster's version."""
         # Counters since the start, for metrics.
         self.puts = 0
         self.deletes = 0

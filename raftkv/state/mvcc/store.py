@@ -1,7 +1,7 @@
-"""The multi-version store: reads in the present and the past, the writer of an apply batch, compaction.
+"""The multi-version store: current and historical reads, the writer of an apply batch, compaction.
 
-Keys and values are in four tables. The numbers in memory are a StoreState (state.py). Callers open, commit and abort
-the transactions, and pass them in. Leases, users, Raft and the network are not known here.
+Keys and values are in four tables. The in-memory state is a StoreState (state.py). Callers open, commit and abort the
+transactions, and pass them in. This package does not depend on leases, users, Raft or the network.
 
     current   user key → newest revision         written by Writer, read by RangeScan
     history   user key → superseded revisions    written by Writer, cleared by Compaction
@@ -32,7 +32,7 @@ from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import KEY_CHUNK, REVISION_BYTES, Meta, Tables, unpack_revision, unpack_u64
 
 _COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36")
-"""What a fork takes over and gives back as it is."""
+"""Attributes that `fork` and `join` copy unchanged."""
 _COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
 """Attributes of StoreState that a fork counts from 0."""
 
@@ -57,8 +57,7 @@ class Store(StoreState):
         self.compaction.load(txn)
         self.conversion.load(txn)
         newest = txn.cursor(tables.events)
-        # Compaction may have removed the newest event, if it was a tombstone. The revision must not fall below it
-        # (KV-10).
+        # Compaction may have removed the newest event, if it was a tombstone. The revision must not fall below it.
         self.current_revision = max(
             FIRST_REVISION,
             unpack_revision(newest.key())[0] if newest.last() else 0,
@@ -68,7 +67,7 @@ class Store(StoreState):
         self.blocks.load(txn)
 
     def rebind(self, tables: Tables) -> None:
-        """Takes the table handles of the reopened environment. The data is the same (Defragment)."""
+        """Switches to the table handles of the reopened environment. The data is the same (Defragment)."""
         self.tables = tables
         self.blocks.rebind(tables)
 
@@ -83,7 +82,7 @@ class Store(StoreState):
         return fork
 
     def join(self, fork: Store, spans: Iterable[tuple[bytes, bytes]]) -> None:
-        """Takes over the state of the fork. `spans`: (first key, last key) of the intervals with all changed keys."""
+        """Adopts the state of the fork. `spans`: (first key, last key) of the intervals with all changed keys."""
         for first, last in spans:
             self.range_cache.invalidate_range(first, last)
         self.compaction.follow(fork.compaction)
@@ -103,7 +102,8 @@ class Store(StoreState):
         return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.max_keys(start, end)
 
     def count_bounds(self, key: bytes, range_end: bytes) -> tuple[int, int]:
-        """That bound, and the one for all entries: live keys and tombstones, which a walk reads too."""
+        """Upper bounds for (live keys, all entries) in an interval. Entries include tombstones, which a scan reads
+        too."""
         return self.blocks.count_bounds(*interval(key, range_end))
 
     def flush(self, txn: WriteTxn) -> None:
@@ -114,7 +114,7 @@ class Store(StoreState):
     # --- reads: `txn` is a snapshot of the newest commit, or the open write transaction ---
 
     def range(self, txn: ReadTxn, query: RangeQuery) -> RangeResult:
-        """Runs `query` at once. Use `scan` if it may be long."""
+        """Runs `query` to completion. Use `scan` if it may be long."""
         self.ranges += 1
         if query.point and len(query.key) <= KEY_CHUNK:
             record = txn.get(query.key, None, self.tables.current)
@@ -133,7 +133,7 @@ class Store(StoreState):
         return RangeScan(self, txn, query, self.current_revision)
 
     def pages(self, query: RangeQuery) -> RangePages:
-        """Runs `query` in key order. Each piece can be sent as soon as it is read."""
+        """Runs `query` in key order. Each chunk can be sent as soon as it is read."""
         self.ranges += 1
         return RangePages(self, query)
 
@@ -146,11 +146,12 @@ class Store(StoreState):
         return newest_states(txn, self.tables, *interval(key, range_end), with_value=with_value)
 
     def encoded_kv(self, txn: ReadTxn, revision: bytes) -> bytes:
-        """The frame of a superseded KeyValue. `revision`: the one in its `Change`."""
+        """A superseded KeyValue, encoded. `revision`: the one in its `Change`."""
         return event_at(txn, self.tables, revision)
 
     def encoded_kv_at(self, txn: ReadTxn, key: bytes, revision: int) -> bytes | None:
-        """The frame (12 len KeyValue) of `key` at `revision`; None if it did not exist then, or is compacted (W-53)."""
+        """The encoded KeyValue (12 len KeyValue) of `key` at `revision`; None if it did not exist then, or is
+        compacted."""
         if revision < self.compacted_revision:
             return None
         return encoded_kv_at(txn, self.tables, key, revision)
@@ -159,8 +160,7 @@ class Store(StoreState):
         """HashKV at `revision` (0 = current). `read` gives the transaction for each step. Raises CompactedError,
         FutureRevisionError.
 
-        `compacted`: an earlier compact revision to hash for. Only right before compaction has removed anything
-        since."""
+        `compacted`: an earlier compact revision to hash for. Valid only until compaction removes anything newer."""
         if compacted is None:
             self.check_readable(revision)
             compacted = self.compacted_revision
@@ -169,7 +169,7 @@ class Store(StoreState):
     # --- compaction ---
 
     def schedule_compaction(self, txn: WriteTxn, revision: int) -> None:
-        """Refuses reads of everything older than `revision` from now on. `compaction` removes it later.
+        """Rejects reads of everything older than `revision` from now on. `compaction` removes it later.
 
         Raises CompactedError, FutureRevisionError.
         """

@@ -1,14 +1,15 @@
 """When each revision was written, to the second.
 
-The leader adds the time of its clock to the log, before the first request of each second. Applying it adds a record to
-the table `times`: the first revision of that second, and the second. All members have the same records.
+The leader adds its wall-clock time to the Raft log, before the first request of each second. Applying it adds a record
+to the table `times`: the first revision of that second, and the second. All members have the same records.
 
     first revision   second            12:00:05 → revision 41, the last one before 42
-         40          12:00:05          12:00:30 → revision 44, for nothing was written until 12:01:10
+         40          12:00:05          12:00:30 → revision 44, because nothing was written until 12:01:10
          42          12:00:07          revision 43 → 12:00:07
          45          12:01:10
 
-Invariant: revisions and seconds grow from record to record. So one table answers both questions, by a binary search.
+Invariant: revisions and seconds grow from record to record. So one table serves lookups in both directions, by binary
+search.
 
 After a week one record a minute remains, which keeps a year in less than 30 MB. Compacted revisions have none. Each
 call of `mark` removes a few, because all members must remove the same ones.
@@ -29,23 +30,24 @@ MINUTE_S: Final = 60
 
 # Members of all releases must use the same numbers, or their tables differ.
 MAX_THINNED: Final = 8
-"""Records that one mark looks at to keep only one a minute."""
+"""Records that one mark examines to keep only one a minute."""
 MAX_FORGOTTEN: Final = 64
 """Records of compacted revisions that one mark removes."""
 MAX_REPLACED: Final = 256
 """Records with a wrong time that one mark removes."""
 MAX_PAGES: Final = 32
-"""More than one mark changes: a page has 150 records, and those that are removed lie together in up to three places."""
+"""Upper bound on the pages that one mark changes: a page has 150 records, and those that are removed are adjacent, in
+up to three places."""
 
 
 def mark(
     txn: WriteTxn, tables: Tables, first_revision: int, time_s: int, compacted: int, *, replaces_later: bool = False
 ) -> None:
-    """From now on it is `time_s`, says the leader. `first_revision`: what the next write will get.
+    """Records the leader's time mark `time_s`. `first_revision`: the revision of the next write.
 
     A time that is not later than the last one changes nothing: the clock of this leader is behind that of the last one,
     and the revisions until it has caught up count as written at the last time. `replaces_later`: the last times were
-    wrong, so their records are removed. What was written then counts as written before.
+    wrong, so their records are removed. Their revisions count as written at the preceding time.
     """
     cursor = txn.cursor(tables.times)
     is_found = cursor.last()
@@ -73,7 +75,7 @@ def _forget(cursor: Cursor, compacted: int) -> None:
 
 
 def _thin(txn: WriteTxn, tables: Tables, before_s: int) -> None:
-    """Go on to remove all but the first record of each minute, up to `before_s`."""
+    """Continue removing all but the first record of each minute, up to `before_s`."""
     position = unpack_u64(txn.get(Meta.TIMES_THINNED, bytes(8), tables.meta))
     cursor = txn.cursor(tables.times)
     if not cursor.set_range(pack_u64(position)) or unpack_u64(cursor.value()) >= before_s:
@@ -90,7 +92,7 @@ def _thin(txn: WriteTxn, tables: Tables, before_s: int) -> None:
         txn.put(Meta.TIMES_THINNED, pack_u64(kept), db=tables.meta)
 
 
-# --- questions --------------------------------------------------------------------------------------------------------
+# --- queries ----------------------------------------------------------------------------------------------------------
 
 
 def span_s(txn: ReadTxn, tables: Tables) -> tuple[int, int] | None:

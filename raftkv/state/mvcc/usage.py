@@ -1,6 +1,6 @@
-"""What fills the store: keys, revisions and bytes by prefix, counted in slices on a snapshot.
+"""Space usage of the store: keys, revisions and bytes by prefix, counted in steps on a snapshot.
 
-A prefix ends with a slash, as a directory does. A key without a further slash counts to the prefix that it is in.
+A prefix ends with a slash, as a directory does. A key without a further slash counts towards its parent prefix.
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ MAX_PARENTS: Final = 100_000
 
 
 class TooManyPrefixesError(MvccError):
-    """The answer would be too long to be of use."""
+    """The result would be too long to be useful."""
 
 
 class Usage:
-    """Of one prefix."""
+    """The usage of one prefix."""
 
     __slots__ = ("keys", "revisions", "size_bytes")
 
     def __init__(self) -> None:
         self.keys = 0
-        """That exist now."""
+        """Live keys."""
         self.revisions = 0
-        """That are stored, deletions included."""
+        """Stored revisions, deletions included."""
         self.size_bytes = 0
-        """Of the events of all these revisions, before compression."""
+        """Size of the events of all these revisions, before compression."""
 
 
 def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
-    """`key` up to the slash behind its next `depth` parts, counted from `begin`. A slash at the beginning ends no
-    part: keys of Kubernetes begin with one."""
+    """`key` up to the slash after its next `depth` parts, counted from `begin`. A leading slash does not end a part,
+    because Kubernetes keys start with one."""
     at = begin
     for _ in range(depth):
         slash = key.find(b"/", at + 1)
@@ -87,7 +87,7 @@ class _Prefixes:
         self._begin = begin
         self._depth = depth
         self.found: dict[bytes, Usage] = {}
-        """Prefix -> what is below it. At most MAX_PREFIXES."""
+        """Prefix -> its usage. At most MAX_PREFIXES."""
         self._by_parent: dict[bytes, Usage] = {}
         """A cache: a key up to its last slash -> the same. The prefix depends on nothing else, and takes longer to
         find. Cleared at MAX_PARENTS."""

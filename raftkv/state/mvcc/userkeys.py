@@ -1,6 +1,6 @@
-"""User keys of any length, in byte order, although LMDB's keys end at 511 bytes.
+"""User keys of any length, in byte order, although LMDB limits keys to 511 bytes.
 
-A key of up to KEY_CHUNK bytes is a key of `current`. A longer one is cut into chunks: `chunk + LONGER` in `current`
+A key of up to KEY_CHUNK bytes is a key of `current`. A longer one is split into chunks: `chunk + LONGER` in `current`
 leads to a node in `current_ext`, which has the next chunks (storage/backend/schema.py describes the layout). Such an
 entry holds an 8-byte node id instead of a record. For short keys all this costs one comparison of lengths.
 

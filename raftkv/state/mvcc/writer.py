@@ -8,8 +8,8 @@ A change writes `current` (the new record), then `history` (the superseded revis
 (with the value). The changes of the batch stay in `events` and `lease_moves`, for watches and leases. `finish` ends the
 batch. Before the commit, call `Store.flush`.
 
-After an aborted transaction the store's state in memory is ahead of the disk, and must be loaded again. Permissions and
-the existence of leases are checked by `apply`, not here.
+After an aborted transaction the store's state in memory is ahead of the disk, and must be reloaded. Permissions and the
+existence of leases are checked by `apply`, not here.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ _pack_header = CURRENT_HEADER.pack
 _unpack_header = CURRENT_HEADER.unpack_from
 
 LARGE_BYTES: Final = 4096
-"""A longer record is of format 1 and has pages of its own. See `_free_pages`."""
+"""A longer record is of format 1 and is stored in overflow pages. See `_free_pages`."""
 KEYS_PER_STEP: int = 500
 """Keys that a long delete reads in one step: 1 to 3 ms."""
 DELETE_BYTES: Final = 60
-"""What a deleted key adds to `history` and `events`, besides the key itself in both."""
+"""Bytes that a deleted key adds to `history` and `events`, besides the key itself in both."""
 FEW_KEYS: Final = 4
-"""Fewer are deleted faster one by one."""
+"""Below this count, deleting one by one is faster."""
 LONG_KEY_BYTES: Final = 200
 """See `key_growth`."""
 
@@ -55,9 +55,9 @@ LONG_KEY_BYTES: Final = 200
 Change: TypeAlias = tuple[bytes, bytes, bytes | None]
 """One event, for watches: (key, event, prev).
 
-`event`: the bytes of the Event. For a put the frame, for a delete `08 01` and a frame of key and mod_revision. `prev`:
-the revision (a key of `events`) of the KeyValue before the change; None if there was none. A plain tuple, because every
-put makes one.
+`event`: the bytes of the Event. For a put the encoded KeyValue, for a delete `08 01` and a KeyValue with only key and
+mod_revision. `prev`: the revision (a key of `events`) of the KeyValue before the change; None if there was none. A
+plain tuple, because every put creates one.
 """
 
 LeaseMove: TypeAlias = tuple[bytes, int, int]
@@ -65,8 +65,8 @@ LeaseMove: TypeAlias = tuple[bytes, int, int]
 
 
 def key_growth(key_bytes: int) -> int:
-    """What a put of a key of this length adds, beside the size of its request. The key is in
-    several tables, whose pages are partly empty. For most keys the pages reserved for each request are enough."""
+    """Bytes that a put with a key of this length adds, beyond the size of its request. The key is in several tables,
+    whose pages are partly empty. For most keys the pages reserved for each request are enough."""
     if key_bytes <= LONG_KEY_BYTES:
         return 0
     return key_bytes if key_bytes <= KEY_CHUNK else 3 * key_bytes
@@ -182,7 +182,7 @@ class Writer:
             put_record(self._txn, self._tables, key, header + LIVE)
         if old is not None:
             self._put_history(key if is_short else short_key(key), old[:REVISION_BYTES])
-        # The header begins with the revision, in the bytes of a key of `events`.
+        # The header starts with the revision, in the bytes of a key of `events`.
         stored = encoded_kv
         if self._compress and len(encoded_kv) >= MIN_COMPRESSED_BYTES:
             stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease))
@@ -233,7 +233,7 @@ class Writer:
         self._delete_all([(key, record) for key, record in found if record is not None and len(record) > HEADER_BYTES])
 
     def _delete_step(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
-        """(revisions of the deleted keys, start of the next slice or None)."""
+        """(revisions of the deleted keys, start of the next step or None)."""
         start, end = interval(key, range_end)
         entries = list(islice(walk(self._txn, self._tables, start, end), KEYS_PER_STEP))
         found = [entry for entry in entries if len(entry[1]) > HEADER_BYTES]
@@ -276,7 +276,7 @@ class Writer:
         self.deletes += size
 
     def _reserve_deletes(self, keys: Sequence[bytes]) -> None:
-        """Lets the backend reserve room for these deletes. Not needed for a few short keys."""
+        """Lets the backend reserve space for these deletes. Not needed for a few short keys."""
         self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
 
     def _delete(self, key: bytes, old: bytes) -> None:
@@ -311,12 +311,12 @@ class Writer:
             self._txn.delete(key, b"", self._tables.current)
 
     def _prev_before(self, key: bytes) -> bytes | None:
-        """The revision of a key before this request, which has changed the key already. Watchers get that as previous
-        value (W-53)."""
+        """The revision of a key before this request, which has already changed the key. Watchers get that as previous
+        value."""
         return next(prev for changed, _, prev in self._changes if changed == key)
 
     def encoded_kv(self, revision: bytes) -> bytes:
-        """The frame of a KeyValue that `put` or `delete_in_steps` superseded."""
+        """The encoded KeyValue that `put` or `delete_in_steps` superseded."""
         return event_at(self._txn, self._tables, revision)
 
     def get(self, key: bytes, *, with_value: bool = True) -> KeyState | None:
@@ -330,7 +330,7 @@ class Writer:
     def range(self, query: RangeQuery) -> RangeResult:
         """Runs `query`, with the changes of this request so far.
 
-        Raises CompactedError, FutureRevisionError. A query cannot name the revision of this request itself (TXN-44).
+        Raises CompactedError, FutureRevisionError. A query cannot name the revision of this request itself.
         """
         scan = self.scan(query)
         for _ in scan.steps():
@@ -338,7 +338,7 @@ class Writer:
         return scan.result()
 
     def scan(self, query: RangeQuery) -> RangeScan:
-        """Runs `query` in slices. Nothing may be written before it is done."""
+        """Runs `query` in steps. Nothing may be written before it is done."""
         self._state.ranges += 1
         return RangeScan(self._state, self._txn, query, self.revision)
 

@@ -3,11 +3,11 @@
 Read in this order:
 
     schema.py         every table, and the layout of its keys and values
-    backend.py        the open store: transactions, checkpoints, copies
-    pins.py           snapshots that outlive the next commit
-    durability/       what survives a crash, and how
-    space/            room on the disk, reserved before it is needed
-    copies/           stores in other files: snapshots, defragmentation, stores from other members
+    backend.py        the open store: transactions, checkpoints, snapshots
+    pins.py           read transactions that outlive the next commit
+    durability/       checkpoints and crash recovery
+    space/            disk space, reserved before it is needed
+    snapshot/         snapshots (sending, receiving, files) and defragmentation
     environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types
 """
 

@@ -1,15 +1,15 @@
 """The open store: one LMDB environment, its transactions, and its checkpoints.
 
-One thread (the loop's) calls everything here. Slow work is in objects of `durability` and `copies`; their methods that
-are marked "in a thread" run elsewhere. Of the tables' content, Backend knows only the consistent index, which says how
-much of the log a snapshot contains.
+Only the event loop thread calls this module. Slow work is in objects of `durability` and `snapshot`, whose blocking
+methods run in worker threads. Of the tables' content, Backend knows only the consistent index, which is the last Raft
+entry that a snapshot contains.
 
 LMDB runs with a writable map and does not sync commits. A commit takes microseconds, and becomes durable with the next
-checkpoint. A store that was not closed goes back to its last checkpoint at the next open, and the log replays the rest.
-One write transaction stays open over many batches.
+checkpoint. A store that was not closed rolls back to its last checkpoint at the next open, and WAL replay restores the
+rest. One write transaction stays open over many batches.
 
-The map is large. The file is only as long as its content and what is reserved behind it, and a page behind the end of
-the file kills the process. So `reserve` must cover a transaction before it begins.
+The map is large. The file is only as long as its content and the space reserved after it, and touching a page past the
+end of the file kills the process. So `reserve` must cover a transaction before it starts.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _OWN_READERS: Final = 24
 """Reader slots besides the pins: the shared one, two checkpoints, a defragmentation, LMDB's spare."""
 
 _NEW_TABLES_PAGES: Final = 8
-"""More than are written when a store of an older raftkv gets the tables that it lacks."""
+"""Upper bound on the pages written when missing tables are added to a store of an older release."""
 
 
 class Backend:
@@ -96,8 +96,8 @@ class Backend:
 
     _env: lmdb.Environment
     _fd: int
-    """A descriptor of the data file beside LMDB's own, for meta pages, free list, fallocate and fdatasync. -1:
-    closed."""
+    """A second descriptor of the data file, in addition to LMDB's, for meta pages, free list, fallocate and fdatasync.
+    -1: closed."""
     _meta: Db
     _page_size: int
     _read: ReadTxn | None
@@ -131,23 +131,23 @@ class Backend:
         self._step_bytes = step_bytes
         self._pins = Pins()
         self.reject_pins = False
-        """Set while the open pins must end: `pin` and `begin_snapshot` raise TooManyPinsError then."""
+        """Set while open pins are being drained: `pin` and `begin_snapshot` raise TooManyPinsError."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
         self.commit_durations: Final = commit_durations
         """For metrics, in seconds."""
         self.failed: Final[Future[Exception]] = Future()
-        """Done when a write has failed and no more can follow. Its callbacks run inside `poison`."""
+        """Resolved when a write has failed and writes are disabled. Its callbacks run inside `poison`."""
         self._poisoned: BaseException | None = None
         self._write: WriteTxn | None = None
         """The open write transaction, with everything since the last commit."""
         self._held: WriteTxn | None = None
-        """The same, while its changes must not be seen: see `hold`."""
+        """The write transaction while its changes are hidden from readers: see `hold`."""
         self.is_partially_applied = False
         """See `hold`. If the held transaction is aborted, this stays True."""
         self._partial_txn_id = 0
-        """The last snapshot that was committed in that state. 0: none."""
+        """Id of the last transaction committed while an entry was partially applied. 0: none."""
 
     # --- open and close -------------------------------------------------------------------------------------
 
@@ -162,11 +162,11 @@ class Backend:
         boot_id: str | None = None,
         commit_durations: Histogram | None = None,
     ) -> Backend:
-        """Opens the store in `directory`, or makes an empty one there.
+        """Opens the store in `directory`, or creates an empty one there.
 
-        A store that was not closed goes back to its last checkpoint; `recovered` says so. `quota_bytes`: what the store
-        must be able to hold; None: as much as the disk. `map_size_bytes` and `boot_id` are found out unless given.
-        Raises LockedError, LimitError, CorruptionError, OSError.
+        A store that was not closed rolls back to its last checkpoint; `recovered` reports that. `quota_bytes`: the size
+        that the store must be able to reach; None means the whole disk. `map_size_bytes` and `boot_id` are detected
+        unless given. Raises LockedError, LimitError, CorruptionError, OSError.
         """
         datadir.make_directory(directory)
         lock = datadir.DirectoryLock(directory)
@@ -218,8 +218,9 @@ class Backend:
             self._note_commit()
             self._space.reserve_if_possible()
             self._meta = environment.open_meta(self._env, self._path)
-            # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the one to go
-            # back to. Its pages are synced already, since `record` was written or before the store was put in place.
+            # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the rollback
+            # target. Its pages are already synced, either when `record` was written or before the store was put in
+            # place.
             pin = self._env.begin()
             if record.clean:
                 index, term = environment.consistent_index(pin, self._meta, self._path)
@@ -235,7 +236,7 @@ class Backend:
             raise
 
     def _detach(self) -> None:
-        """Closes the environment, which ends all its transactions. Idempotent."""
+        """Closes the environment, which aborts all its transactions. Idempotent."""
         self._abort_write()
         self._read = None
         self._env.close()
@@ -244,10 +245,10 @@ class Backend:
             self._fd = -1
 
     def close(self) -> None:
-        """Makes a last checkpoint with the clean mark, and closes everything, pins and hot copies too.
+        """Writes a final checkpoint marked clean, and closes everything, including pins and snapshot readers.
 
-        Blocks. Raises OSError if the checkpoint failed. The store is closed then too, and the next start replays the
-        log.
+        Blocks. Raises OSError if the checkpoint failed. The store is still closed in that case, and the next start
+        replays the WAL.
         """
         assert self._durability.in_flight is None, "a checkpoint is in flight"
         if self._defragmentation is not None:
@@ -279,15 +280,14 @@ class Backend:
         return txn
 
     def hold(self, *, partially_applied: bool = False) -> WriteTxn:
-        """For a change that takes more than one turn of the loop: commits, and begins a transaction whose changes stay
+        """For a change that takes more than one loop iteration: commits, and starts a transaction whose changes stay
         hidden until `release`.
 
-        Until then `read`, pins, copies and checkpoints see the state of now, `commit` has nothing to do, and all other
-        writers must wait while `is_held`.
+        Until then `read`, pins, snapshots and checkpoints see the state at the time of this call, `commit` has nothing
+        to do, and all other writers must wait while `is_held`.
 
-        `partially_applied`: the state of now contains only a part of an entry behind its consistent index. It may be
-        read, but must not survive this process or reach another member. So there are no checkpoints and no copies until
-        `release`.
+        `partially_applied`: that state contains only part of the entry after its consistent index. It may be read, but
+        must not survive this process or reach another member. So there are no checkpoints or snapshots until `release`.
         """
         self.commit()
         self._held, self._write = self.begin_write(), None
@@ -307,7 +307,7 @@ class Backend:
         return self._held is not None
 
     def commit(self) -> None:
-        """Commits the open transaction, if there is one. Ends the transaction of `read`."""
+        """Commits the open transaction, if there is one. Invalidates the transaction returned by `read`."""
         self._reject_if_poisoned()
         txn = self._write
         if txn is None:
@@ -319,7 +319,8 @@ class Backend:
             self._write = None
             txn.commit()
         except Exception as failure:
-            # The caller (a long read, perhaps) may report this to its client and go on. All further writes must fail.
+            # The caller (a long read, perhaps) may report this to its client and continue. All further writes must
+            # fail.
             self.poison(failure)
             raise BackendError(f"{self._path}: a commit failed: {failure}; restart this member") from failure
         if self._read is not None:
@@ -329,10 +330,10 @@ class Backend:
         self.commit_durations.observe(perf_counter() - started_s)
 
     def poison(self, failure: Exception) -> None:
-        """After a failed write or commit: drops the open transaction, and refuses all further writes.
+        """After a failed write or commit: drops the open transaction, and rejects all further writes.
 
         The state in memory is now ahead of the disk. A later commit would store its consistent index without its data,
-        and the log would not replay that data. Resolves `failed`. The next start replays from the last checkpoint.
+        and the WAL would not replay that data. Resolves `failed`. The next start replays from the last checkpoint.
         """
         self._poisoned = self._poisoned or failure
         self.abort()
@@ -376,7 +377,7 @@ class Backend:
         return read
 
     def pin(self) -> ReadPin:
-        """Commits, and pins the newest state as a snapshot, for work in slices.
+        """Commits, and pins the newest state as a snapshot, for work done in steps.
 
         Raises TooManyPinsError at MAX_PINS, and while `reject_pins`.
         """
@@ -391,26 +392,27 @@ class Backend:
 
     @property
     def pin_count(self) -> int:
-        """Open pins and hot copies."""
+        """Open pins, including those of snapshot readers."""
         return len(self._pins)
 
     @property
     def blocking_pin_count(self) -> int:
-        """Pins that `install` and `finish_defragment` must wait for. Hot copies do not count: they go on without."""
+        """Pins that `install` and `finish_defragment` must wait for. Snapshot readers do not count: they can continue
+        without their pins."""
         return self._pins.blocking_count
 
     # --- space ----------------------------------------------------------------------------------------------
 
     def reserve(self, extra_bytes: int) -> None:
-        """Reserves room for so many more bytes of new pages. Raises NoSpaceError."""
+        """Reserves space for this many more bytes of new pages. Raises NoSpaceError."""
         self._space.reserve(extra_bytes)
 
     def ensure_headroom(self, headroom_bytes: int) -> None:
-        """Makes sure that the store can grow by so much later. Raises NoSpaceError."""
+        """Ensures that the store can grow by this much later. Raises NoSpaceError."""
         self._space.ensure_headroom(headroom_bytes)
 
     def reserve_batch(self, value_bytes: int, pages: int) -> None:
-        """Before every batch: reserves room for its values, and for copies of the pages that it changes.
+        """Before every batch: reserves space for its values, and for copies of the pages that it changes.
 
         A transaction copies each page at most once, so there are never more copies than pages in the file. Raises
         NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
@@ -425,11 +427,11 @@ class Backend:
         except NoSpaceError:
             if self._write is None:
                 raise
-            self.commit()  # the open transaction may have taken less than announced
+            self.commit()  # the open transaction may have used less than was reserved
             self._space.check(value_bytes, pages)
 
     def reserve_more(self, pages: int, value_bytes: int = 0) -> None:
-        """In the middle of a batch: reserves room for copies of more pages, and for more values. Raises
+        """In the middle of a batch: reserves space for copies of more pages, and for more values. Raises
         NoSpaceError."""
         self._space.check(value_bytes, pages)
         self._space.note(value_bytes, pages)
@@ -466,12 +468,12 @@ class Backend:
 
     @property
     def durable_index(self) -> int:
-        """Consistent index of the last durable checkpoint. The log must keep all entries above it."""
+        """Consistent index of the last durable checkpoint. The WAL must keep all entries above it."""
         return self._durability.record.consistent_index
 
     def begin_checkpoint(self) -> Checkpoint | None:
-        """Pins the newest snapshot for `Checkpoint.sync`; None if it is durable already, or `is_partially_applied`. One
-        at a time.
+        """Pins the newest snapshot for `Checkpoint.sync`; None if it is already durable, or if `is_partially_applied`.
+        One at a time.
 
         Raises BackendError if the kernel failed to write pages earlier. The member must restart then.
         """
@@ -488,7 +490,7 @@ class Backend:
         return self._durability.begin(txn, self._metas(), consistent, clean=clean)
 
     def make_durable(self) -> None:
-        """Commits, and blocks until that is durable. For writes at the start of a member."""
+        """Commits, and blocks until that is durable. For writes during startup."""
         checkpoint = self.begin_checkpoint()
         if checkpoint is not None:
             self._finish_checkpoint(checkpoint)
@@ -500,14 +502,14 @@ class Backend:
             self._durability.end(checkpoint)
 
     def end_checkpoint(self, checkpoint: Checkpoint) -> None:
-        """After `sync` has returned or raised."""
+        """Call after `sync` has returned or raised."""
         self._durability.end(checkpoint)
 
-    # --- copies ---------------------------------------------------------------------------------------------
+    # --- snapshots ------------------------------------------------------------------------------------------
 
     def begin_snapshot(self) -> SnapshotReader:
-        """The newest snapshot as the bytes of a file, while commits go on. Close it. Raises TooManyPinsError, also
-        while `is_partially_applied`."""
+        """Opens the newest snapshot as a byte stream, while commits continue. The caller must close it. Raises
+        TooManyPinsError, also while `is_partially_applied`."""
         if self.is_partially_applied:
             raise TooManyPinsError("a large write is being applied; retry later")
         pin = self._pin(streaming=True)
@@ -520,12 +522,12 @@ class Backend:
             raise
 
     def is_consistent(self, txn_id: int) -> bool:
-        """Whether a snapshot that another process has just opened may leave this member: see `hold`. False also if
-        nothing is known about it, because a large change has begun since."""
+        """Whether a snapshot that another process has just opened may leave this member: see `hold`. Also False if that
+        is unknown, because a large write has started since."""
         return txn_id > self._partial_txn_id
 
     def begin_defragment(self) -> Defragmentation:
-        """Nothing may be committed until `finish_defragment` or `abandon_defragment`. Reads go on."""
+        """Nothing may be committed until `finish_defragment` or `abandon_defragment`. Reads continue."""
         assert self._defragmentation is None, "a defragmentation is in progress"
         if self.is_held or self.is_partially_applied:
             raise BackendError(f"{self._path}: a large write was only partially applied; restart this member")
@@ -534,8 +536,8 @@ class Backend:
         return self._defragmentation
 
     def finish_defragment(self, job: Defragmentation) -> None:
-        """Puts the copy in the place of the store, and opens it. `tables` are new; the transaction of `read` ends.
-        Blocks.
+        """Replaces the store with the defragmented copy, and opens it. `tables` are new; the transaction of `read` is
+        closed. Blocks.
 
         Raises PinsOpenError while snapshots are pinned: wait and call again, or abandon. Raises BackendError after an
         earlier failure. An OSError leaves the backend closed; the next open finishes the swap.
@@ -557,15 +559,15 @@ class Backend:
         self._defragmentation = None
         job.discard()
 
-    # --- another store in this one's place --------------------------------------------------------------------
+    # --- installing a received snapshot -----------------------------------------------------------------------
 
     def install(self, received: ReceivedSnapshot) -> None:
-        """Puts a received store in the place of this one. Blocks briefly.
+        """Replaces this store with a received snapshot. Blocks briefly.
 
-        Only after the log has a durable record of it: see `resolve_received`. The open transaction is dropped, `tables`
-        are new, the transaction of `read` ends, and all state in memory must be loaded again. Raises PinsOpenError
+        Only after the WAL has a durable record of it: see `resolve_received`. The open transaction is dropped, `tables`
+        are new, the transaction of `read` is closed, and all state in memory must be loaded again. Raises PinsOpenError
         while snapshots are pinned: wait (`blocking_pin_count`, `reject_pins`) and call again. Raises BackendError after
-        an earlier failure, and OSError if the swap fails, which leaves the backend closed. End the process in both
+        an earlier failure, and OSError if the swap fails, which leaves the backend closed. Exit the process in both
         cases; the next start finishes the swap.
         """
         assert received.done, "the received snapshot is incomplete"
@@ -580,23 +582,24 @@ class Backend:
     def _check_replaceable(self) -> None:
         assert self._durability.in_flight is None, "a checkpoint is in flight"
         if self._durability.distrusted or self._poisoned:
-            # A received store would repair the disk, because it has none of the lost pages. But the state in memory may
-            # still contain what was dropped, and the member was told to stop. Refusing loses nothing: the log has
-            # decided, so the next start installs the store. A compacted copy may contain lost pages of this file.
+            # A received snapshot would repair the disk, because it has none of the lost pages. But the state in memory
+            # may still contain what was dropped, and the member was told to stop. Rejecting loses nothing: the WAL has
+            # recorded the snapshot, so the next start installs it. A defragmented copy may contain lost pages of this
+            # file.
             raise BackendError(f"{self._path}: cannot be replaced after a failure; restart this member")
         if self._pins.blocking_count:
             raise PinsOpenError(f"{self._pins.blocking_count} snapshots are pinned")
 
     def _replace(self, whole: Path, consistent: tuple[int, int]) -> None:
-        """Makes a synced data file the open store. Any failure leaves this backend closed for good.
+        """Makes a synced data file the open store. Any failure leaves this backend permanently closed.
 
         After a crash or a failure the next open finds the old store until `whole` is staged, and then the new one.
         """
         old_fd = os.dup(self._fd)
         try:
             datadir.stage_next(self._directory, whole)
-            # Hot copies go on with their own descriptors. Nothing writes to the old file after the environment is
-            # closed, so its pages need no pin.
+            # Snapshot readers continue with their own descriptors. Nothing writes to the old file after the environment
+            # is closed, so its pages need no pin.
             self._pins.close_streaming()
             self._detach()
             datadir.finish_swap(self._directory, consistent)

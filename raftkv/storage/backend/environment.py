@@ -27,11 +27,11 @@ from raftkv.storage.backend.schema import (
 )
 
 _NEW_STORE_BYTES: Final = 1 << 20
-"""A new store has blocks for so much, so the first writes of a new member need no others."""
+"""Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
 
 
 def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> lmdb.Environment:
-    """Raises CorruptionError if LMDB does not know the file, OSError if the system refuses something."""
+    """Raises CorruptionError if LMDB does not recognise the file, OSError if a system call fails."""
     try:
         return lmdb.open(
             os.fsencode(directory),
@@ -52,10 +52,10 @@ def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> 
 
 
 def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahead: bool = True) -> lmdb.Environment:
-    """Opens a data file of any name that no other process has open. Leaves nothing beside it.
+    """Opens a data file of any name that no other process has open. Creates no lock file.
 
     The map is not writable, so a full disk is an error here, not a signal. `map_size_bytes` must not go beyond the end
-    of a file that is only read: LMDB would find out by SIGBUS.
+    of a file that is only read: LMDB would crash with SIGBUS.
     """
     try:
         return lmdb.open(
@@ -63,7 +63,7 @@ def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahe
             map_size=map_size_bytes,
             subdir=False,
             readonly=readonly,
-            lock=False,  # a reader table beside the file would be left over
+            lock=False,  # it would leave a reader table next to the file
             sync=False,
             metasync=False,
             readahead=readahead,
@@ -76,9 +76,9 @@ def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahe
 
 
 def open_tables(env: lmdb.Environment) -> Tables:
-    """Opens all tables, and makes those that an older raftkv did not have.
+    """Opens all tables, and creates those that an older raftkv did not have.
 
-    A store of an earlier format gets the present schema version: records of both formats are valid in it, and
+    A store of an earlier format gets the current schema version: records of both formats are valid in it, and
     `Meta.CONVERSION_POSITION` says that the old ones are still to be rewritten.
     """
     txn = env.begin(write=True)
@@ -109,7 +109,8 @@ def _open_table(env: lmdb.Environment, name: str, txn: WriteTxn) -> Db:
 
 
 def make_data_file(directory: Path) -> None:
-    """A new, empty, synced store in an existing directory. Raises OSError or lmdb.Error, also if the disk is full."""
+    """Creates an empty, synced store in an existing directory. Raises OSError or lmdb.Error, also if the disk is
+    full."""
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
@@ -157,7 +158,7 @@ def consistent_index(txn: ReadTxn, meta: Db, path: Path) -> tuple[int, int]:
 
 
 def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
-    """The exception to raise for an error of LMDB, or of the kernel below it. `path`: the file that it is about."""
+    """The exception to raise for an error of LMDB, or of the kernel below it. `path`: the affected file."""
     code = error.code
     if code in (errno.ENOSPC, errno.EDQUOT):
         return NoSpaceError(f"{path}: the disk is full")

@@ -1,4 +1,4 @@
-"""Errors of the backend. Each message says which file it is about, what was found, and what to do.
+"""Errors of the backend. Each message names the file, what was found, and what to do.
 
 `lmdb.Error` is not wrapped on the hot path: after a successful open and `reserve()`, it can only be a bug in raftkv.
 """
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 REBUILD: Final = "rebuild this member from a peer with `raftkv rebuild`, or restore a snapshot if it is the only member"
-"""The remedy for damaged data: this member cannot know what it was, but the other members do."""
+"""The remedy for corrupt data: this member cannot reconstruct it, but its peers have it."""
 
 
 class BackendError(Exception):
@@ -17,11 +17,11 @@ class BackendError(Exception):
 
 
 class SchemaError(BackendError, ValueError):
-    """A key or value does not have the layout of its table: the file is damaged, or the caller is wrong."""
+    """A key or value does not have the layout of its table: the file is corrupt, or the caller is wrong."""
 
 
 class NoSpaceError(BackendError):
-    """The disk, or the map, has no room for the growth. Nothing was changed.
+    """The disk, or the map, has no space for the growth. Nothing was changed.
 
     Reads still work, and so do commits within what was reserved before.
     """
@@ -40,11 +40,11 @@ class LimitError(BackendError):
 
 
 class TooManyPinsError(BackendError):
-    """All reader slots are in use, or the store is about to be replaced. Try again later."""
+    """All reader slots are in use, or the store is about to be replaced. Retry later."""
 
 
 class PinsOpenError(BackendError):
-    """The store cannot be replaced while snapshots of it are pinned. Nothing was changed; try again when they are
+    """The store cannot be replaced while snapshots of it are pinned. Nothing was changed; retry when they are
     closed."""
 
 
@@ -53,7 +53,7 @@ class LockedError(BackendError):
 
 
 class CorruptionError(BackendError):
-    """A file is damaged. It is not repaired, because guessing could invent or lose data.
+    """A file is corrupt. It is not repaired, because guessing could invent or lose data.
 
     `path`: the file. `found`: what is wrong. `remedy`: what an operator can do.
     """

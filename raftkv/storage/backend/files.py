@@ -1,4 +1,4 @@
-"""What several modules do with files: write all bytes, close without waiting."""
+"""File helpers: complete writes, and closing or deleting without blocking."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-"""What the kernel answers when a file cannot get more blocks."""
+"""Errors that the kernel returns when a file cannot get more blocks."""
 
 
 def write_all(fd: int, data: bytes) -> None:

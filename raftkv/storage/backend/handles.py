@@ -13,7 +13,7 @@ Db: TypeAlias = lmdb._Database  # noqa: SLF001 - the public stub has no other na
 """Handle of a table. Valid until the environment is reopened (`finish_defragment`, `install`)."""
 
 ReadTxn: TypeAlias = "lmdb.Transaction[bytes]"
-"""A read-only transaction: one snapshot. Values come back as `bytes`."""
+"""A read-only transaction: one snapshot. Values are returned as `bytes`."""
 
 ViewTxn: TypeAlias = "lmdb.Transaction[memoryview]"
 """A read-only transaction whose values are views of LMDB's pages. They are valid until it ends."""
@@ -22,4 +22,4 @@ WriteTxn: TypeAlias = "lmdb.Transaction[bytes]"
 """The write transaction; there is only one at a time. It reads its own writes, so it also serves as a `ReadTxn`."""
 
 Cursor: TypeAlias = "lmdb.Cursor[bytes]"
-"""A position in one table. Ends with its transaction."""
+"""A position in one table. Valid until its transaction ends."""

@@ -1,9 +1,9 @@
 """The format of an LMDB 0.9 data file, as far as raftkv reads it without LMDB.
 
-A commit writes one of the first two pages, in turn. The one with the higher transaction id is the newest snapshot, and
-every other page is reached from it. So a copy of these two *meta pages* is a copy of the snapshot, as long as its
-pages are not reused. All numbers are little endian and 64 bits wide, as on the machines that raftkv runs on; the magic
-number checks it.
+Commits write the first two pages alternately. The one with the higher transaction id is the newest snapshot, and every
+other page is reached from it. So a copy of these two *meta pages* is a copy of the snapshot, as long as its pages are
+not reused. All numbers are little endian and 64 bits wide, as on the machines that raftkv runs on; the magic number
+checks it.
 
     page header 16B: page number 8, pad 2, flags 2, lower 2, upper 2
     meta: magic 4, version 4, address 8, map size 8, free-list tree 48, main tree 48, last page 8,
@@ -11,7 +11,7 @@ number checks it.
     tree 48B: pad 4 (page size, in the free-list tree), flags 2, depth 2, branch 8, leaf 8, overflow 8,
         entries 8, root 8
 
-Behind the header of a tree page come the offsets of its nodes, 2 bytes each, up to `lower`.
+The header of a tree page is followed by the offsets of its nodes, 2 bytes each, up to `lower`.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def parse_meta(page: bytes) -> MetaPage | None:
 
 
 def parse_metas(raw: bytes) -> MetaPages | None:
-    """`raw` begins with the first two pages; what follows them is ignored. None if either is not a meta page."""
+    """`raw` starts with the first two pages; what follows them is ignored. None if either is not a meta page."""
     first = parse_meta(raw)
     if first is None or len(raw) < 2 * first.page_size:
         return None
@@ -104,10 +104,10 @@ def read_metas(fd: int, path: Path) -> MetaPages:
 # --- trees --------------------------------------------------------------------------------------------------
 
 _PAGE_HEADER: Final = Struct("<10xHH2x")
-"""Flags, and `lower`, the offset behind the last node offset."""
+"""Flags, and `lower`, the offset after the last node offset."""
 _BRANCH_PAGE: Final = 0x01
 _BIG_DATA: Final = 0x01
-"""Flag of a leaf node whose value lies in pages of its own."""
+"""Flag of a leaf node whose value is in overflow pages."""
 
 _BRANCH_NODE: Final = Struct("<HHH")
 """Child page number, in three parts; then the key, which is not needed here."""
@@ -123,7 +123,7 @@ def count_free_pages(fd: int, meta: MetaPage, path: Path) -> int:
 
 
 def free_pages(fd: int, meta: MetaPage, path: Path) -> Iterator[int]:
-    """Their numbers, in any order. Raises CorruptionError."""
+    """The numbers of the free pages, in any order. Raises CorruptionError."""
     for count, offset in _free_lists(fd, meta, path):
         numbers = os.pread(fd, count * _U64.size, offset)
         if len(numbers) < count * _U64.size:
@@ -139,12 +139,12 @@ def _corrupt_list(path: Path) -> CorruptionError:
 
 
 def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]]:
-    """Number of pages in each list, and where in the file their numbers begin.
+    """Number of pages in each list, and where in the file their numbers start.
 
     Reads the free-list tree: transaction id -> (number of pages 8B, page numbers 8B each). It has one entry for each
     transaction whose pages are not reused yet. Checkpoints keep it short; an old pin makes it long.
 
-    A disk that lost what it had confirmed may leave anything there: any numbers, and trees that lead in circles.
+    A disk that lost acknowledged writes may leave anything there, including arbitrary numbers and cycles.
     """
     if meta.free_root == NO_PAGE:
         return
@@ -170,7 +170,7 @@ def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]
 
 def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[list[int], list[tuple[int, int]]]:
     """The pages below a page of the free-list tree, and its lists as `_free_lists` returns them. Raises struct.error or
-    TypeError if it is no such page."""
+    TypeError if it is not such a page."""
     at = number * size
     page = os.pread(fd, size, at)
     flags, lower = _PAGE_HEADER.unpack_from(page)
@@ -197,13 +197,13 @@ _TREE_ROOT_AT: Final = 40
 _NODE: Final = Struct("<HHHH")
 """Size of the value in two parts, flags, size of the key. In a branch the first three are the page number."""
 _MAX_PAGES: Final = 100
-"""Small trees have a handful of pages. Damaged ones may lead in circles."""
+"""Small trees have a handful of pages. Corrupt ones may contain cycles."""
 
 
 def find_value(fd: int, page_bytes: int, meta_page: bytes, table: bytes, key: bytes) -> bytes:
     """A value from a small table of the snapshot of `meta_page`.
 
-    Reads plain bytes of the file, never through a map, so the pages may be damaged. Raises LookupError, struct.error,
+    Reads plain bytes of the file, never through a map, so the pages may be corrupt. Raises LookupError, struct.error,
     OSError or OverflowError then.
     """
     (main_root,) = _U64.unpack_from(meta_page, _MAIN_ROOT_AT)

@@ -1,4 +1,4 @@
-"""Pinned snapshots: read transactions that outlive the next commit, for reads in slices and for copies.
+"""Pinned snapshots: read transactions that outlive the next commit, for long reads and for sending snapshots.
 
 A pin costs disk space, never correctness: LMDB does not reuse the pages that it can see.
 """
@@ -12,7 +12,7 @@ from raftkv.storage.backend.errors import TooManyPinsError
 from raftkv.storage.backend.handles import ReadTxn
 
 MAX_PINS: Final = 1000
-"""Most pins at a time, those of hot copies included. One more raises TooManyPinsError."""
+"""Maximum number of open pins, including those of snapshot readers. One more raises TooManyPinsError."""
 
 
 class ReadPin:
@@ -23,11 +23,12 @@ class ReadPin:
     def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, streaming: bool) -> None:
         self.txn = txn
         self.streaming = streaming
-        """Whether it belongs to a hot copy. That reads the file itself, so once the writer is gone it needs no pin."""
+        """Whether it belongs to a SnapshotReader. That reads the file directly, so it needs no pin once the environment
+        is closed."""
         self._on_close = on_close
 
     def close(self) -> None:
-        """Ends `txn`, and with it its cursors. Idempotent."""
+        """Closes `txn` and its cursors. Idempotent."""
         self.txn.abort()
         self._on_close(self)
 
@@ -55,11 +56,11 @@ class Pins:
         return pin
 
     def clear(self) -> None:
-        """Before the environment is closed, which ends all their transactions."""
+        """Call before closing the environment, which aborts all their transactions."""
         self._open.clear()
 
     def close_streaming(self) -> None:
-        """Ends the pins of hot copies. The copies go on reading."""
+        """Releases the pins of snapshot readers, which continue to read."""
         for pin in [pin for pin in self._open if pin.streaming]:
             pin.close()
 

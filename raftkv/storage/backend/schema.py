@@ -1,11 +1,11 @@
 """Every table of the store, and the layout of its keys and values. No other file names tables.
 
-What revisions and leases mean is not known here. How keys longer than LMDB's limit of 511 bytes are read in order is in
-state/mvcc/userkeys.py; the constants for it are here.
+This module does not interpret revisions or leases. state/mvcc/userkeys.py keeps keys longer than LMDB's limit of 511
+bytes in order; its constants are here.
 
-All integers are big endian, so LMDB's byte order is numeric order. Pack functions refuse impossible values, which would
-otherwise be found as damage years later. Unpack functions check what they read. Both raise `SchemaError`. The hot path
-may use the `Struct` constants directly, and must then keep to the ranges itself.
+All integers are big endian, so LMDB's byte order is numeric order. Pack functions reject impossible values, which would
+otherwise surface as corruption years later. Unpack functions check what they read. Both raise `SchemaError`. The hot
+path may use the `Struct` constants directly, and must then check the ranges itself.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MAX_TABLE_KEY_BYTES: Final = 511
 """LMDB's limit for a key, and for a value of a DUPSORT table."""
 
 MAX_USER_KEY_BYTES: Final = 1 << 30
-"""Only against nonsense. The true limit is the request size, which the API checks."""
+"""A sanity check. The real limit is the request size, which the API checks."""
 
 
 class Tables(NamedTuple):
@@ -49,16 +49,16 @@ class Tables(NamedTuple):
     leases: Db
     """lease id (`pack_lease_id`) -> ttl_s, remaining_s (`pack_lease`)."""
     lease_keys: Db
-    """lease id 8B + `short_key` -> b"", or the whole user key if `short_key` cut it."""
+    """lease id 8B + `short_key` -> b"", or the full user key if `short_key` truncated it."""
     auth_users: Db
     """`short_key` of the user name -> authpb.User bytes, which hold the whole name."""
     auth_roles: Db
     """`short_key` of the role name -> authpb.Role bytes, which hold the whole name."""
     members: Db
-    """member id 8B -> raftkvpb.MemberRecord bytes. The first raftkv wrote etcdserverpb.Member, which parses the
+    """member id 8B -> raftkvpb.MemberRecord bytes. The first release wrote etcdserverpb.Member, which parses the
     same."""
     members_removed: Db
-    """member id 8B -> b"". An id is never used again."""
+    """member id 8B -> b"". An id is never reused."""
     alarms: Db
     """member id 8B + alarm type 4B -> 1 if a member has raised it, else b""."""
     meta: Db
@@ -80,26 +80,26 @@ class Meta:
     """Keys of the `meta` table, with the layout of their values."""
 
     SCHEMA_VERSION: Final = b"schema_version"
-    """U64. Written when the file is made."""
+    """U64. Written when the file is created."""
     CONSISTENT_INDEX: Final = b"consistent_index"
     """index U64, term U64 of the last log entry that this store contains."""
     STATE_HASH: Final = b"state_hash"
     """U64. Rolling hash of what the applied entries did, as of the consistent index. Absent means 0: none was
     applied."""
     CONF_STATE: Final = b"conf_state"
-    """ConfState bytes, as `wire` encodes them."""
+    """ConfState bytes, as `raft.codec` encodes them."""
     LOG_CREATED: Final = b"log_created"
-    """b"\\x01" once this store has a log beside it. If the log is missing then, it was lost."""
+    """b"\\x01" once this store has a WAL. If the WAL is missing after that, it was lost."""
     CURRENT_REVISION: Final = b"current_revision"
     """U64. Newest main revision, if no event shows it, because compaction removed them."""
     COMPACT_SCHEDULED: Final = b"compact_scheduled"
-    """U64. The compact revision: reads of older ones are already refused."""
+    """U64. The compact revision: reads of older ones are already rejected."""
     COMPACT_FINISHED: Final = b"compact_finished"
     """U64. Everything that was superseded up to here has been removed."""
     COMPACT_POSITION: Final = b"compact_position"
     """Revision key (12B). Where an unfinished compaction continues."""
     CONVERSION_POSITION: Final = b"conversion_position"
-    """Table number U8, then the key to go on from. Present while the store still has records of format 1."""
+    """Table number U8, then the key to resume from. Present while the store still has records of format 1."""
     NEXT_NODE_ID: Final = b"next_node_id"
     """U64. Next free node id of `current_ext`. No id is used twice."""
     LIVE_KEYS: Final = b"live_keys"
@@ -113,7 +113,7 @@ class Meta:
     STORAGE_VERSION: Final = b"storage_version"
     """ASCII, like 3.6.0."""
     DOWNGRADE: Final = b"downgrade"
-    """Target version in ASCII; absent when no downgrade is under way."""
+    """Target version in ASCII; absent when no downgrade is in progress."""
     AUTH_ENABLED: Final = b"auth_enabled"
     """b"\\x01" when on; absent when off."""
     AUTH_REVISION: Final = b"auth_revision"
@@ -192,7 +192,7 @@ CURRENT_HEADER: Final = Struct(">QIQQq")
 CURRENT_HEADER_BYTES: Final = CURRENT_HEADER.size
 LIVE: Final = b"\x00"
 """Follows the header of a live key. So a record's length says whether the key is alive. Its value is in `events`, at
-the revision with which the record begins."""
+the revision with which the record starts."""
 
 
 class CurrentRecord(NamedTuple):
@@ -235,11 +235,11 @@ def _check_current(record: CurrentRecord) -> None:
 
 # --- user keys ----------------------------------------------------------------------------------------------
 #
-# Where the order of keys matters (`current`), a long key is cut into chunks of KEY_CHUNK bytes. The entry
-# `chunk + LONGER` means "there are longer keys with this prefix". Its value is a node id, under which `current_ext`
-# holds their next chunks, and so on. `chunk + LONGER` sorts directly after the key `chunk` and before every greater
-# chunk. It cannot be mistaken for a user key, because no stored user key has KEY_CHUNK + 1 bytes.
-# Where the order does not matter, one table key for each user key is enough: `short_key`.
+# Where the order of keys matters (`current`), a long key is split into chunks of KEY_CHUNK bytes. The entry `chunk +
+# LONGER` means "there are longer keys with this prefix". Its value is a node id, under which `current_ext` holds their
+# next chunks, and so on. `chunk + LONGER` sorts directly after the key `chunk` and before every greater chunk. It
+# cannot be mistaken for a user key, because no stored user key has KEY_CHUNK + 1 bytes. Where the order does not
+# matter, one table key for each user key is enough: `short_key`.
 
 KEY_CHUNK: Final = 480
 LONGER: Final = b"\x00"
@@ -249,7 +249,7 @@ NODE_ID_BYTES: Final = 8
 SHORT_KEY_PREFIX_BYTES: Final = 464
 _DIGEST_BYTES: Final = 32
 TRUNCATED_KEY_BYTES: Final = SHORT_KEY_PREFIX_BYTES + _DIGEST_BYTES
-"""Length of the short form of every key longer than KEY_CHUNK. No uncut key has this length."""
+"""Length of the short form of every key longer than KEY_CHUNK. No untruncated key has this length."""
 
 
 def short_key(user_key: bytes) -> bytes:
@@ -264,7 +264,7 @@ def short_key(user_key: bytes) -> bytes:
 
 
 def is_truncated(short: bytes) -> bool:
-    """Whether `short_key` had to cut. The whole user key is stored elsewhere then."""
+    """Whether `short_key` truncated the key. The full user key is then stored elsewhere."""
     return len(short) == TRUNCATED_KEY_BYTES
 
 
@@ -299,7 +299,7 @@ ALARM: Final = Struct(">QI")
 
 
 def pack_lease_id(lease_id: int) -> bytes:
-    """8 bytes, signed (ids are int64 for clients; 0 means "no lease" and is refused)."""
+    """8 bytes, signed (ids are int64 for clients; 0 means "no lease" and is rejected)."""
     if lease_id == 0 or not -_I64_MAX - 1 <= lease_id <= _I64_MAX:
         raise SchemaError(f"{lease_id} is not a lease id")
     return LEASE_ID.pack(lease_id)
@@ -331,7 +331,7 @@ def unpack_lease(raw: bytes) -> tuple[int, int]:
 
 
 def pack_lease_key(lease_id: int, user_key: bytes) -> tuple[bytes, bytes]:
-    """(key, value) in `lease_keys`; the value is b"" unless the user key had to be cut."""
+    """(key, value) in `lease_keys`; the value is b"" unless the user key was truncated."""
     short = short_key(user_key)
     return pack_lease_id(lease_id) + short, user_key if is_truncated(short) else b""
 

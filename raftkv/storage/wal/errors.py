@@ -1,16 +1,16 @@
 """Errors of the write-ahead log.
 
     WalError
-    ├── WalMissingError      the directory has no log
-    ├── WalExistsError       the directory already has a log
+    ├── WalMissingError      the directory has no WAL
+    ├── WalExistsError       the directory already has a WAL
     ├── WalCorruptError      bytes that were on disk have changed or are missing
-    ├── WalMetadataError     the log belongs to another member or cluster
+    ├── WalMetadataError     the WAL belongs to another member or cluster
     └── WalIoError           a read, write or sync failed
-        └── WalFullError     the disk, the quota or the file size limit is full
+        └── WalFullError     the disk is full, or a quota or the file size limit is reached
 
-After a WalIoError from `sync`, the log accepts no more writes in this process. When fdatasync fails, the kernel may
-drop the unwritten pages and report success the next time, so trying again proves nothing. The member must stop. Its
-next start writes everything again that no successful sync has covered.
+After a WalIoError from `sync`, the WAL accepts no more writes in this process. When fdatasync fails, the kernel may
+drop the unwritten pages and report success the next time, so a retry proves nothing. The member must stop. On restart
+it rewrites everything that no successful sync has covered.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ class WalError(Exception):
 
 
 class WalMissingError(WalError):
-    """The directory has no log segment."""
+    """The directory has no WAL segment."""
 
 
 class WalExistsError(WalError):
-    """`Wal.create` found a log segment. A new log would be mixed with the old one."""
+    """`Wal.create` found a WAL segment. A new WAL would be mixed with the old one."""
 
 
 class WalMetadataError(WalError):
-    """The log has other metadata (member id and cluster id) than the caller expects."""
+    """The WAL has different metadata (member id and cluster id) than the caller expects."""
 
 
 class WalCorruptError(WalError):
-    """Bytes that were on disk are damaged or missing. The log is refused as a whole, not repaired by guessing.
+    """Bytes that were on disk are corrupt or missing. The WAL is rejected as a whole, not repaired by guessing.
 
-    `file` and `offset` say where the damage begins.
+    `file` and `offset` locate the corruption.
     """
 
     def __init__(self, file: Path, offset: int, reason: str) -> None:
@@ -64,6 +64,6 @@ def is_no_space(error: OSError) -> bool:
 
 
 def from_os_error(error: OSError, action: str) -> WalIoError:
-    """`action`: what failed, such as "opening the log in DIRECTORY"."""
+    """`action`: the operation that failed, such as "opening the WAL in DIRECTORY"."""
     kind = WalFullError if is_no_space(error) else WalIoError
     return kind(f"write-ahead log: {action}: {error}")

@@ -1,10 +1,10 @@
-"""The segment files of the log: their names, and how they are created, prepared in advance, recycled and removed.
+"""The segment files of the WAL: their names, and how they are created, preallocated, recycled and removed.
 
 A new file is renamed to its segment name only once its header is on disk, and the directory is synced after each rename
 or removal. So after any crash the segment names on disk have no gap, and every file with such a name has a valid
 header. All other files end in `.tmp` and can be deleted after a crash.
 
-The next segment is reserved and filled with zeros in advance, and old segments are used again. When such blocks are
+The next segment is reserved and filled with zeros in advance, and old segments are reused. When such blocks are
 written, the file system need not update its metadata, so a sync of 20 kB is 1.5 to 2 times as fast
 (docs/internals/design.md).
 """
@@ -28,10 +28,10 @@ _NEXT: Final = "next.tmp"
 _SPARE: Final = "spare.tmp"
 
 FIRST_SEGMENT_BYTES: int = 4 << 20
-"""A new log starts small. Each segment is twice as large as the one before, up to the usual size."""
+"""A new WAL starts small. Each segment is twice as large as the one before, up to the full segment size."""
 
 ZERO_STEP_BYTES: int = 256 * 1024
-"""Zeros written and synced per step. This takes about a millisecond, so a flush never waits long for it."""
+"""Zeros written and synced per step. This takes about a millisecond, so a sync never waits long for it."""
 _ZEROS: Final = bytes(ZERO_STEP_BYTES)
 
 
@@ -74,7 +74,7 @@ def write_at(descriptor: int, parts: list[bytes], offset: int) -> None:
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Delete files that a crash left unfinished. They never belonged to the log."""
+    """Delete files that a crash left unfinished. They never belonged to the WAL."""
     for path in files_with_suffix(directory, ".tmp"):
         path.unlink()
 
@@ -90,7 +90,7 @@ class SegmentPool:
     def __init__(self, directory: Path, largest_bytes: int) -> None:
         self._directory = directory
         self._largest_bytes = largest_bytes
-        """Usual size of a segment. Only a unit that is larger still gets a larger one."""
+        """Full segment size. A segment is larger only if a single unit needs it."""
         self.next_bytes = min(FIRST_SEGMENT_BYTES, largest_bytes)
         """Size of the next segment, and of the files prepared for it."""
         self._descriptor: int | None = None
@@ -103,7 +103,7 @@ class SegmentPool:
         """The disk had no space for the next segment at the last attempt. Reset when an attempt succeeds or a file is
         recycled."""
         self._paused = False
-        """Do not try again until there may be space."""
+        """Do not retry until there may be space."""
 
     @property
     def has_next(self) -> bool:
@@ -120,9 +120,9 @@ class SegmentPool:
         self._prepare_for(min(2 * size_bytes, self._largest_bytes))
 
     def recycle(self, path: Path) -> None:
-        """Remove a segment from the log. Keep it if its size fits and fewer than two files are ready; else delete it.
+        """Remove a segment from the WAL. Keep it if its size fits and fewer than two files are ready; else delete it.
 
-        Under load, checkpoints release sometimes two segments and sometimes none. With one spare, the log would delete
+        Under load, checkpoints sometimes release two segments and sometimes none. With one spare, the WAL would delete
         a segment in the first case and write to new blocks in the second.
         """
         is_prepared = self._descriptor is not None and self._zeroed == self.next_bytes
@@ -143,10 +143,10 @@ class SegmentPool:
         sync_directory(self._directory)
 
     def prepare_next(self) -> None:
-        """Do a short part of preparing the next segment. Call it while `has_work`.
+        """Do one short step of preparing the next segment. Call it while `has_work`.
 
         Raises OSError, except when the disk is full: that only sets `failed`, since the current segment may still have
-        much space.
+        plenty of space.
         """
         if self._spare or self._paused:
             return
@@ -161,7 +161,7 @@ class SegmentPool:
         except OSError as error:
             if not is_no_space(error):
                 raise
-            self._discard_next()  # a copy-on-write file system may have granted a reservation that it does not keep
+            self._discard_next()  # a copy-on-write file system may have granted a reservation that it cannot honour
             if not self.failed:
                 _log.warning(
                     "not enough disk space to preallocate the next WAL segment",
@@ -170,11 +170,11 @@ class SegmentPool:
             self.failed = self._paused = True
 
     def retry(self) -> None:
-        """Let `prepare_next` try again after the disk was full. `failed` stays set until that attempt succeeds."""
+        """Let `prepare_next` retry after the disk was full. `failed` stays set until that attempt succeeds."""
         self._paused = False
 
     def disk_has_space(self) -> bool:
-        """The file system reports enough free space for the next segment. Only an attempt shows it for certain."""
+        """The file system reports enough free space for the next segment. Only allocating it gives certainty."""
         counts = os.statvfs(self._directory)
         return counts.f_bavail * counts.f_frsize >= self.next_bytes
 
@@ -204,7 +204,7 @@ class SegmentPool:
         return max(size_bytes, min_bytes)
 
     def close(self) -> None:
-        """Close the file that is being prepared. It is deleted when the log is opened again."""
+        """Close the file that is being prepared. It is deleted when the WAL is opened again."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

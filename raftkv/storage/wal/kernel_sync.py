@@ -1,12 +1,12 @@
 """Asynchronous fdatasync by the kernel, without a thread in this process.
 
-A Python thread that syncs needs the interpreter lock twice per flush: to start, and to report the end. Under load, each
-time it must wait until the event loop releases the lock. Linux (since 4.18) can do without: io_submit takes an FDSYNC
-request, a kernel thread works on it, and an eventfd becomes readable at the end (docs/internals/design.md).
+A Python thread that syncs needs the GIL twice per sync: to start it, and to report completion. Under load it must wait
+for the event loop to release the GIL each time. Linux (since 4.18) needs no thread: io_submit takes an FDSYNC request,
+a kernel thread executes it, and an eventfd becomes readable on completion (docs/internals/design.md).
 
 The system calls are made through ctypes, because the standard library does not have them. They may be unavailable: on
-another operating system or processor, or because a sandbox forbids them. Then `open` returns None, and the caller syncs
-in a thread.
+another operating system or CPU architecture, or because a sandbox forbids them. Then `open` returns None, and the
+caller syncs in a thread.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 
 class _Numbers(NamedTuple):
-    """System call numbers of one processor architecture."""
+    """System call numbers of one CPU architecture."""
 
     setup: int
     destroy: int
@@ -38,7 +38,7 @@ _NUMBERS: Final = {
 _FDSYNC: Final = 3
 """IOCB_CMD_FDSYNC: fdatasync."""
 _RESFD: Final = 1
-"""IOCB_FLAG_RESFD: signal the end on `resfd`."""
+"""IOCB_FLAG_RESFD: signal completion on `resfd`."""
 
 UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
 """Errors that mean "not supported here". They say nothing about the data."""
@@ -81,7 +81,7 @@ class KernelSync:
 
     def __init__(self, numbers: _Numbers) -> None:
         """Use `open`. Raises OSError."""
-        # PyDLL keeps the interpreter lock; CDLL would release it. None of these calls blocks.
+        # PyDLL keeps the GIL; CDLL would release it. None of these calls blocks.
         self._syscall = ctypes.PyDLL(None, use_errno=True).syscall
         self._syscall.restype = ctypes.c_long
         self._numbers = numbers
@@ -106,7 +106,7 @@ class KernelSync:
             return None
 
     def fileno(self) -> int:
-        """Becomes readable when the request has ended."""
+        """Becomes readable when the request has completed."""
         return self._eventfd
 
     def submit(self, descriptor: int) -> None:
@@ -116,7 +116,7 @@ class KernelSync:
         self._in_flight = True
 
     def finish(self) -> None:
-        """Wait for the request if it has not ended, and raise its OSError if it has failed.
+        """Wait for the request if it is still in flight, and raise its OSError if it has failed.
 
         The kernel reports a failed write only once: a second fdatasync would succeed.
         """
@@ -135,7 +135,7 @@ class KernelSync:
             raise OSError(number, os.strerror(number))
 
     def close(self) -> None:
-        """Wait for a request that has not ended, then free all resources. Raises like `finish`."""
+        """Wait for any request in flight, then free all resources. Raises like `finish`."""
         try:
             if self._in_flight:
                 self.finish()

@@ -1,11 +1,11 @@
-"""Reads the log back, and tells an interrupted write (a torn tail) from damage.
+"""Reads the WAL back, and distinguishes an interrupted write (a torn tail) from corruption.
 
-A torn tail is removed, and damage is refused. This module only reads; `wal` removes the tail.
+A torn tail is removed, and corruption is rejected. This module only reads; `wal` removes the tail.
 
-Torn tail or damage?
+Torn tail or corruption?
     A crash can lose any sectors of writes that were not synced. Those writes were never acknowledged, so they may be
-    removed. Everything that was synced must still be there. If some of it is damaged, acknowledged data is lost, and a
-    log that simply ended there would mislead the cluster.
+    removed. Everything that was synced must still be there. If some of it is corrupt, acknowledged data is lost, and a
+    WAL that simply ended there would hide that loss from the cluster.
 
     Let p be the offset of the first frame that is invalid or does not continue the chain. It had been synced if one of
     these exists:
@@ -16,20 +16,20 @@ Torn tail or damage?
     Otherwise, p belongs to writes that were not synced, and everything from p on is removed. That includes valid frames
     after p: their entries would follow a gap.
 
-    One case cannot be recognised: damage in exactly the last synced write looks like a torn tail. It is removed and
-    reported. The server can still notice it, because the log then ends before the store's consistent index.
+    One case cannot be recognised: corruption in exactly the last synced write looks like a torn tail. It is removed and
+    reported. The server can still notice it, because the WAL then ends before the store's consistent index.
 
-Where does a valid log end?
+Where does a valid WAL end?
     Each write ends with zeros of the size of a frame header, even in a recycled file that has old data after them.
     Anything else at the end is a torn tail. So is a valid frame further on, whose predecessor was lost: it must be
     removed, or a later write could end exactly before it. Old data of a recycled file never validates (see `records`).
 
 What is read may exist only in the page cache. After a failed write, the kernel considers the page written: no later
-sync writes it, but reads return it until the machine stops. So the bytes that no `synced` field covers are passed to
+sync writes it, but reads return it until the machine reboots. So the bytes that no `synced` field covers are passed to
 `wal`, which writes them again before it appends anything.
 
 This relies on two properties of disks: a sector is written completely or not at all, and appending to a sector keeps
-the bytes that are in it. A log cannot protect against disks without them, or against disks that ignore fdatasync.
+the bytes that are in it. A WAL cannot protect against disks without them, or against disks that ignore fdatasync.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class TornTail(NamedTuple):
 
 @dataclass(slots=True)
 class WalContents:
-    """Contents of the log after replaying all records in order."""
+    """Contents of the WAL after replaying all records in order."""
 
     metadata: bytes
     hard_state: HardState
@@ -90,7 +90,7 @@ class Tail(NamedTuple):
     chain: int
     sealed: bool
     unproven: bytes
-    """The bytes before `offset` that may not have been synced, beginning at the start of their block."""
+    """The bytes before `offset` that may not have been synced, starting at the start of their block."""
 
 
 class SegmentReport(NamedTuple):
@@ -107,14 +107,15 @@ class SegmentReport(NamedTuple):
 
 
 class LogReader:
-    """Replays the segments of a directory. `contents` and `tail` are complete once `run` has ended."""
+    """Replays the segments of a directory. `contents` and `tail` are complete once `run` is exhausted."""
 
     def __init__(self, directory: Path, metadata: bytes | None = None) -> None:
         self._directory = directory
         self._expected_metadata = metadata
         self._replay: _Replay | None = None
         self._ended_at: tuple[Path, int] | None = None
-        """End of the frames in the previous segment. An error names this place if the next segment does not fit."""
+        """End of the frames in the previous segment. An error reports this position if the next segment does not
+        continue from it."""
         self._chain = 0
         self._tail: Tail | None = None
         self.unfinished: Path | None = None
@@ -235,7 +236,7 @@ class LogReader:
 
 
 def data_end(content: bytes) -> int:
-    """The offset behind the last byte that is not zero."""
+    """The offset after the last non-zero byte."""
     end = len(content)
     while content.endswith(_ZEROS, 0, end):  # `rstrip` alone compares byte by byte: 0.15 s for an empty segment
         end -= len(_ZEROS)
@@ -244,7 +245,7 @@ def data_end(content: bytes) -> int:
 
 
 def _torn_tail(path: Path, data: bytes, offset: int, size_bytes: int) -> TornTail | None:
-    """Returns None if the log ends properly at `offset`. A segment never changes its size, so a wrong size is a torn
+    """Returns None if the WAL ends properly at `offset`. A segment never changes its size, so a wrong size is a torn
     tail too."""
     if any(data[offset : offset + records.FRAME_HEADER.size]) or len(data) != size_bytes:
         return _everything_from(path, data, offset)
@@ -256,7 +257,7 @@ def _everything_from(path: Path, data: bytes, offset: int) -> TornTail:
 
 
 class _Replay:
-    """Rebuilds the log from its records. An entry replaces an older one at its index and all that follow."""
+    """Rebuilds the Raft log from its records. An entry replaces an older one at its index and all that follow."""
 
     __slots__ = ("contents", "last_index", "last_term")
 
@@ -298,7 +299,7 @@ class _Replay:
 
 
 def verify(directory: Path) -> Iterator[SegmentReport]:
-    """Check a log without changing it. The member that owns it must not be running.
+    """Check a WAL without changing it. The member that owns it must not be running.
 
     Yields a report per segment; the last one says whether there is a torn tail. Raises like `LogReader.run`.
     """

@@ -1,6 +1,6 @@
-"""The format of the log: a segment consists of frames, and frames contain records.
+"""The format of the WAL: a segment consists of frames, and frames contain records.
 
-Each flush writes one **frame**, which is valid or invalid as a whole. Integers are big endian:
+Each `Wal.sync` writes one **frame**, which is valid or invalid as a whole. Integers are big endian:
 
     magic     4 bytes   b"rkvF"
     crc       u32       CRC-32C of everything from the next field to the end of the payload
@@ -12,17 +12,17 @@ Each flush writes one **frame**, which is valid or invalid as a whole. Integers 
     kind      u8        HEADER, BATCH or SEAL, then 3 zero bytes
     payload   length bytes, then zeros up to the next multiple of 8
 
-The CRC starts from `salt = secret ^ sequence`. The secret is a random number of the log. With another start value, a
-CRC always has another result for the same bytes. So old frames in a recycled file never validate: this is certain, not
-just likely. The secret also prevents clients from sending values that look like frames. The HEADER frame contains the
-secret, so its own CRC starts from 0; it is written anew before a file gets its segment name.
+The CRC starts from `salt = secret ^ sequence`. The secret is a random number chosen per WAL. A different seed always
+gives a different CRC for the same bytes. So old frames in a recycled file never validate: this is certain, not just
+likely. The secret also prevents clients from sending values that look like frames. The HEADER frame contains the
+secret, so its own CRC starts from 0; it is rewritten before a file gets its segment name.
 
-A segment begins with a HEADER, whose payload is a `SegmentHeader`. The payload of a BATCH is one or more **units**, one
+A segment starts with a HEADER, whose payload is a `SegmentHeader`. The payload of a BATCH is one or more **units**, one
 for each call of `stage`. A unit is one or more **records**:
 
     ENTRIES     u8 1, then entries as `raftkv.raft.codec` encodes them
     HARD_STATE  u8 2, then a hard state as `raftkv.raft.codec` encodes it
-    SNAPSHOT    u8 3, u64 index, u64 term: the log restarts after this position
+    SNAPSHOT    u8 3, u64 index, u64 term: the WAL restarts after this position
 
 A SEAL has no payload. It is written by a clean close, and its `synced` field shows that everything before it is on
 disk.
@@ -50,11 +50,11 @@ _CRC_COVERED_FROM: Final = 8
 
 ALIGNMENT: Final = 8
 TERMINATOR: Final = bytes(FRAME_HEADER.size)
-"""Written after each frame. In a recycled file, it separates the log from old data."""
+"""Written after each frame. In a recycled file, it separates the WAL from old data."""
 
 MAX_PAYLOAD_BYTES: Final = 1 << 30
 MAX_SEGMENT_BYTES: Final = 2 << 30
-"""Offsets are u32. Segments are much smaller; the limit prevents a damaged length from using up the memory."""
+"""Offsets are u32. Segments are much smaller; the limit prevents a corrupt length from exhausting memory."""
 
 
 class Kind(IntEnum):
@@ -126,7 +126,7 @@ def segment_salt(secret: int, sequence: int) -> int:
 def encode_frame(
     kind: int, previous: int, sequence: int, offset: int, synced: int, payload: bytes, salt: int
 ) -> tuple[list[bytes], int]:
-    """What to write, in parts, with the TERMINATOR; and the frame's crc."""
+    """Returns the parts to write, including the TERMINATOR, and the frame's crc."""
     unsummed = FRAME_HEADER.pack(MAGIC, 0, previous, sequence & 0xFFFF_FFFF, offset, synced, len(payload), kind)
     crc: int = google_crc32c.extend(google_crc32c.extend(salt, unsummed[_CRC_COVERED_FROM:]), payload)
     header = b"".join((MAGIC, crc.to_bytes(4, "big"), unsummed[_CRC_COVERED_FROM:]))
@@ -209,7 +209,7 @@ _HARD_STATE_BYTES: Final = len(wire.encode_hard_state(HardState()))
 
 
 def encode_unit(hard_state: HardState | None, entries: Sequence[Entry], snapshot: LogPosition | None = None) -> bytes:
-    """snapshot: the position after which the log restarts, if it does."""
+    """snapshot: the position after which the WAL restarts, if it does."""
     parts: list[bytes] = []
     if snapshot is not None:
         parts.append(_SNAPSHOT_RECORD.pack(_SNAPSHOT, snapshot.index, snapshot.term))

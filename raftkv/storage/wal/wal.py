@@ -1,14 +1,14 @@
 """The write-ahead log: entries and hard states are on disk here before this member acknowledges them.
 
-    stage (encode) -> flush (write and sync) -> maintain (remove and prepare segments)
+    stage (encode) -> sync (write and fdatasync) -> maintain (remove and prepare segments)
 
-After a failed write or sync, the log accepts nothing more. It stores what it is given and does not check it against
+After a failed write or sync, the WAL accepts nothing more. It stores what it is given and does not check it against
 Raft's rules. The caller must hold the lock of the data directory.
 
 Two threads use a Wal without a lock:
   - the event loop calls `stage`, which only encodes and appends to the pending list;
-  - the WAL thread calls `sync`, and `maintain` after the result of the flush was passed on.
-While the WAL thread is idle, the event loop may do a flush itself: `begin_sync` writes, the caller syncs and then
+  - the WAL thread calls `sync`, and `maintain` after the result of the sync has been reported.
+While the WAL thread is idle, the event loop may sync by itself: `begin_sync` writes, then the caller runs fdatasync and
 calls `end_sync`.
 
 Each field belongs to one of the two threads, and only that thread changes it. The pending list is shared: the event
@@ -36,11 +36,11 @@ from raftkv.system.paths import sync_directory
 _log = logging.getLogger(__name__)
 
 SEGMENT_BYTES: Final = 64 << 20
-"""Usual size of a segment, as in etcd. A new log begins with smaller ones."""
+"""Full size of a segment, as in etcd. A new WAL starts with smaller ones."""
 
 MAX_STAGED_BYTES: Final = 64 << 20
-"""Limit for bytes that wait for a flush. Beyond it the log is `backlogged`, and the server takes no further Ready until
-a flush has ended. `stage` never refuses anything, because Raft has already handed it out."""
+"""Limit on bytes waiting to be synced. Beyond it the WAL is `backlogged`, and the server takes no further Ready until a
+sync completes. `stage` never rejects anything, because Raft has already handed it out."""
 
 MAX_INLINE_BYTES: Final = 1 << 20
 """Largest write that `begin_sync` does on the event loop. Copying it into the page cache takes less than a
@@ -74,7 +74,7 @@ class _Unit(NamedTuple):
 
 
 class Wal:
-    """An open log. `create` and `open` return one. The module docstring says which thread may call which method."""
+    """An open WAL. `create` and `open` return one. The module docstring says which thread may call which method."""
 
     __slots__ = (
         "_broken",
@@ -134,7 +134,7 @@ class Wal:
         self._descriptor = -1
         self._size_bytes = 0
         self._offset = 0
-        """Offset of the next frame in the segment. There are zeros now."""
+        """Offset of the next frame in the segment. The file holds zeros there."""
         self._synced = 0
         """The segment is on disk up to this offset. Written to each frame."""
         self._chain = 0
@@ -146,7 +146,7 @@ class Wal:
         self._in_flight: SyncResult | None = None
         """Set between `begin_sync` and `end_sync`."""
         self._broken = False
-        """A write or sync has failed or is under way. After a failure, only reading the log shows what is on disk."""
+        """A write or sync has failed or is in progress. After a failure, only reading the WAL shows what is on disk."""
 
     # -- create and open -------------------------------------------------------------------------------------
 
@@ -160,7 +160,7 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         unsafe_no_fsync: bool = False,
     ) -> Wal:
-        """Create a log on disk. Its first entry will have the index base.index + 1.
+        """Create a WAL on disk. Its first entry will have the index base.index + 1.
 
         `metadata`: any bytes; the server uses the member id and cluster id. Each segment repeats them. `base`: the
         position of the snapshot that the member starts from, if any. Raises WalExistsError and WalIoError.
@@ -188,10 +188,10 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         unsafe_no_fsync: bool = False,
     ) -> tuple[Wal, WalContents]:
-        """Read the log, remove a torn tail, and prepare to append.
+        """Read the WAL, remove a torn tail, and prepare to append.
 
-        `metadata`: if given, the log must have the same. Raises WalMissingError, WalCorruptError and WalMetadataError,
-        and changes nothing then; also WalIoError.
+        `metadata`: if given, it must match the stored metadata. Raises WalMissingError, WalCorruptError and
+        WalMetadataError, in which case nothing is changed, and WalIoError.
         """
         reader = LogReader(directory, metadata)
         for _ in reader.run():
@@ -214,8 +214,8 @@ class Wal:
         """Continue after the last valid frame, once everything before it is on disk and zeros follow it.
 
         After a killed process, valid frames can be in the page cache but not on disk. If the kernel has failed to write
-        them once, a sync alone does not write them again. They are part of the log from now on, so they must be on disk
-        before a later frame claims it.
+        them once, a sync alone does not write them again. They are part of the WAL from now on, so they must be on disk
+        before a later frame marks them as synced.
         """
         path = tail.name.path(self._directory)
         descriptor = open_segment(path)
@@ -250,13 +250,14 @@ class Wal:
         whole: bool = False,
         must_sync: bool = False,
     ) -> None:
-        """Encode data for the next flush. Never blocks.
+        """Encode data for the next sync. Never blocks.
 
-        `entries` must have no gaps, and must begin at the end of the log or before it. They replace the entries that
-        the log has from that index on. `snapshot`: restart the log after this position; earlier entries no longer
-        count. The snapshot itself must be on disk before the flush. `whole`: a crash leaves all of `entries` or those
-        that they replace, for entries that say again what the log has already. `must_sync`: also sync a new commit
-        index that comes alone. Usually that is not necessary: after a crash, the member learns it from the others.
+        `entries` must have no gaps, and must start at the end of the WAL or before it. They replace the entries that
+        the WAL has from that index on. `snapshot`: restart the WAL after this position; earlier entries no longer
+        count. The snapshot itself must be on disk before the sync. `whole`: write `entries` atomically, so that a crash
+        leaves either all of them or the entries they replace; needed when rewriting existing entries. `must_sync`: also
+        sync if only the commit index changed. Usually that is not necessary: after a crash, the member learns it from
+        its peers.
         """
         last = snapshot or self._staged_last
         if entries:
@@ -313,7 +314,7 @@ class Wal:
         return self._pool.disk_has_space()
 
     def retry_preallocation(self) -> None:
-        """Space may have been freed: let the next `maintain` try again."""
+        """Space may have been freed: let the next `maintain` retry."""
         self._pool.retry()
 
     @property
@@ -323,9 +324,9 @@ class Wal:
     # -- methods for the WAL thread --------------------------------------------------------------------------
 
     def sync(self) -> SyncResult:
-        """Bring everything staged so far to disk, with one write and one fdatasync unless a new segment is needed.
+        """Persist everything staged so far, with one write and one fdatasync unless a new segment is needed.
 
-        Raises WalIoError. The log cannot be used after that, and every later call raises it again.
+        Raises WalIoError. The WAL cannot be used after that, and every later call raises it again.
         """
         units = self._take_pending()
         if not units:
@@ -347,8 +348,8 @@ class Wal:
     def begin_sync(self) -> int | None:
         """Write everything staged. The caller must fdatasync the returned descriptor and then call `end_sync`.
 
-        Returns None, and does nothing, if the flush is large, needs a new segment or needs no sync. Then call `sync`
-        in the WAL thread. Raises WalIoError; the log cannot be used after that.
+        Returns None, and does nothing, if the write is large, needs a new segment or needs no sync. Then call `sync` in
+        the WAL thread. Raises WalIoError; the WAL cannot be used after that.
         """
         count = len(self._pending)
         units = self._pending[:count]
@@ -368,7 +369,7 @@ class Wal:
         return self._descriptor
 
     def end_sync(self, sync_s: float, error: OSError | None) -> SyncResult:
-        """The fdatasync after `begin_sync` has ended. `error`: why it failed, if it did; raises WalIoError then."""
+        """The fdatasync after `begin_sync` has completed. Raises WalIoError if it failed with `error`."""
         assert self._in_flight is not None, "end_sync without begin_sync"
         begun, self._in_flight = self._in_flight, None
         if error is not None:
@@ -385,8 +386,8 @@ class Wal:
     def maintenance_due(self) -> bool:
         """`maintain` has something to do. The event loop reads this while the WAL thread is idle.
 
-        Space for the next segment is reserved at once, so that a full disk is noticed early. Zeros are written to it
-        only after a quarter of the current segment is used, since a flush may have to wait for each step.
+        Space for the next segment is reserved immediately, so that a full disk is noticed early. Zeros are written to
+        it only after a quarter of the current segment is used, since a sync may have to wait for each step.
         """
         released = len(self._segments) > 1 and self._segments[1].first_index <= self._release_index
         near = not self._pool.has_next or 4 * self._offset >= self._size_bytes
@@ -395,8 +396,8 @@ class Wal:
     def maintain(self) -> bool:
         """Do one short step: remove segments that are no longer needed, or prepare the next one. True: call again.
 
-        Call it after the result of `sync` was passed on, so that no client waits for it. The log works without it, but
-        then old segments stay, and a flush must wait until a new segment is created. Raises WalIoError.
+        Call it after the result of `sync` has been reported, so that no client waits for it. The WAL works without it,
+        but then old segments stay, and a sync must wait until a new segment is created. Raises WalIoError.
         """
         self._begin_write()
         try:
@@ -408,7 +409,7 @@ class Wal:
         return self._pool.has_work
 
     def close(self) -> None:
-        """Flush what is staged, write a SEAL, and close the files. No flush may be running.
+        """Sync what is staged, write a SEAL, and close the files. No sync may be in flight.
 
         Raises WalIoError if the rest could not be written. The files are closed in any case.
         """
@@ -426,7 +427,7 @@ class Wal:
             self._pool.close()
 
     def _begin_write(self) -> None:
-        """Raise WalIoError if the log is broken. Otherwise mark it as broken until the caller's work has succeeded."""
+        """Raise WalIoError if the WAL is broken. Otherwise mark it as broken until the caller's work has succeeded."""
         if self._broken:
             raise WalIoError("the write-ahead log accepts no more writes after a failed write; restart this member")
         self._broken = True
@@ -486,7 +487,7 @@ class Wal:
         self._synced = self._offset
 
     def _cut(self, length: int) -> None:
-        """Start a new segment with room for a payload of `length` bytes."""
+        """Start a new segment with space for a payload of `length` bytes."""
         # Also with `unsafe_no_fsync`: to the reader, a later segment proves that this one is completely on disk.
         self._fdatasync()
         self._release()  # so that an old segment can be recycled as the new one
@@ -519,7 +520,7 @@ class Wal:
         self._chain = crc
 
     def _release(self) -> None:
-        # A segment's first_index was the end of the log when the segment was created. So the entries that still count
+        # A segment's first_index was the end of the WAL when the segment was created. So the entries that still count
         # in earlier segments have smaller indexes.
         while len(self._segments) > 1 and self._segments[1].first_index <= self._release_index:
             self._pool.recycle(self._segments[0].path(self._directory))
@@ -534,7 +535,7 @@ class Wal:
 
 
 def _cut_tail(descriptor: int, torn: TornTail, size_bytes: int) -> None:
-    """Overwrite the torn tail with zeros, except for a mark at its beginning, and restore the size of the file.
+    """Overwrite the torn tail with zeros, except for a mark at its start, and restore the size of the file.
 
     May be interrupted and repeated. If the zeros do not reach the disk, the page cache can still show them, and after a
     power failure a valid old record could reappear. The mark makes the next start remove the tail again. The caller

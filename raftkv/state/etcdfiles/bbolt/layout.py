@@ -1,19 +1,19 @@
-"""The file format of bbolt, version 2: what every structure is on disk.
+"""The file format of bbolt, version 2.
 
-A file is a row of pages, nearly always of 4096 bytes. The id of a page is its place in the row. A node that is longer
-than a page has `overflow` more pages behind its first one. Each begins with a header (`PAGE`), whose flags say what
-follows:
+A file is a sequence of pages, nearly always of 4096 bytes. The id of a page is its position in the file. A node that is
+longer than a page has `overflow` more pages after its first one. Each starts with a header (`PAGE`), whose flags say
+what follows:
 
     meta       see `Meta`. Pages 0 and 1; of the valid ones, the one with the greater transaction id counts
-    branch     `count` times `BRANCH`, then the keys. Each is the first key of that child. bbolt looks for it when it
-               changes the child, and would write a damaged tree if another key stood there
+    branch     `count` times `BRANCH`, then the keys. Each is the first key of that child. bbolt searches for it when it
+               changes the child, and would write a corrupt tree if it were another key
     leaf       `count` times `LEAF`, then keys and values. A value follows its key directly
     freelist   `count` page ids. With a count of `FREELIST_IS_LONG`, the first "id" is the true count
 
 Positions (`pos`) count from the start of the element that contains them, not of the page. Keys are unique and ascend in
 byte order.
 
-A file has one root bucket, whose elements are the buckets. The value of such an element (flag `BUCKET_FLAG`) begins
+A file has one root bucket, whose elements are the buckets. The value of such an element (flag `BUCKET_FLAG`) starts
 with `BUCKET`. If the root page in it is 0, the bucket is *inline*: the bytes of its only page, a leaf, follow in the
 value.
 
@@ -42,11 +42,11 @@ BUCKET_FLAG: Final = 0x01
 """Flag of a leaf element whose value is a bucket."""
 
 NO_FREELIST: Final = (1 << 64) - 1
-"""Stands for the page of the freelist if the file has none. bbolt then finds the free pages when it opens the file."""
+"""Replaces the page id of the freelist if the file has none. bbolt then finds the free pages when it opens the file."""
 FREELIST_IS_LONG: Final = 0xFFFF
 
 MAX_ELEMENTS: Final = 0xFFFE
-"""In a branch or leaf page."""
+"""Maximum elements in a branch or leaf page."""
 MAX_NODE_BYTES: Final = 0x7FFFFFFF
 """bbolt reads nothing beyond this distance from the start of a page."""
 MAX_KEY_BYTES: Final = 32768
@@ -71,17 +71,17 @@ _FNV_PRIME: Final = 0x100000001B3
 
 
 class BboltError(ValueError):
-    """The bytes are not a bbolt file, or are damaged; or no bbolt file can hold what shall be written."""
+    """The bytes are not a bbolt file, or are corrupt; or the data to write exceeds bbolt's limits."""
 
 
 class Meta(NamedTuple):
-    """What a meta page says about the file."""
+    """The content of a meta page."""
 
     page_bytes: int
     root: int
     """Page id of the root bucket."""
     sequence: int
-    """Of the root bucket; nothing uses it."""
+    """Sequence of the root bucket; unused."""
     freelist: int
     """Page id of the freelist, or NO_FREELIST."""
     end: int

@@ -1,11 +1,11 @@
 """Reads a bbolt file from the first key of a bucket to its last. It changes nothing and takes no lock.
 
-The file may be cut off, damaged or made to do harm. So no number in it is used before it is checked, and there is no
-recursion. Memory holds one node of each level, and never more than the file has: elements that overlap are refused.
-Reading always ends: each node but an empty root has a key, and all keys of a bucket must ascend, so a page that is
-reached twice is an error. A bucket cannot have more bytes than the file.
+The file may be truncated, corrupt or malicious. So no number in it is used before it is checked, and there is no
+recursion. Memory holds one node of each level, and never more than the file has: elements that overlap are rejected.
+Reading always terminates: each node but an empty root has a key, and all keys of a bucket must ascend, so a page that
+is reached twice is an error. A bucket cannot have more bytes than the file.
 
-A sound tree does not prove that the values are right: only the page of the newest state has a checksum.
+A valid tree does not prove that the values are correct: only the meta pages have a checksum.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from raftkv.state.etcdfiles.bbolt.layout import (
 FIRST_DATA_PAGE: Final = 2
 """Pages 0 and 1 are the meta pages."""
 MAX_READ_NODE_BYTES: Final = 512 << 20
-"""A longer node is refused, because it must fit into memory."""
+"""A longer node is rejected, because it must fit into memory."""
 MAX_DEPTH: Final = 64
 """Nodes from the root to a leaf. A branch has at least two children, so no file is large enough for more."""
 
@@ -110,7 +110,8 @@ class BboltReader:
         return raw + self._read((page + 1) * size, node_bytes - size) if node_bytes > size else raw
 
     def _node_bytes(self, at: int, flags: int, count: int) -> int:
-        """How long the node at this position is, as its last element says. A wrong `overflow` may say far more."""
+        """How long the node at this position is, according to its last element. A corrupt `overflow` may claim far
+        more."""
         if not count:
             return PAGE.size
         element = LEAF if flags == LEAF_PAGE else BRANCH
@@ -121,7 +122,7 @@ class BboltReader:
     def _read(self, at: int, size: int) -> bytes:
         parts: list[bytes] = []
         while size:
-            part = os.pread(self._fd, size, at)  # the kernel returns at most 2 GiB at once
+            part = os.pread(self._fd, size, at)  # the kernel returns at most 2 GiB per call
             if not part:
                 raise BboltError(f"the file ends at byte {at:,}, in the middle of a page")
             parts.append(part)
@@ -142,11 +143,11 @@ class Bucket:
         """The only node, if the bucket has no pages of its own."""
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """(key, value) in the order of the keys. Raises BboltError, also if there is a bucket among them."""
+        """(key, value) in key order. Raises BboltError, also if there is a bucket among them."""
         return self.elements(0)
 
     def elements(self, flags: int) -> Iterator[tuple[bytes, bytes]]:
-        """The same; `flags`: those that all elements must have."""
+        """Like `items`. `flags`: those that all elements must have."""
         last: bytes | None = None
         for node, min_key in self._leaves():
             elements = _leaf_elements(node, flags, last, min_key)
@@ -155,7 +156,7 @@ class Bucket:
                 yield from elements
 
     def _leaves(self) -> Iterator[tuple[bytes, bytes]]:
-        """(leaf, what its parent says is its first key)."""
+        """(leaf, its first key according to its parent)."""
         if self._inline is not None:
             yield self._inline, b""
             return
@@ -233,13 +234,13 @@ def _leaf_elements(node: bytes, flags: int, last: bytes | None, min_key: bytes) 
 
 
 def is_bbolt(head: bytes) -> bool:
-    """Whether a file with these first bytes is one of bbolt, perhaps a damaged one. `head`: the first two pages."""
+    """Whether a file with these first bytes is a bbolt file, perhaps a corrupt one. `head`: the first two pages."""
     magic = MAGIC.to_bytes(4, "little")
     return any(head[at + PAGE.size : at + PAGE.size + 4] == magic for at in _meta_positions())
 
 
 def _newest_meta(fd: int) -> Meta:
-    """The meta page that counts. The other one may be damaged: it is so if a crash came while it was written."""
+    """The newest valid meta page. The other one may be torn by a crash."""
     found: list[Meta] = []
     why = BboltError("this is not a bbolt file")
     for at in _meta_positions():
@@ -251,14 +252,14 @@ def _newest_meta(fd: int) -> Meta:
         except BboltError as failure:
             why = failure
         if at and found:
-            break  # behind the second one there is only data
+            break  # after the second one there is only data
     if not found:
         raise why
     return max(found, key=lambda each: each.txid)
 
 
 def _meta_positions() -> Iterator[int]:
-    """Where meta pages can begin: the first at 0, the second behind a page of any possible size."""
+    """Where meta pages can start: the first at 0, the second after a page of any possible size."""
     yield 0
     at = MIN_PAGE_BYTES
     while at <= MAX_PAGE_BYTES:

@@ -1,7 +1,7 @@
-"""Writes a bbolt file from its first byte to its last, in little memory.
+"""Writes a bbolt file sequentially, in bounded memory.
 
-The file begins with the page ids of its root and of its end. So there are two passes over the data: the first one only
-adds up sizes, and thereby knows the place of every page; the second one writes. Trees are built from below: a branch
+The file starts with the page ids of its root and of its end. So there are two passes over the data: the first one only
+adds up sizes, which determines the position of every page; the second one writes. Trees are built bottom-up: a branch
 follows its last child.
 
     meta 0 | meta 1 | the tree of each large bucket | the root bucket, which holds the small ones
@@ -33,12 +33,12 @@ from raftkv.state.etcdfiles.bbolt.layout import (
 )
 
 LEAF_BYTES: Final = 4 * PAGE_BYTES
-"""A leaf takes more only if a single item needs it. In leaves of one page, items of some thousand bytes would waste up
-to half of the file."""
+"""A leaf takes more only if a single item needs it. In leaves of one page, items of a few kilobytes would waste up to
+half of the file."""
 INLINE_BYTES: Final = PAGE_BYTES // 4
 """Buckets up to this size are inline, as bbolt itself decides."""
 _MIN_CHILDREN: Final = 4
-"""A branch takes so many, however long the keys are. bbolt needs two in every branch."""
+"""Minimum children per branch, however long the keys are. bbolt needs two in every branch."""
 _META_PAGES: Final = 2
 _META_CONSTANT_BYTES: Final = 16
 """Magic, version, page size and flags: the start of every meta page."""
@@ -48,18 +48,18 @@ Item = tuple[bytes, bytes]
 
 
 class Bucket(Protocol):
-    """What to write. Both functions are called once, and must tell of the same items."""
+    """A bucket to write. Both methods are called once, and must describe the same items."""
 
     name: bytes
     longest_key: int
     """No key has more bytes. Read after `sizes`."""
 
     def sizes(self) -> Iterator[Sequence[int]]:
-        """How many bytes key and value of each item have together, in batches of any length. A little more than the
-        truth is allowed, if the truth takes long to find out."""
+        """The combined key and value size of each item, in batches of any length. A slight overestimate is allowed if
+        the exact size is expensive to compute."""
 
     def items(self) -> Iterator[Item]:
-        """In the order of their keys."""
+        """The items in key order."""
 
 
 class SmallBucket:
@@ -83,7 +83,7 @@ class FileWriter:
     def __init__(self, buckets: Iterable[Bucket]) -> None:
         self._buckets = sorted(buckets, key=lambda bucket: bucket.name)
         self._plans: list[tuple[Bucket, TreePlan]] = []
-        """Of the buckets with a tree of their own."""
+        """The plans of the buckets that are not inline."""
         self._root: dict[bytes, bytes] = {}
         """The items of the root bucket. Those of `_plans` get their page ids when these are written."""
         self._root_pages = 0
@@ -108,10 +108,10 @@ class FileWriter:
         return self.size_bytes
 
     def pages(self) -> Iterator[bytes]:
-        """The file, in pieces of one or more pages."""
+        """The file, in chunks of one or more pages."""
         end = self.size_bytes // PAGE_BYTES
         root = end - self._root_pages
-        for page_id, txid in ((0, 2), (1, 1)):  # bbolt writes the next meta page to the place of the older one
+        for page_id, txid in ((0, 2), (1, 1)):  # bbolt writes the next meta page over the older one
             meta = Meta(PAGE_BYTES, root, 0, NO_FREELIST, end, txid)
             yield (PAGE.pack(page_id, META_PAGE, 0, 0) + pack_meta(meta)).ljust(PAGE_BYTES, b"\0")
         page_id = _META_PAGES
@@ -124,19 +124,19 @@ class FileWriter:
 
 
 def file_start() -> bytes:
-    """The bytes with which each file begins, whatever is in it."""
+    """The bytes with which each file starts, whatever is in it."""
     start = PAGE.pack(0, META_PAGE, 0, 0) + pack_meta(Meta(PAGE_BYTES, 0, 0, 0, 0, 0))
     return start[: PAGE.size + _META_CONSTANT_BYTES]
 
 
 class Level(NamedTuple):
-    """One row of branches in a tree."""
+    """One level of branches in a tree."""
 
     children: int
     nodes: int
 
     def share(self, node: int) -> int:
-        """Children of that node: all have about equally many."""
+        """Children of that node: they are spread evenly."""
         return (node + 1) * self.children // self.nodes - node * self.children // self.nodes
 
 
@@ -148,13 +148,13 @@ class TreePlan:
     def __init__(self) -> None:
         self._item_count = 0
         self._leaf_bytes = PAGE.size
-        """Of the leaf that is being filled."""
+        """Size of the leaf that is being filled."""
         self.item_counts = array("H")
-        """Of each leaf."""
+        """Item count of each leaf."""
         self.leaf_pages = array("I")
         """Pages of each leaf."""
         self.levels: list[Level] = []
-        """The lowest row of branches first."""
+        """The lowest level of branches first."""
         self.branch_pages = 0
         """Pages of each branch."""
         self.page_count = 0
@@ -177,7 +177,7 @@ class TreePlan:
         self.leaf_pages.append(_pages_for(leaf_bytes))
 
     def finish(self, longest_key: int) -> None:
-        """After the last item."""
+        """Call after the last item."""
         self._close_leaf(self._leaf_bytes, self._item_count)
         element_bytes = BRANCH.size + longest_key
         max_children = max(_MIN_CHILDREN, (PAGE_BYTES - PAGE.size) // element_bytes)

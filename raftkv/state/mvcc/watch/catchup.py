@@ -1,11 +1,11 @@
-"""Reads past events for watchers that are behind.
+"""Reads past events for unsynced watchers.
 
-A *walk* goes through the `events` table for all its watchers together. So a thousand watchers that ask for the same
-past cost one pass. Walks take turns in small slices, so that one from revision 1 does not delay another that is nearly
-done. A walk that comes close to the one ahead of it continues until both stand at the same revision; then they become
-one. No watcher ever goes back.
+One *scan* reads the `events` table for all its watchers together, so a thousand watchers that need the same history
+cost one pass. Scans run round-robin in small steps, so that one from revision 1 does not delay another that is nearly
+done. A scan that gets close to the one ahead of it continues until both are at the same revision; then they merge. No
+watcher ever moves backwards.
 
-Live watchers and full sinks are not known here: the hub decides about them. `txn` is passed in and never kept.
+The hub, not this module, deals with synced watchers and full sinks. `txn` is passed in and never kept.
 """
 
 from __future__ import annotations
@@ -22,21 +22,22 @@ from raftkv.storage.backend.handles import Db, ReadTxn
 from raftkv.storage.backend.schema import pack_revision
 
 REVISIONS_PER_STEP: Final = 1000
-"""Most revisions in one slice, and so in one response. Also how far ahead of a walk a watcher may be to join it."""
+"""Maximum revisions in one step, and so in one response. Also how far ahead of a scan a watcher may be to join it."""
 BYTES_PER_STEP: Final = 1 << 20
-"""After so many bytes a slice ends. A revision is delivered in one piece (W-55), so a walk holds this much plus one
-revision in memory."""
+"""A step ends after this many bytes. A revision is delivered atomically, so a scan holds this much plus one revision in
+memory."""
 EVENT_BYTES: Final = 2048
-"""So many bytes take as much of the budget as an event."""
+"""This many bytes count as one event in the budget."""
 LONG_REVISION: Final = 500
-"""Up to so many small events of one revision are read in one slice, whatever the budget."""
+"""Up to this many small events of one revision are read in one step, whatever the budget."""
 MAX_SCANS: Final = 16
-"""Most walks at a time. Watchers that would need another one wait until a walk ends. Then they start together, from the
-oldest revision that any of them needs. So each wait ends, and any number of watchers needs only a few walks."""
+"""Maximum concurrent scans. Watchers that would need another one wait until a scan finishes. Then they start together,
+from the oldest revision that any of them needs. So no watcher waits forever, and any number of watchers needs only a
+few scans."""
 
 
 class History(Protocol):
-    """What watches need of the Store."""
+    """The part of the Store that watches use."""
 
     @property
     def current_revision(self) -> int: ...
@@ -63,25 +64,25 @@ class CatchupScan:
 
     def __init__(self, position: int) -> None:
         self.position = position
-        """The walk continues from this revision. All earlier ones were offered to its watchers."""
+        """The scan continues from this revision. All earlier ones were offered to its watchers."""
         self.long: LongRevision | None = None
-        """The revision at `position`, while it is too long for one slice."""
+        """The revision at `position`, while it is too long for one step."""
         self.watcher_set = WatcherSet()
 
 
 class StepResult(NamedTuple):
-    """The result of one slice of a walk."""
+    """The result of one step of a scan."""
 
     hits: Hits
     next_position: int
     cost: int
-    """How much of the budget it took."""
+    """The budget that it used."""
     long: LongRevision | None = None
     """A long revision that is complete now; `hits` is empty then."""
 
 
 class Catchup:
-    """All walks, and the watchers that wait for one."""
+    """All scans, and the watchers that wait for one."""
 
     __slots__ = ("_events", "_history", "_scans", "_waiting")
 
@@ -89,7 +90,7 @@ class Catchup:
         self._history = history
         self._events = events
         self._scans: deque[CatchupScan] = deque()
-        """In the order of their turns, at most MAX_WALKS."""
+        """In round-robin order, at most MAX_WALKS."""
         self._waiting: dict[Watcher, None] = {}
         """Watchers that wait because there are MAX_WALKS already."""
 
@@ -97,18 +98,18 @@ class Catchup:
         return bool(self._scans)
 
     def rebind(self, events: Db) -> None:
-        """Takes the table handle of the reopened environment."""
+        """Switches to the table handle of the reopened environment."""
         self._events = events
 
     def oldest_position(self) -> int | None:
         return min((scan.position for scan in self._scans), default=None)
 
     def position_of(self, watcher: Watcher) -> int:
-        """Of the walk that serves the watcher; 0 if it waits."""
+        """The position of the scan that serves the watcher; 0 if it waits."""
         return next((scan.position for scan in self._scans if scan.watcher_set is watcher.watcher_set), 0)
 
     def admit(self, watcher: Watcher) -> None:
-        """Serves the watcher from its `next_revision` on: by a walk that is close below it, by a new one, or later."""
+        """Serves the watcher from its `next_revision` on: by a scan that is close below it, by a new one, or later."""
         wanted = watcher.next_revision
         for scan in self._scans:
             if scan.position + (scan.long is not None) <= wanted <= scan.position + REVISIONS_PER_STEP:
@@ -120,18 +121,18 @@ class Catchup:
             self._waiting[watcher] = None
 
     def discard(self, watcher: Watcher) -> None:
-        """Removes a watcher that waits for a walk."""
+        """Removes a watcher that waits for a scan."""
         self._waiting.pop(watcher, None)
 
     def next_scan(self) -> CatchupScan | None:
-        """The walk whose turn it is. It stays first until `requeue` or `retire`."""
+        """The next scan to run. It stays first until `requeue` or `retire`."""
         while self._scans and not self._scans[0].watcher_set:
             self.retire()
         return self._scans[0] if self._scans else None
 
     def requeue(self) -> None:
-        """After the turn of the first walk. If it reached the position of another walk, the two become one. If it is
-        close behind one, it continues at once: with equal turns they would never meet."""
+        """Call after a step of the first scan. If it reached the position of another scan, the two merge. If it is
+        close behind one, it runs again next: at equal speeds they would never meet."""
         scan = self._scans.popleft()
         close_behind = False
         for other in self._scans:
@@ -146,12 +147,12 @@ class Catchup:
             self._scans.append(scan)
 
     def retire(self) -> None:
-        """Removes the first walk, which is done."""
+        """Removes the first scan, which is done."""
         self._scans.popleft()
         self._start_waiting()
 
     def remove_compacted(self, scan: CatchupScan) -> list[Watcher]:
-        """Removes and returns the watchers that need compacted revisions. The walk continues behind these."""
+        """Removes and returns the watchers that need compacted revisions. The scan continues after those revisions."""
         compacted = self._history.compacted_revision
         if scan.position >= compacted:
             return []
@@ -162,7 +163,7 @@ class Catchup:
         return lost
 
     def read_step(self, txn: ReadTxn, scan: CatchupScan, newest: int, budget: int) -> StepResult:
-        """Reads events from the walk's position up to `newest`, one slice at most, for the groups that want them."""
+        """Reads events from the scan's position up to `newest`, one step at most, for the groups that want them."""
         long = scan.long
         if long is None:
             start = pack_revision(scan.position, 0)
@@ -210,8 +211,8 @@ class Catchup:
 
     @staticmethod
     def _stop_within(scan: CatchupScan, revision: int, revision_key: bytes, hits: Hits, cost: int) -> StepResult:
-        """Ends a slice within a long revision. A revision is one delivery (W-55), but it may be read in several slices.
-        If the slice has earlier revisions, they are delivered first, and the long one is read again from its start."""
+        """Ends a step within a long revision. A revision is one delivery, but it may be read in several steps. If the
+        step has earlier revisions, they are delivered first, and the long one is read again from its start."""
         if revision == scan.position:
             long = scan.long = scan.long or LongRevision(revision)
             long.resume = revision_key
@@ -221,7 +222,7 @@ class Catchup:
         return StepResult({group: events for group, events in earlier.items() if events}, revision, cost)
 
     def _prev_kv(self, txn: ReadTxn, key: bytes, revision: int, created: bool) -> bytes | None:
-        """The key's state one revision earlier; None for a new key, or if that revision is compacted (W-53)."""
+        """The key's state one revision earlier; None for a new key, or if that revision is compacted."""
         if created or revision - 1 < self._history.compacted_revision:
             return None
         return self._history.encoded_kv_at(txn, key, revision - 1)
@@ -232,7 +233,7 @@ class Catchup:
         return scan
 
     def _start_waiting(self) -> None:
-        """Starts one walk for all waiting watchers, from the oldest revision that any of them needs."""
+        """Starts one scan for all waiting watchers, from the oldest revision that any of them needs."""
         if not self._waiting:
             return
         scan = self._start(min(watcher.next_revision for watcher in self._waiting))

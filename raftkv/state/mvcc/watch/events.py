@@ -24,7 +24,7 @@ variant get the same bytes."""
 
 
 class SharedEvent:
-    """One event, and its encoded forms as far as watchers needed them."""
+    """One event, and its encoded forms, built on demand."""
 
     __slots__ = (
         "_alone",
@@ -82,14 +82,14 @@ class SharedEvent:
 class EventBatch:
     """The events of one WatchResponse. Header and watch id are added for each watcher.
 
-    It has all events of its revisions that the watcher wants (W-55). Many watchers share a batch, so never change one.
+    It has all events of its revisions that the watcher wants. Many watchers share a batch, so never change one.
     """
 
     __slots__ = ("_body", "entries", "first_revision", "header_revision", "last_revision")
 
     def __init__(self, header_revision: int, first_revision: int, last_revision: int, entries: list[bytes]) -> None:
         self.header_revision = header_revision
-        """Revision for the response header: that of the events when live (W-56), the newest one in catch-up (W-57)."""
+        """Revision for the response header: that of the events when live, the newest one in catch-up."""
         self.first_revision = first_revision
         self.last_revision = last_revision
         self.entries = entries
@@ -99,7 +99,7 @@ class EventBatch:
 
     @property
     def body(self) -> bytes:
-        """All entries in one piece, joined once for all watchers."""
+        """All entries, joined once for all watchers."""
         body = self._body
         if body is None:
             body = self._body = b"".join(self.entries)

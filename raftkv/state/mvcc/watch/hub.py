@@ -1,12 +1,13 @@
-"""The watch hub: every watcher of this member, and what each of them still has to get.
+"""The watch hub: every watcher of this member, and how far each has got.
 
 A watcher is in one of three states. *Synced*: `publish` delivers each revision as soon as it is applied. *Catching up*:
 it reads past events, together with others (catchup.py). *Parked*: its sink is full, and it waits for `sink_ready`.
-Publishing never waits for a watcher. One that cannot take a revision now reads it later from the `events` table.
-So a slow watcher costs no memory but its own record, and no event is lost or sent twice (W-54).
+Publishing never waits for a watcher. One that cannot take a revision now reads it later from the `events` table. So a
+slow watcher costs no memory but its own record, and no event is lost or sent twice.
 
-The hub moves watchers between these states. It does no I/O, reads no clock, and knows nothing of requests and replies;
-these belong to the sink (api/watch). Everything runs on the loop, each call to its end.
+The hub moves watchers between these states. It does no I/O, reads no clock, and knows nothing of requests and
+responses; these belong to the sink (api/grpc/watch.py). Everything runs on the event loop, and each call runs to
+completion.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ _FILTER_BITS: Final = {0: NOPUT, 1: NODELETE}
 """WatchCreateRequest.FilterType -> variant bit. Other numbers are ignored."""
 
 LIVE_PREV_BYTES: Final = 8 << 20
-"""Most previous values that one `publish` reads: some 30 ms. A short request may delete gigabytes. Its watchers read
-them in slices, by `catch_up`."""
+"""Maximum bytes of previous values that one `publish` reads: about 30 ms. A short request may delete gigabytes. Its
+watchers read them in steps, by `catch_up`."""
 
 
 class WatchStartError(MvccError):
@@ -45,7 +46,7 @@ class WatchStatistics(NamedTuple):
     events_sent: int
     """Events delivered since the start, counted once for each watcher."""
     backlog_revisions: int
-    """How many revisions the slowest walk is behind. Parked watchers do not count: they wait for their own client."""
+    """How many revisions the slowest scan is behind. Parked watchers do not count: they wait for their own client."""
 
 
 class WatchHub:
@@ -79,17 +80,17 @@ class WatchHub:
         )
 
     def streams(self) -> list[Stream]:
-        """All that are open now. Some may end before the caller looks at them; then they have no watchers."""
+        """All open streams. Some may close before the caller inspects them; then they have no watchers."""
         return list(self._streams.values())
 
     def revisions_behind(self, watcher: Watcher) -> int:
-        """How many revisions the watcher has yet to be told about."""
+        """How many revisions the watcher has yet to receive."""
         if watcher.synced:
             return 0
         scanned = self._catchup.position_of(watcher)
         return max(0, self._revision + 1 - max(scanned, watcher.next_revision))
 
-    # --- watchers come and go -------------------------------------------------------------------------------
+    # --- registration ---------------------------------------------------------------------------------------
 
     def watch(
         self,
@@ -135,14 +136,14 @@ class WatchHub:
                 del self._streams[stream.sink]
 
     def sink_closed(self, sink: Sink) -> None:
-        """The stream ended: removes all its watchers at once."""
+        """The stream was closed: removes all its watchers."""
         stream = self._streams.pop(sink, None)
         if stream is not None:
             for watcher in list(stream.watchers):
                 self._deregister(watcher)
 
     def sink_ready(self, sink: Sink) -> None:
-        """The sink has room again. `catch_up` delivers what it refused."""
+        """The sink can accept deliveries again. `catch_up` delivers what it rejected."""
         stream = self._streams.get(sink)
         if stream is None or not stream.blocked:
             return
@@ -215,7 +216,7 @@ class WatchHub:
         revision.
 
         `txn` sees at least everything published; it is not kept. True: there is more to do now. False: nothing to do
-        until a watcher comes or falls behind, or a sink becomes ready.
+        until a watcher is added or falls behind, or a sink becomes ready.
         """
         catchup = self._catchup
         while budget > 0:
@@ -229,7 +230,7 @@ class WatchHub:
         return bool(catchup)
 
     def _step(self, txn: ReadTxn, scan: CatchupScan, budget: int) -> int:
-        """Does one slice of a walk. Returns how much of the budget it took."""
+        """Does one step of a scan. Returns the budget that it used."""
         part = self._catchup.read_step(txn, scan, self._revision, budget)
         self._park_rejected(
             fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision)
@@ -245,7 +246,7 @@ class WatchHub:
         return part.cost
 
     def _park_rejected(self, outcome: Fanout) -> None:
-        """Parks the watchers whose sinks refused. They continue from that revision when there is room."""
+        """Parks the watchers whose sinks are full. They resume from that revision after `sink_ready`."""
         self._events_sent += outcome.events_sent
         for watcher, revision in outcome.rejected:
             assert watcher.watcher_set is not None
@@ -257,8 +258,8 @@ class WatchHub:
     # --- progress -------------------------------------------------------------------------------------------
 
     def synced(self, sink: Sink) -> int | None:
-        """The revision up to which all watchers of the stream have got their events, for a progress response.
-        None if one of them is behind, or there are none. Send the response after what was delivered."""
+        """The revision up to which all watchers of the stream have received their events, for a progress response. None
+        if one of them is unsynced, or there are none. Send the response after what was delivered."""
         stream = self._streams.get(sink)
         if stream is None or not stream.watchers:
             return None
@@ -266,25 +267,25 @@ class WatchHub:
         return None if is_behind else self._revision
 
     def watcher_synced(self, watcher: Watcher) -> int | None:
-        """The revision up to which one watcher has got its events; None if it is behind."""
+        """The revision up to which one watcher has received its events; None if it is unsynced."""
         return self._revision if watcher.synced and watcher.start_revision <= self._revision else None
 
-    # --- the store changes under the hub --------------------------------------------------------------------
+    # --- store replacement ----------------------------------------------------------------------------------
 
     def rebind(self, tables: Tables) -> None:
-        """Takes the table handles of the reopened environment (Defragment)."""
+        """Switches to the table handles of the reopened environment (Defragment)."""
         self._catchup.rebind(tables.events)
 
     def resync_all(self, tables: Tables) -> None:
-        """After another member's store was installed. The revisions that were skipped were not published, so every
-        watcher reads them from the store. It is cancelled if they are compacted."""
+        """Call after a snapshot was installed. The revisions that were skipped were not published, so every watcher
+        reads them from the store. It is cancelled if they are compacted."""
         self.rebind(tables)
         published, self._revision = self._revision, self._history.current_revision
         assert self._revision >= published, "an installed store is never older"
         for watcher in list(self._live):
             self._fall_behind(watcher, published + 1)
 
-    # --- moves ----------------------------------------------------------------------------------------------
+    # --- transitions ----------------------------------------------------------------------------------------
 
     def _fall_behind(self, watcher: Watcher, revision: int) -> None:
         """Makes a synced watcher catch up from this revision, unless it only wants later ones."""

@@ -48,7 +48,7 @@ class IntervalTree(Generic[T]):
         self._count -= 1
 
     def find(self, key: bytes, found: list[T]) -> None:
-        """Appends the items of all intervals that contain `key`. The order depends only on the calls before."""
+        """Appends the items of all intervals that contain `key`. The order is deterministic."""
         todo = [self._root]
         while todo:
             node = todo.pop()
@@ -114,7 +114,7 @@ def _refresh(node: _Node[T]) -> None:
 
 
 def _balanced(node: _Node[T]) -> _Node[T]:
-    """Balances `node`: the heights of its children differ by at most one afterwards. They are balanced already."""
+    """Balances `node`: the heights of its children differ by at most one afterwards. Both must already be balanced."""
     tilt = _height(node.left) - _height(node.right)
     if tilt > 1:
         left = node.left

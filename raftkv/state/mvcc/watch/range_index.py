@@ -1,6 +1,6 @@
 """Finds the watched ranges that contain a key. Every event needs this.
 
-Nearly all watches are of a single key or a prefix. Each of these takes one dict look-up (for prefixes, one for each
+Nearly all watches are of a single key or a prefix. Each of these takes one dict lookup (for prefixes, one for each
 distinct length). Other intervals take O(log n). So the cost of an event depends on how many ranges match, not on how
 many there are. The rules for a watch's range are here too.
 """
@@ -21,8 +21,8 @@ Interval: TypeAlias = "tuple[bytes, bytes | None]"
 EVERYTHING: Final[Interval] = (b"", None)
 
 MAX_PREFIX_LENGTHS: Final = 64
-"""Most prefix lengths with a dict of their own. Prefixes of other lengths are treated as intervals. Otherwise a client
-with prefixes of a thousand lengths would make every event a thousand look-ups slower."""
+"""Maximum number of prefix lengths that get their own dict. Prefixes of other lengths are treated as intervals.
+Otherwise a client with prefixes of a thousand lengths would make every event a thousand lookups slower."""
 
 
 class WatchRangeEmptyError(MvccError):
@@ -50,7 +50,7 @@ def prefix_end(prefix: bytes) -> bytes | None:
 class RangeIndex(Generic[T]):
     """Items by Interval, one for each.
 
-    The order of `match` depends only on the calls before it, so the same calls always give the same order.
+    The order of `match` is deterministic: the same calls always give the same order.
     """
 
     __slots__ = ("_by_length", "_items", "_prefixes", "_single", "_spans", "_tail_items", "_tails")

@@ -1,7 +1,7 @@
 """Watchers grouped by what they want, and the delivery of events to them.
 
-A Roster has the watchers that stand at the same revision. All synced watchers are in one; each walk through past events
-has its own. A Stream has the watchers of one client stream. The hub decides about revisions.
+A WatcherSet holds the watchers that are at the same revision. All synced watchers are in one; each scan through past
+events has its own. A Stream has the watchers of one client stream. The hub tracks revisions.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ class Sink(Protocol):
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
         """Queues one response. False: the queue is full, and the batch was *not* taken.
 
-        After False the sink gets nothing more until `WatchHub.sink_ready`. Then the refused events are read from the
+        After False the sink gets nothing more until `WatchHub.sink_ready`. Then the rejected events are read from the
         store and delivered again. An empty queue must take a batch of any size, or its watcher would never continue.
         """
         ...
 
     def cancelled(self, watcher: Watcher, compact_revision: int) -> None:
-        """The events that the watcher needs next are compacted, and it was removed. The sink cannot refuse this. It
-        comes at most once for each watcher, so the queue stays limited."""
+        """The events that the watcher needs next are compacted, and it was removed. The sink cannot reject this. It
+        comes at most once for each watcher, so the queue stays bounded."""
         ...
 
 
@@ -39,13 +39,13 @@ class Stream:
         self.sink = sink
         self.watchers: dict[Watcher, None] = {}
         self.blocked = False
-        """The sink refused a delivery, and `sink_ready` was not called since."""
+        """The sink rejected a delivery, and `sink_ready` was not called since."""
         self.parked: dict[Watcher, None] = {}
-        """Watchers that wait until the sink has room. Empty unless blocked."""
+        """Watchers that wait until the sink is ready. Empty unless blocked."""
 
 
 class Watcher:
-    """One watch. `WatchHub.watch` makes it."""
+    """One watch. `WatchHub.watch` creates it."""
 
     __slots__ = (
         "interval",
@@ -76,16 +76,16 @@ class Watcher:
         self.start_revision = start_revision
         """As in the request. 0: from the next revision on. No progress is reported before it is reached."""
         self.next_revision = start_revision or newest + 1
-        """Nothing below this revision is delivered. Updated only when the watcher leaves its roster. In a roster, the
-        roster's position says how far it is, and this only matters to watchers that joined before their start."""
+        """Nothing below this revision is delivered. Updated only when the watcher leaves its set. In a set, the set's
+        position gives its progress, and this only matters to watchers that joined before their start."""
         self.watcher_set: WatcherSet | None = None
-        """The roster that it is in; None while it waits (parked, or for a walk)."""
+        """The set that it is in; None while it waits (parked, or for a scan)."""
         self.synced = False
-        """It has got all its events so far, and gets the next one live."""
+        """It has received all its events so far, and gets the next one live."""
 
 
 class Group:
-    """The watchers of a roster with the same interval."""
+    """The watchers of a set with the same interval."""
 
     __slots__ = ("buckets", "wants_prev")
 
@@ -96,7 +96,7 @@ class Group:
 
 
 class WatcherSet:
-    """Watchers that stand at the same revision. `match` finds them by key."""
+    """Watchers that are at the same revision. `match` finds them by key."""
 
     __slots__ = ("_count", "_groups", "match")
 
@@ -110,7 +110,7 @@ class WatcherSet:
         return self._count
 
     def __iter__(self) -> Iterator[Watcher]:
-        """All watchers. The order depends only on the calls before. Do not change the roster meanwhile."""
+        """All watchers. The order is deterministic. Do not change the set meanwhile."""
         for group in self._groups.items():
             for bucket in group.buckets.values():
                 yield from bucket
@@ -143,7 +143,7 @@ class WatcherSet:
 
 
 def merged(one: WatcherSet, other: WatcherSet) -> WatcherSet:
-    """A roster with the watchers of both, which must not be used any more. Moves those of the smaller one: after a
+    """A set with the watchers of both, neither of which may be used afterwards. Moves those of the smaller one: after a
     restart, a hundred thousand watchers may catch up together."""
     if len(one) > len(other):
         one, other = other, one
@@ -161,7 +161,7 @@ class Fanout:
     def __init__(self) -> None:
         self.events_sent = 0
         self.rejected: list[tuple[Watcher, int]] = []
-        """Watchers whose sink refused, with the revision from which each must continue."""
+        """Watchers whose sink was full, with the revision from which each must continue."""
 
 
 def fan_out(header_revision: int, hits: Mapping[Group, list[SharedEvent]]) -> Fanout:
@@ -190,8 +190,7 @@ def fan_out(header_revision: int, hits: Mapping[Group, list[SharedEvent]]) -> Fa
 
 
 class LongRevision:
-    """The events of a revision that is read in several slices. Encoded slice by slice, so that the delivery is
-    quick."""
+    """The events of a revision that is read in several steps. Encoded step by step, so that the delivery is quick."""
 
     __slots__ = ("_entries", "resume", "revision")
 
@@ -203,7 +202,7 @@ class LongRevision:
         """group -> variant -> entries."""
 
     def add(self, hits: Mapping[Group, list[SharedEvent]]) -> None:
-        """Adds the events of one slice."""
+        """Adds the events of one step."""
         for group, events in hits.items():
             by_variant = self._entries.setdefault(group, {})
             for variant in group.buckets:

@@ -1,8 +1,8 @@
-"""What survives a crash: the last checkpoint, and the way back to it.
+"""Durability: checkpoints, and rolling back to the last one after a crash.
 
 checkpoint_file   names the last durable snapshot, and has its two meta pages
 checkpoints       make a newer snapshot durable while the store is in use; write_back helps in small steps
 datadir           every file of the data directory, its lock, and the order of renames
 recovery          prepares the directory for the next open after any crash
-last_commit       how far the commits reached that a crash undid
+last_commit       the last index applied by commits that a crash rolled back
 """

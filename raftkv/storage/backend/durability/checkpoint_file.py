@@ -1,4 +1,4 @@
-"""The checkpoint file: it says which snapshot of the data file is durable, and how to go back to it.
+"""The checkpoint file: it records which snapshot of the data file is durable, and how to roll back to it.
 
 Commits do not sync. A checkpoint makes one snapshot durable later: its pages are synced, then its two meta pages are
 saved in this file. LMDB does not change the pages of a pinned snapshot, whatever it commits later. So after a crash the
@@ -40,7 +40,7 @@ _CANNOT_LINK: Final = frozenset({errno.ENOENT, errno.EPERM, errno.EOPNOTSUPP})
 """There is no checkpoint yet, or the file system has no hard links."""
 
 UNKNOWN_BOOT: Final = "-" * 36
-"""Where the system has no boot id, or it does not matter."""
+"""Used if the system has no boot id, or it does not matter."""
 
 
 class CheckpointRecord(NamedTuple):
@@ -52,7 +52,8 @@ class CheckpointRecord(NamedTuple):
     clean: bool
     """The store was closed: there is no later commit, so the meta pages need not be written back."""
     boot_id: str = UNKNOWN_BOOT
-    """Boot id of the kernel at that time. Only for the log, where it tells a power cut from a killed process."""
+    """Boot id of the kernel at that time. Only for logging, where it distinguishes a power loss from a killed
+    process."""
 
 
 def read_boot_id() -> str:
@@ -95,10 +96,10 @@ def read_checkpoint(path: Path) -> CheckpointRecord | None:
 
 
 def write_checkpoint(directory: Path, record: CheckpointRecord) -> None:
-    """Replaces the checkpoint file, and blocks until that is durable. Raises OSError; the old one stays valid then.
+    """Replaces the checkpoint file, and blocks until that is durable. Raises OSError; the old file then stays valid.
 
-    The replaced file becomes the next `checkpoint.tmp`, so that its blocks are used again. That way checkpoints work on
-    a full disk too, and with them the reuse of free pages.
+    The replaced file becomes the next `checkpoint.tmp`, so that its blocks are reused. That way checkpoints work on a
+    full disk too, and with them the reuse of free pages.
     """
     tmp, path, old = (directory / name for name in (CHECKPOINT_TMP_NAME, CHECKPOINT_NAME, CHECKPOINT_OLD_NAME))
     data = encode_checkpoint(record)

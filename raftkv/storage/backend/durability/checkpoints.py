@@ -1,6 +1,6 @@
 """Checkpoints of an open data file: the durable snapshot, and how the next one becomes durable.
 
-The order matters: first the newer snapshot is durable, only then the older one is unpinned. Backend begins and ends a
+The order matters: first the newer snapshot is durable, only then the older one is unpinned. Backend starts and ends a
 checkpoint on the loop. A thread syncs it, and touches nothing that the loop changes.
 """
 
@@ -24,28 +24,29 @@ class Checkpoint:
         self.txn = txn
         self.record = record
         self.durable = False
-        """Set by `sync`. After a crash the store now goes back to this snapshot, or to a later one."""
+        """Set by `sync`. After a crash the store now rolls back to this snapshot, or to a later one."""
         self.trusted = True
-        """False after the kernel failed to write pages. It may call the lost pages clean afterwards, so a later sync of
+        """False after the kernel failed to write pages. It may mark the lost pages clean afterwards, so a later sync of
         this data file proves nothing."""
         self._directory = directory
         self._fd = fd
 
     @property
     def consistent_index(self) -> int:
-        """Index of the last entry in this snapshot. When it is durable, recovery needs the log only after that
+        """Index of the last entry in this snapshot. When it is durable, recovery needs the WAL only after that
         entry."""
         return self.record.consistent_index
 
     def sync(self) -> None:
-        """In a thread. Blocks until the snapshot is durable. Raises OSError; call `end_checkpoint` in either case."""
+        """Runs in a worker thread. Blocks until the snapshot is durable. Raises OSError; call `end_checkpoint` in
+        either case."""
         try:
             write_back(self._fd, self.record.metas.size_bytes)
             # On Linux this also writes the pages that were changed through the map. Unlike LMDB's own sync it reports
-            # errors as OSError, and needs no lock of the environment.
+            # errors as OSError, and does not lock the environment.
             os.fdatasync(self._fd)
         except OSError:
-            # The next start goes back to the last durable checkpoint, and the log writes the lost pages again.
+            # The next start rolls back to the last durable checkpoint, and replaying the WAL rewrites the lost pages.
             self.trusted = False
             raise
         write_checkpoint(self._directory, self.record)
@@ -81,7 +82,7 @@ class Durability:
         return self.in_flight
 
     def end(self, checkpoint: Checkpoint) -> None:
-        """After `sync` has returned or raised. The older pin ends only if the newer snapshot is durable."""
+        """Call after `sync` has returned or raised. The older pin is released only if the newer snapshot is durable."""
         assert checkpoint is self.in_flight
         self.in_flight = None
         if checkpoint.durable:

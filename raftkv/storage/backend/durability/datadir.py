@@ -1,14 +1,14 @@
-"""The directory of the data file: its lock, its file names, and which of them counts after a crash.
+"""The directory of the data file: its lock, its file names, and which file is authoritative after a crash.
 
     data.mdb        the store; the file is a little longer than its content
-    checkpoint      the last durable snapshot of data.mdb (see checkpoint_file.py); always beside data.mdb
+    checkpoint      the last durable snapshot of data.mdb (see checkpoint_file.py); exists whenever data.mdb does
     checkpoint.tmp  the next checkpoint being written, or reserved blocks for it
     checkpoint.old  a second name of the checkpoint while it is replaced
     data.mdb.next   a complete, synced store that is to replace data.mdb; the next open finishes the swap
     data.mdb.tmp    a copy being written; deleted after a crash
-    new.tmp/        a store being made for the first time; deleted after a crash
-    incoming.tmp/   a store being received from another member; deleted after a crash
-    received-*.mdb  a complete store of another member; the log says whether it is used (see received.py)
+    new.tmp/        a store being created for the first time; deleted after a crash
+    incoming.tmp/   a snapshot being received from a peer; deleted after a crash
+    received-*.mdb  a complete snapshot from a peer; the WAL decides whether it is used (see received.py)
     lock.mdb        LMDB's reader table; its content is needed only while a process has it open, its blocks always
     backend.lock    locked with flock while a Backend is open
 
@@ -47,7 +47,7 @@ LOCK_NAME: Final = "backend.lock"
 
 
 class DirectoryLock:
-    """An exclusive flock on a directory. The kernel releases it when the process ends, even by a crash."""
+    """An exclusive flock on a directory. The kernel releases it when the process exits or crashes."""
 
     __slots__ = ("_fd",)
 
@@ -65,7 +65,7 @@ class DirectoryLock:
 
 
 def make_directory(directory: Path) -> None:
-    """Makes the directory and its parents, durably. Does nothing if it exists."""
+    """Creates the directory and its parents, durably. Does nothing if it exists."""
     missing = [path for path in (directory, *directory.parents) if not exists(path)]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for path in missing:
@@ -73,7 +73,8 @@ def make_directory(directory: Path) -> None:
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Deletes unfinished files of an earlier process. Received stores stay: they are complete, and the log decides."""
+    """Deletes unfinished files of an earlier process. Received snapshots stay: they are complete, and the WAL decides
+    whether they are used."""
     for name in (TMP_NAME, CHECKPOINT_OLD_NAME):
         (directory / name).unlink(missing_ok=True)
     for name in (NEW_DIR_NAME, INCOMING_DIR_NAME):
@@ -104,7 +105,7 @@ def finish_swap(directory: Path, consistent: tuple[int, int]) -> bool:
         metas = read_metas(fd, staged)
     finally:
         os.close(fd)
-    # The checkpoint first. With the new file beside the old checkpoint, the next start would write the old file's meta
+    # The checkpoint first. With the new file and the old checkpoint, the next start would write the old file's meta
     # pages into the new file. In this order the staged file still exists after a crash, and this function runs again.
     write_checkpoint(directory, CheckpointRecord(metas, *consistent, clean=True))
     os.rename(staged, directory / DATA_NAME)
@@ -113,7 +114,7 @@ def finish_swap(directory: Path, consistent: tuple[int, int]) -> bool:
 
 
 def load_checkpoint(directory: Path) -> CheckpointRecord | None:
-    """The checkpoint beside the data file; None if this directory never had a store.
+    """The checkpoint of the data file; None if this directory never had a store.
 
     Raises CorruptionError if one exists without the other, or if the data file is too short for the snapshot.
     """
@@ -134,14 +135,14 @@ def load_checkpoint(directory: Path) -> CheckpointRecord | None:
 
 
 def roll_back(directory: Path, record: CheckpointRecord) -> None:
-    """Turns the data file back into the snapshot of its checkpoint. Idempotent. No environment may be open.
+    """Rolls the data file back to the snapshot of its checkpoint. Idempotent. No environment may be open.
 
     The restored pages are not synced: after a crash before the next checkpoint this runs again.
     """
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
-        failure = drop_page_cache(fd)  # the last process may have ended because a write had failed
+        failure = drop_page_cache(fd)  # the last process may have exited because a write had failed
         if failure is not None:
             _log.warning(
                 "previous write to the database file failed", extra={"kv": {"file": str(path), "error": str(failure)}}
@@ -170,7 +171,7 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
 
 
 def install(directory: Path, copy: Path) -> None:
-    """Makes a received copy (the bytes of a `SnapshotReader`, on the same file system) the store of a directory.
+    """Makes a received snapshot (the bytes of a `SnapshotReader`, on the same file system) the store of a directory.
 
     Moves `copy`. After a crash the directory has the old store or the new one.
     Raises CorruptionError if it is not a complete data file, LockedError, OSError.

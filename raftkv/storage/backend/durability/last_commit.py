@@ -1,12 +1,13 @@
-"""How far the log once reached, according to commits that a crash undid.
+"""Finds the last index applied before a crash, from commits that recovery rolls back.
 
-After a crash the store goes back to its last checkpoint, and the log replays the rest. If the log lost its end, it
-replays too little, and the log alone cannot tell. But the later commits still lie in the data file, and they name the
-last entry that was applied.
+After a crash the store rolls back to its last checkpoint, and the WAL replays the rest. If the WAL lost its tail, too
+little is replayed, which the WAL alone cannot detect. But the later commits are still in the data file, and they record
+the last entry that was applied.
 
-Reads the file as plain bytes, never through a map, because any page may be torn. In the place of a lost page there is
-what its free page held before. If the store is a copy, that may be a later commit of the member that gave it, so only
-commits with the ids of the checkpoint count. A restored store may keep its ids, so `forget_commits` ends a restore.
+Reads the file as plain bytes, never through a map, because any page may be torn. A lost page shows its previous
+content. If the store came from a snapshot, that may be a later commit of the member that sent it, so only commits with
+the checkpoint's cluster and member ids count. A restored store may keep its ids, so a restore finishes with
+`forget_commits`.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def last_applied(directory: Path) -> int:
     """Index of the last entry that the store in `directory` applied after its last checkpoint; 0 if there was none, or
     if it cannot be read.
 
-    Older commits do not count: the store may have been restored, and then the entries before belong to another log. Nor
+    Older commits do not count: the store may have been restored, and then the entries before belong to another WAL. Nor
     does a store that the next open replaces.
     """
     if exists(directory / NEXT_NAME):
@@ -57,8 +58,8 @@ def last_applied(directory: Path) -> int:
 
 
 def forget_commits(directory: Path) -> None:
-    """For a store that is closed and begins a new log: clears the free pages that still name an entry of the old one.
-    Durable when this returns. Raises CorruptionError, OSError."""
+    """For a store that is closed and starts a new WAL: clears the free pages that still refer to an entry of the old
+    one. Durable when this returns. Raises CorruptionError, OSError."""
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:

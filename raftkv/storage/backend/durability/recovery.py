@@ -1,7 +1,7 @@
-"""Prepares a data directory after the last process, so that LMDB can open the data file.
+"""Recovers a data directory at startup, so that LMDB can open the data file.
 
-The order: delete unfinished files, finish a swap, make an empty store if there is none, go back to the last checkpoint
-after a crash, check.
+The order: delete unfinished files, finish a swap, create an empty store if there is none, roll back to the last
+checkpoint after a crash, check.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ _log = logging.getLogger(__name__)
 
 
 class Recovered(NamedTuple):
-    """What the open found and did."""
+    """The outcome of recovery."""
 
     created: bool
-    """There was no store, so a new, empty one was made."""
+    """There was no store, so a new, empty one was created."""
     rolled_back: bool
-    """The last process did not close the store, so it went back to the last checkpoint. The log must be replayed."""
+    """The last process did not close the store, so it was rolled back to the last checkpoint. The WAL must be
+    replayed."""
     rebooted: bool
-    """The same, and the machine has booted since: perhaps a power cut, not a killed process."""
+    """Rolled back, and the machine has rebooted since: perhaps a power loss, not a killed process."""
     swapped: bool
-    """A staged store (of a defragmentation, or from another member) was put in place."""
+    """A staged store (from defragmentation, or a snapshot from a peer) was put in place."""
     consistent_index: int
     term: int
 
     def report(self, directory: Path) -> None:
-        """Writes it to the log."""
+        """Logs the outcome."""
         fields = {"directory": str(directory), **self._asdict()}
         _log.log(logging.WARNING if self.rolled_back else logging.INFO, "store opened", extra={"kv": fields})
 
@@ -42,7 +43,7 @@ class Recovered(NamedTuple):
 def recover(directory: Path, boot_id: str) -> tuple[CheckpointRecord, Recovered]:
     """Prepares data.mdb, and returns its checkpoint. The caller holds the lock on the directory.
 
-    A store that was not closed goes back to its checkpoint even if the machine has not booted since (`boot_id`). The
+    A store that was not closed rolls back to its checkpoint even if the machine has not rebooted since (`boot_id`). The
     page cache may still have the later pages, but that is not certain: the volume may have been detached and attached
     again, or be a snapshot that was taken while the last process ran. Raises CorruptionError, OSError.
     """
@@ -67,7 +68,7 @@ def recover(directory: Path, boot_id: str) -> tuple[CheckpointRecord, Recovered]
 
 
 def _create_store(directory: Path) -> None:
-    """Makes an empty store and stages it, so that data.mdb never exists half made."""
+    """Creates an empty store and stages it, so that data.mdb never exists in an incomplete state."""
     new = directory / datadir.NEW_DIR_NAME
     new.mkdir(mode=0o700)
     environment.make_data_file(new)

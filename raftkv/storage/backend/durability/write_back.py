@@ -1,9 +1,9 @@
 """Writes dirty pages of a file to disk in small steps, before the sync that makes them durable.
 
-One fdatasync of everything that changed in five seconds would fill the disk's queue, and the log's own sync would wait
-behind it. Between small steps the log gets its turn. This promises nothing about durability: the caller syncs
-afterwards, when little is left to write. It calls sync_file_range through ctypes, because the standard library lacks
-it. Where the system lacks it too, nothing happens here, and the sync writes everything.
+One fdatasync of everything that changed in five seconds would fill the disk's queue, and the WAL's own sync would wait
+behind it. Small steps let the WAL's syncs interleave. This gives no durability guarantee: the caller syncs afterwards,
+when little is left to write. It calls sync_file_range through ctypes, because the standard library lacks it. Where the
+system lacks it too, nothing happens here, and the sync writes everything.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ if _sync_file_range is not None:
 
 
 def write_back(fd: int, size_bytes: int) -> None:
-    """Writes the dirty pages in the file's first `size_bytes`. In a thread: it blocks, without the interpreter lock.
+    """Writes the dirty pages in the file's first `size_bytes`. Call it in a worker thread: it blocks, and releases the
+    GIL.
 
     Raises OSError if the kernel could not write a page. The kernel reports that only once: a later sync succeeds.
     """

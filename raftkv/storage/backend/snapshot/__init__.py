@@ -1,10 +1,12 @@
-"""Stores in other files than the open one.
+"""Snapshots and other copies of the store.
 
-hot_copy          the open store as the bytes of a file, to be sent away
-defragmentation   a copy without free pages, which takes the place of the store
-received          a copy of another member's store, until it takes the place of this member's own
-facts             which store a data file holds
-snapshot_file     a snapshot as etcd's clients write it: the store, then its checksum
+reader            reads a snapshot of the open store as a byte stream, for sending it
+live_store        reads the tables of the open store from another process
+received          a snapshot from a peer, until it is installed
+defragmentation   a copy without free pages, which replaces the store
+new_store         bulk-loads a new store
+info              the metadata of a data file
+snapshot_file     a snapshot file as etcd's clients write it: the store, then its checksum
 saved_store       reads the store in such a file
-child_process     runs some of this in a process of its own
+child_process     runs some of this work in a child process
 """

@@ -1,7 +1,7 @@
 """Runs a function of this package in a child process.
 
-For work that would hold the interpreter lock for long, and for reading damaged pages, which may kill the process. The
-child ends when its parent ends, however that happens. An exception in the child is raised again in the parent.
+For work that would hold the GIL for long, and for reading corrupt pages, which may kill the process. The child exits
+when its parent does, for whatever reason. An exception in the child is re-raised in the parent.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _KINDS: Final[dict[str, type[BackendError]]] = {
 
 
 class KilledBySignal(BackendError):
-    """A signal killed the process: an operator, a lack of memory, or a damaged page was the cause."""
+    """A signal killed the process: an operator, a lack of memory, or a corrupt page was the cause."""
 
     def __init__(self, action: str, signal_number: int) -> None:
         name = signal.strsignal(signal_number) or "unknown"
@@ -48,10 +48,10 @@ def run_in_child(
     pass_fds: Sequence[int] = (),
     on_start: Callable[[subprocess.Popen[bytes]], None] | None = None,
 ) -> None:
-    """Calls a module's function with these strings, and waits for its end. `action`: its task, for the messages.
-    `on_start` gets the child, which may then be killed from another thread.
+    """Calls a module's function with these strings, and waits for it to exit. `action`: describes the task in error
+    messages. `on_start` gets the child, which may then be killed from another thread.
 
-    Raises as `wait_for_child`.
+    Raises like `wait_for_child`.
     """
     child = start_child(function, *arguments, pass_fds=pass_fds)
     if on_start is not None:
@@ -62,16 +62,16 @@ def run_in_child(
 def start_child(
     function: Callable[..., None], *arguments: str, pass_fds: Sequence[int] = ()
 ) -> subprocess.Popen[bytes]:
-    """The same without waiting. Call `wait_for_child` sooner or later, also after killing it."""
+    """Like `run_in_child`, but does not wait. Always call `wait_for_child` afterwards, even after killing the child."""
     command = [sys.executable, "-P", "-c", _START, function.__module__, function.__name__, *arguments]
-    # Its standard input stays open as long as this process lives, so the end of input tells it that we are gone.
+    # Its standard input stays open as long as this process lives, so EOF means that the parent has exited.
     return subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, pass_fds=pass_fds
     )
 
 
 def wait_for_child(action: str, child: subprocess.Popen[bytes]) -> None:
-    """Waits for the end of a child, in a thread.
+    """Waits for a child to exit. Call it in a worker thread.
 
     Raises the function's own BackendError or OSError, KilledBySignal, or BackendError for everything else.
     """

@@ -1,11 +1,11 @@
 """Defragmentation: the store is copied without its free pages, and the copy takes its place.
 
-Each table is appended to a new file in the order of its keys, so pages are filled completely. LMDB's own compacting
-copy is not used: it writes outside its buffers when a table has large pages of duplicates, and one key with some
-hundred revisions is enough for that.
+Each table is appended to a new file in key order, so pages are filled completely. LMDB's own compacting copy is not
+used: it writes outside its buffers when a table has large pages of duplicates, and one key with a few hundred revisions
+is enough for that.
 
-Python would hold the interpreter lock during the copy, so a process of its own does it. That process reads the data
-file beside the open environment. The newest snapshot in the file must not change meanwhile: no commits until the end.
+Python would hold the GIL during the copy, so a child process does it, reading the data file while the environment stays
+open. The newest snapshot in the file must not change meanwhile: no commits until the end.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from raftkv.storage.backend.snapshot.child_process import run_in_child
 COMMIT_BYTES: Final = 16 << 20
 """Bytes of entries in one transaction, which holds its pages in memory."""
 _ENTRY_BYTES: Final = 16
-"""About what an entry takes beside its key and value."""
+"""Approximate overhead of an entry, in addition to its key and value."""
 _SLACK_BYTES: Final = 1 << 20
 """For the pages that are copied and freed from one transaction to the next."""
 
@@ -37,7 +37,7 @@ _SLACK_BYTES: Final = 1 << 20
 class Defragmentation:
     """A compacted copy of the newest snapshot, to take the place of the store.
 
-    `Backend.begin_defragment` makes it. `done`: the copy is complete and synced.
+    `Backend.begin_defragment` creates it. `done`: the copy is complete and synced.
     """
 
     __slots__ = ("_cancelled", "_child", "_directory", "done", "txn")
@@ -50,9 +50,9 @@ class Defragmentation:
         self.done = False
 
     def run(self) -> None:
-        """In a thread. Writes and syncs the copy. Reads go on meanwhile, writers must be paused.
+        """Runs in a worker thread. Writes and syncs the copy. Reads continue meanwhile; writers must be paused.
 
-        Raises NoSpaceError if the disk has no room for a second copy, else OSError or BackendError.
+        Raises NoSpaceError if the disk has no space for a second copy, else OSError or BackendError.
         """
         fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
@@ -62,8 +62,8 @@ class Defragmentation:
         self.done = True
 
     def _write(self, fd: int) -> None:
-        # By descriptor, not by name: if this process dies and the next one removes the file, the copier must not make
-        # it again.
+        # By descriptor, not by name: if this process dies and the next one removes the file, the copier must not
+        # recreate it.
         source, target = str(self._directory / DATA_NAME), f"/proc/self/fd/{fd}"
         arguments = (source, str(self.txn.id()), target)
         run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
@@ -74,7 +74,7 @@ class Defragmentation:
             child.kill()
 
     def cancel(self) -> None:
-        """While `run` is in its thread: end it soon. It raises BackendError then, unless it is done."""
+        """Interrupts `run`, which then raises BackendError unless it has already finished."""
         self._cancelled = True
         if self._child is not None:
             self._child.kill()
@@ -84,13 +84,13 @@ class Defragmentation:
         return self._directory / TMP_NAME
 
     def discard(self) -> None:
-        """After `run` has returned or raised. Idempotent."""
+        """Call after `run` has returned or raised. Idempotent."""
         self.txn.abort()
         remove_large(self.path)
 
 
 def copy_tables(source: str, txn_id: str, target: str) -> None:
-    """In a process of its own."""
+    """Runs in the child process."""
     path = Path(source)
     metas, in_use_bytes = _measure(path)
     old = open_file(path, metas.size_bytes)
@@ -122,7 +122,7 @@ def _measure(path: Path) -> tuple[MetaPages, int]:
 
 
 def _reserve(target: Path, size_bytes: int) -> None:
-    """A full disk is found before the work begins. LMDB would report an I/O error if a write fits only in part."""
+    """Detects a full disk before the work starts. LMDB would report an I/O error if a write fits only in part."""
     fd = os.open(target, os.O_RDWR | os.O_CLOEXEC)
     try:
         os.posix_fallocate(fd, 0, size_bytes)
@@ -176,7 +176,7 @@ class _Copier:
             self._left_bytes = COMMIT_BYTES
 
     def _next_batch(self, items: Iterator[tuple[memoryview, memoryview]]) -> Iterator[tuple[memoryview, memoryview]]:
-        """Up to as many as one transaction takes."""
+        """The next items, as many as fit in one transaction."""
         while self._left_bytes > 0:
             item = next(items, None)
             if item is None:

@@ -1,8 +1,7 @@
-"""Which store a data file holds: its size, its last entry, its cluster and its member.
+"""The metadata of a data file: its size, its last entry, its cluster and its member.
 
-For files that are not open: copies from another member, and snapshots. Changes only whose store it is. Does not look at
-the checkpoint: a data file that was not closed goes back to its checkpoint (see datadir.py) and then holds something
-else.
+For files that are not open: received snapshots and snapshot files. Only `claim_store` writes. The checkpoint is
+ignored: a data file that was not closed rolls back to its checkpoint (see datadir.py) and then holds something else.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
 
 _CLAIM_BYTES: Final = 1 << 20
-"""Room in the map and on the disk for the three or four pages that are copied to write the member id."""
+"""Space in the map and on the disk for the three or four pages that are copied to write the member id."""
 
 
 class StoreInfo(NamedTuple):
@@ -33,15 +32,15 @@ class StoreInfo(NamedTuple):
     cluster_id: int | None
     member_id: int | None
     conf_state: bytes | None
-    """As `wire` encodes it."""
+    """As `raft.codec` encodes it."""
 
 
 def store_info(path: Path) -> StoreInfo:
-    """Reads the facts from a data file of any name.
+    """Reads the metadata from a data file of any name.
 
-    Not for a store that is open, because its pages may be reused during the read. A damaged page can kill the process,
+    Not for a store that is open, because its pages may be reused during the read. A corrupt page can kill the process,
     so a file from elsewhere must have been checked with its checksums. Raises CorruptionError unless it is a complete
-    store that this raftkv knows, OSError.
+    store that this raftkv supports, OSError.
     """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -50,7 +49,7 @@ def store_info(path: Path) -> StoreInfo:
     finally:
         os.close(fd)
     if found_bytes < metas.size_bytes:
-        # LMDB would find out by SIGBUS, which ends the process.
+        # LMDB would crash with SIGBUS.
         raise CorruptionError(path, f"{found_bytes} bytes of {metas.size_bytes}", "fetch it again")
     env = open_file(path, metas.size_bytes, readahead=False)  # only a few pages are read
     try:
@@ -70,10 +69,10 @@ def store_info(path: Path) -> StoreInfo:
 
 
 def claim_store(path: Path, member_id: int) -> None:
-    """Writes this member's id into a data file that is not open, and the mark that it has a log. The caller syncs it.
+    """Writes this member's id into a data file that is not open, and the mark that it has a WAL. The caller syncs it.
 
-    Without the mark, a start that finds no log would delete the store as a half-made one. Raises CorruptionError, and
-    OSError, also if the disk is full; delete the file then.
+    Without the mark, a start that finds no WAL would delete the store as incomplete. Raises CorruptionError, and
+    OSError, also if the disk is full; the caller must then delete the file.
     """
     size_bytes = path.stat().st_size
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""Reads the store of a running member from another process, while the member goes on writing.
+"""Reads the store of a running member from another process, while the member keeps writing.
 
 The member must have pinned a snapshot first (`Backend.begin_snapshot`), and must keep the pin. LMDB then keeps all
 pages of that snapshot and of every later one. Without the pin, this process would read pages that are overwritten.
@@ -20,26 +20,27 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.handles import ReadTxn, ViewTxn
 
 _TRIES = 1000
-"""A commit can come between the steps of opening. So many in a row cannot."""
+"""A commit can interleave with the steps of opening, but not this many times in a row."""
 _GROWTH_BYTES = 1 << 30
 """How much the file may grow while it is opened. This is only address space."""
 
 
 class LiveStore:
-    """The newest snapshot. Close it, or end the process."""
+    """The newest snapshot. Close it, or exit the process."""
 
     __slots__ = ("_env", "tables", "txn", "txn_id", "views")
 
     def __init__(self, fd: int) -> None:
-        """`fd`: of the data file. That may have been replaced since. Raises CorruptionError, OSError, BackendError."""
+        """`fd`: a descriptor of the data file, which may have been replaced since. Raises CorruptionError, OSError,
+        BackendError."""
         path = Path(f"/proc/self/fd/{fd}")
         self._env = open_file(path, os.fstat(fd).st_size + _GROWTH_BYTES)
         try:
             open_meta(self._env, path)
             self.tables = open_saved_tables(self._env, path)
             self.txn, self.views = self._begin()
-            """Both read the same snapshot. Values of `txn` are bytes. Those of `views` are memoryviews: finding out
-            their length reads nothing."""
+            """Both read the same snapshot. Values of `txn` are bytes. Those of `views` are memoryviews: getting their
+            length reads nothing."""
             self.txn_id = self.txn.id()
         except lmdb.Error as error:
             raise from_lmdb(error, path) from error
@@ -47,8 +48,8 @@ class LiveStore:
     def _begin(self) -> tuple[ReadTxn, ViewTxn]:
         for _ in range(_TRIES):
             txn, views = self._env.begin(), self._env.begin(buffers=True)
-            # A meta page is overwritten by the second commit after its own. If there was none at all yet, the
-            # transactions have read a whole one.
+            # A meta page is overwritten by the second commit after its own. If there has been no commit since, the
+            # transactions have read an intact one.
             if txn.id() == views.id() == self._env.info()["last_txnid"]:
                 return txn, views
             txn.abort()

@@ -1,7 +1,7 @@
-"""A store that is filled from its first entry to its last, in a file of its own, before any member uses it.
+"""A store that is bulk-loaded into a separate file, before any member uses it.
 
-Each table is appended to in the order of its keys, so pages are filled completely and written once. After a crash the
-file is worthless: its directory says so, or it is deleted.
+Each table is appended to in key order, so pages are filled completely and written once. After a crash the file is
+unusable: it is deleted, or its directory marks it as incomplete.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables, pack_u64
 from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
 
 _ENTRY_BYTES: Final = 16
-"""About what an entry takes beside its key and value."""
+"""Approximate overhead of an entry, in addition to its key and value."""
 _RESERVED_BYTES: Final = 4 * COMMIT_BYTES
 """Blocks reserved ahead: for the pages that one transaction copies and adds."""
 
 
 class NewStore:
-    """One at a time in a thread. Call `finish` or `discard` at the end."""
+    """Not thread-safe. Call `finish` or `discard` at the end."""
 
     __slots__ = ("_env", "_fd", "_left_bytes", "path", "tables", "txn")
 
@@ -37,7 +37,7 @@ class NewStore:
     """The open transaction. `append` and `note` may replace it."""
 
     def __init__(self, path: Path, max_bytes: int) -> None:
-        """`max_bytes`: more than the store can need; it costs only addresses. Raises NoSpaceError, OSError."""
+        """`max_bytes`: more than the store can need; it costs only address space. Raises NoSpaceError, OSError."""
         self.path = path
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
@@ -73,7 +73,7 @@ class NewStore:
             raise
 
     def append(self, table: Db, entries: Sequence[tuple[bytes, bytes]]) -> None:
-        """Adds entries behind all others of the table: in the order of their keys, and a few MiB at most."""
+        """Appends entries to the table. They must be in key order, and a few MiB at most."""
         try:
             _, added = self.txn.cursor(table).putmulti(entries, append=True)
         except lmdb.Error as error:
@@ -83,7 +83,7 @@ class NewStore:
         self.note(sum(map(len, chain.from_iterable(entries))) + _ENTRY_BYTES * len(entries))
 
     def note(self, written_bytes: int) -> None:
-        """So much was written through `txn`, which is committed if that is enough."""
+        """Accounts for bytes written through `txn`, and commits it when it is large enough."""
         self._left_bytes -= written_bytes
         if self._left_bytes <= 0:
             self._commit()
@@ -96,7 +96,8 @@ class NewStore:
             raise from_lmdb(error, self.path) from error
 
     def finish(self) -> None:
-        """Commits, cuts off the reserved blocks, and syncs. Raises NoSpaceError, OSError; call `discard` then."""
+        """Commits, truncates the reserved blocks, and syncs. Raises NoSpaceError, OSError; the caller must then call
+        `discard`."""
         self._commit()
         self._env.close()
         os.ftruncate(self._fd, read_metas(self._fd, self.path).size_bytes)

@@ -1,4 +1,4 @@
-"""The store as the bytes of a data file, at one snapshot, while commits go on."""
+"""Reads one snapshot of the store as the bytes of a data file, while commits continue."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ CHUNK_BYTES: Final = 1 << 20
 
 
 class SnapshotReader:
-    """A copy to be read once, from start to end. `Backend.begin_snapshot` makes it, on the loop; close it there.
+    """A snapshot to be read once, from start to end. `Backend.begin_snapshot` creates it on the event loop; close it
+    there.
 
     `size_bytes` is known before the first byte and is a multiple of the page size, hence of 512.
-    Free pages are copied with whatever they hold at that moment. A second pass may find other bytes there, so send and
-    hash in the same pass. When the store is replaced (`install`, `finish_defragment`), the copy of the old one goes on
-    to its end, because nothing writes to the old file any more.
+    Free pages are copied with whatever they hold when they are read. A second pass may find other bytes there, so send
+    and hash in the same pass. When the store is replaced (`install`, `finish_defragment`), the reader can still finish,
+    because nothing writes to the old file after that.
     """
 
     __slots__ = ("_fd", "_metas", "_pin", "consistent_index", "size_bytes", "term")
 
     def __init__(self, pin: ReadPin, fd: int, metas: MetaPages, consistent: tuple[int, int]) -> None:
-        """`fd`: of the data file. The copy closes it."""
+        """`fd`: a descriptor of the data file. The reader closes it."""
         self._pin = pin
         self._fd = fd
         self._metas = metas
@@ -33,10 +34,10 @@ class SnapshotReader:
         self.consistent_index, self.term = consistent
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`; b"" at the end. In a thread if the disk may be slow."""
+        """Up to `size` bytes from `offset`; b"" at the end. Call it in a worker thread if the disk may be slow."""
         head = self._metas.raw
         if offset < len(head):
-            # The meta pages in the file are of later commits by now; the saved ones are of this snapshot.
+            # The meta pages in the file belong to later commits by now; the saved ones belong to this snapshot.
             return head[offset : offset + size]
         data = os.pread(self._fd, max(0, min(size, self.size_bytes - offset)), offset)
         if not data and offset < self.size_bytes and size > 0:
@@ -44,18 +45,18 @@ class SnapshotReader:
         return data
 
     def fileno(self) -> int:
-        """Of the data file, for a process that reads it beside this one (live_store.py)."""
+        """The descriptor of the data file, for a child process that reads it concurrently (live_store.py)."""
         return self._fd
 
     def write_to(self, fd: int) -> None:
-        """In a thread. Writes all of it to `fd` (not synced). Raises OSError."""
+        """Runs in a worker thread. Writes the whole snapshot to `fd` (not synced). Raises OSError."""
         offset = 0
         while chunk := self.read(offset, CHUNK_BYTES):
             write_all(fd, chunk)
             offset += len(chunk)
 
     def close(self) -> None:
-        """Ends the pin. On the loop, after the last read has returned."""
+        """Releases the pin. Call it on the event loop, after the last read has returned."""
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             if os.fstat(fd).st_nlink:

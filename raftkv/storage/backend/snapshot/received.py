@@ -1,17 +1,17 @@
-"""A copy of another member's store, from its first byte until it is this member's own store.
+"""A snapshot received from a peer, from its first byte until it is installed.
 
-The copy has three names, one after the other. Each says what happens to it after a crash:
+The file has three names in sequence. The name determines what happens to it after a crash:
 
     incoming.tmp/data.mdb                being written: deleted at the next open
-    received-<index>-<term>.mdb          complete, checked and durable: kept, until the log decides
+    received-<index>-<term>.mdb          complete, checked and durable: kept, until the WAL decides
     data.mdb.next                        the store from now on: the next open finishes the swap (see datadir.py)
 
-The log decides between the second and the third: it restarts behind (index, term), durably. From then on it lacks the
-entries that the old store would need next. So the order is `ReceivedSnapshot.finish`, the record in the log,
-`Backend.install`. After a crash: read the log, `resolve_received`, `Backend.open`. Without the record the old store and
-the old log go on; with it, the new store and the new log. No crash mixes the two.
+The WAL decides between the second and the third: it restarts after (index, term), durably. From then on it lacks the
+entries that the old store would need next. So the order is `ReceivedSnapshot.finish`, the record in the WAL,
+`Backend.install`. After a crash: read the WAL, `resolve_received`, `Backend.open`. Without the record the old store and
+the old WAL stay in use; with it, the new store and the new WAL. No crash mixes the two.
 
-This module knows neither the network nor the format of the log.
+This module does not depend on the transport or the WAL format.
 """
 
 from __future__ import annotations
@@ -35,26 +35,26 @@ _log = logging.getLogger(__name__)
 
 SEND_AGAIN: Final = "fetch the snapshot again, or from another member"
 SYNC_STEP_BYTES: Final = 32 << 20
-"""Synced after so many bytes, because one sync of gigabytes at the end would delay the log's own syncs."""
+"""Synced after this many bytes, because one sync of gigabytes at the end would delay the WAL's own syncs."""
 _RECEIVED_GLOB: Final = "received-*.mdb"
 
 
 class Expected(NamedTuple):
-    """What the sender announced about the store, to be checked, and this member's id."""
+    """The metadata that the sender announced, to be verified, and this member's id."""
 
     consistent_index: int
     term: int
     cluster_id: int
     conf_state: bytes
     member_id: int
-    """This member's own id, which replaces the sender's in the copy."""
+    """This member's own id, which replaces the sender's in the snapshot."""
 
 
 class ReceivedSnapshot:
-    """One copy that is being received. One at a time in a directory.
+    """A snapshot that is being received. At most one per directory.
 
-    Several threads may call `write` at once; everything else needs one thread. After an error, call `discard`.
-    `done`: complete, checked and durable under `path`. Then `consistent_index` and `term` are set.
+    Several threads may call `write` concurrently; the other methods are not thread-safe. After an error, call
+    `discard`. `done`: complete, checked and durable under `path`. Then `consistent_index` and `term` are set.
     """
 
     __slots__ = (
@@ -78,11 +78,11 @@ class ReceivedSnapshot:
     term: int
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
-        """Reserves room for a copy of `size_bytes` beside the store in `directory`, which may be open, or not exist
-        yet.
+        """Reserves space for a snapshot of `size_bytes` next to the store in `directory`, which may be open, or not
+        exist yet.
 
-        In a thread. Deletes what an earlier, unfinished copy left. Raises NoSpaceError, CorruptionError if no store can
-        have that size, OSError; nothing is left behind then.
+        Runs in a worker thread. Deletes leftovers of an unfinished transfer. Raises NoSpaceError, CorruptionError for
+        an invalid size, or OSError, and leaves no files in those cases.
         """
         self._directory = directory
         self._incoming = directory / INCOMING_DIR_NAME / DATA_NAME
@@ -93,7 +93,7 @@ class ReceivedSnapshot:
         """Number of threads that write. Invariant: `_fd` is not closed while there are any. Otherwise another file
         could get its number, and their bytes."""
         self._arrived: list[tuple[int, int]] = []
-        """The ranges of offsets that have arrived, disjoint and ascending. Few: about one for each piece under way."""
+        """The ranges of offsets that have arrived, disjoint and ascending. Few: about one per chunk in flight."""
         self._unsynced_bytes = 0
         self._failure: OSError | None = None
         """Error of a write or a sync. Kept, because the kernel reports it only once; a later sync succeeds."""
@@ -119,9 +119,9 @@ class ReceivedSnapshot:
             return sum(end - begin for begin, end in self._arrived)
 
     def write(self, offset: int, data: bytes) -> None:
-        """In a thread. Pieces may come in any order, and more than once.
+        """Runs in a worker thread. Chunks may arrive in any order, and more than once.
 
-        Raises CorruptionError if the piece is not within the store, BackendError after `discard`, NoSpaceError,
+        Raises CorruptionError if the chunk is not within the store, BackendError after `discard`, NoSpaceError,
         OSError.
         """
         end = offset + len(data)
@@ -159,8 +159,8 @@ class ReceivedSnapshot:
             os.fdatasync(fd)
 
     def finish(self, expect: Expected) -> None:
-        """In a thread. Checks that the copy is complete and as announced, writes this member's id into it, and syncs
-        it.
+        """Runs in a worker thread. Checks that the snapshot is complete and as announced, writes this member's id into
+        it, and syncs it.
 
         From here on it survives a crash, until `resolve_received` decides. Raises CorruptionError with every
         difference, BackendError if a write has failed, NoSpaceError, OSError.
@@ -172,7 +172,7 @@ class ReceivedSnapshot:
         path = self._directory / received_name(index, term)
         try:
             claim_store(self._incoming, expect.member_id)
-            # Content and name must be durable before the log names the file: after a crash the file is used unchecked.
+            # Content and name must be durable before the WAL names the file: after a crash the file is used unchecked.
             os.fsync(self._fd)
             os.close(self._fd)
             self._fd = -1
@@ -203,9 +203,10 @@ class ReceivedSnapshot:
             raise NoSpaceError(full) from error
 
     def discard(self) -> None:
-        """Deletes the copy. In a thread, because freeing many blocks takes time. Waits for writers. Idempotent.
+        """Deletes the snapshot. Call it in a worker thread, because freeing many blocks takes time. Waits for writers.
+        Idempotent.
 
-        Not after the log may have a record of it. Then only `resolve_received` can decide.
+        Must not be called once the WAL may have a record of it. From then on only `resolve_received` can decide.
         """
         with self._changed:
             fd, self._fd = self._fd, -1
@@ -219,18 +220,18 @@ class ReceivedSnapshot:
 
 
 def received_name(index: int, term: int) -> str:
-    """File name of a received store that contains the log up to this entry."""
+    """File name of a received snapshot that contains the Raft entries up to this entry."""
     return f"received-{index:016x}-{term:016x}.mdb"
 
 
 def resolve_received(directory: Path, decided: tuple[int, int] | None) -> bool:
-    """At the start of a process, before `Backend.open`: stages the received store that the log decided for, and deletes
-    all others. True if one was staged; the next open puts it in place.
+    """Call at startup, before `Backend.open`. Stages the received snapshot that the WAL refers to, and deletes all
+    others. True if one was staged; the next open puts it in place.
 
-    `decided`: the log, as read from disk, restarts behind this (index, term); None if it begins with the first entry.
-    May be repeated after a crash at any step: a store that was staged already has no received name any more. If there
-    were another file of that name, going back to it would be correct too, because the log has everything that follows.
-    Raises LockedError, OSError.
+    `decided`: the WAL, as read from disk, restarts after this (index, term); None if it starts with the first entry.
+    May be repeated after a crash at any step: a snapshot that is already staged has been renamed. If there were another
+    file of that name, rolling back to it would be correct too, because the WAL has everything that follows. Raises
+    LockedError, OSError.
     """
     if not is_directory(directory):
         return False
@@ -238,11 +239,11 @@ def resolve_received(directory: Path, decided: tuple[int, int] | None) -> bool:
     try:
         chosen = None if decided is None else directory / received_name(*decided)
         staged = False
-        # Not `Path.glob`, which hides it when the directory may not be read.
+        # Not `Path.glob`, which hides permission errors.
         for name in sorted(fnmatch.filter(os.listdir(directory), _RECEIVED_GLOB)):
             path = directory / name
             if path == chosen:
-                # Not synced again: it was durable before the log named it.
+                # Not synced again: it was durable before the WAL named it.
                 stage_next(directory, path)
                 staged = True
             else:

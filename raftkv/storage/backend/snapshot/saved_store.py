@@ -1,6 +1,6 @@
 """Reads the store in a snapshot, or in a copy of a data file. Changes nothing, and takes no lock.
 
-LMDB trusts its pages: a damaged one can kill the process. So verify a file by its checksum first (snapshot_file.py).
+LMDB trusts its pages: a corrupt one can kill the process. So verify a file by its checksum first (snapshot_file.py).
 For a file without one, `check_by_reading` lets a child process read it all.
 """
 
@@ -21,13 +21,13 @@ from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
 
 _SIGNALS_OF_CORRUPTION: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
-"""Signals that end a process when a damaged page number leads out of the file."""
+"""Signals that kill a process when a corrupt page number points outside the file."""
 _ABSENT: Final = cast("Db", None)
 """In place of a table that a store of an earlier release lacks. It must not be read."""
 
 
 def open_saved_tables(env: lmdb.Environment, path: Path) -> Tables:
-    """Without making missing ones. Raises CorruptionError. `path`: for the message."""
+    """Opens the tables without creating missing ones. Raises CorruptionError. `path`: for the message."""
     return Tables(*(_open_table(env, name, path) for name in Tables._fields))
 
 
@@ -50,7 +50,7 @@ class SavedStore:
     tables: Tables
 
     def __init__(self, path: Path) -> None:
-        """Raises CorruptionError unless it is a complete store that this raftkv knows, OSError."""
+        """Raises CorruptionError unless it is a complete store that this raftkv supports, OSError."""
         self._path = path
         self._env = open_file(path, open_snapshot(path).size_bytes)
         try:
@@ -96,7 +96,7 @@ class SavedStore:
 
 
 def read_through(path: str) -> None:
-    """Runs in the child. Reads every page in use; a damaged one may kill the process."""
+    """Runs in the child. Reads every page in use; a corrupt one may kill the process."""
     with SavedStore(Path(path)) as store:
         store.crc()
 
@@ -104,7 +104,7 @@ def read_through(path: str) -> None:
 def check_by_reading(path: Path) -> None:
     """For a file without a checksum: raises CorruptionError if it cannot be read to its end, OSError.
 
-    A child process does it, because a damaged page can kill the process that reads it. No error means that the store
+    A child process does it, because a corrupt page can kill the process that reads it. No error means that the store
     can be read, not that the values are right: without a checksum that cannot be known.
     """
     try:

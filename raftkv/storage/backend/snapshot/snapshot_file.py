@@ -4,7 +4,7 @@
     SHA-256    of the store, 32 bytes
 
 A plain copy of a data file has no checksum, so it cannot be verified. This module writes and verifies snapshots, and
-recognises other files. It does not look into the store.
+recognises other files. It does not parse the store.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Progress = Callable[[int, int], None]
 
 
 class _Foreign(NamedTuple):
-    """Another kind of file that is easily mistaken for a snapshot of raftkv."""
+    """Another kind of file that is easily mistaken for a raftkv snapshot."""
 
     offset: int
     magic: bytes
@@ -57,17 +57,17 @@ _FOREIGN: Final = (
 
 
 class SnapshotFile(NamedTuple):
-    """What the start and the end of a file say. Its content is not verified yet."""
+    """The size and checksum that a snapshot file declares. Its content is not verified yet."""
 
     path: Path
     size_bytes: int
-    """Size of the store, which begins at offset 0."""
+    """Size of the store, which starts at offset 0."""
     digest: bytes | None
     """SHA-256 of the store. None: a plain copy of a data file."""
 
 
 def open_snapshot(path: Path) -> SnapshotFile:
-    """Raises CorruptionError if the file is not a snapshot or was cut short, OSError."""
+    """Raises CorruptionError if the file is not a snapshot or was truncated, OSError."""
     with path.open("rb") as file:
         head = file.read(2 * MAX_PAGE_BYTES)
         found_bytes = file.seek(0, os.SEEK_END)
@@ -88,7 +88,7 @@ def open_snapshot(path: Path) -> SnapshotFile:
 
 
 def ends_with_digest(file_bytes: int) -> bool:
-    """Whether a file of this size ends with a checksum, as etcd's tools decide it."""
+    """Whether a file of this size ends with a checksum, by the rule that etcd's tools use."""
     return file_bytes % _SECTOR_BYTES == DIGEST_BYTES
 
 
@@ -102,9 +102,9 @@ def _not_a_snapshot(path: Path, head: bytes) -> CorruptionError:
 
 
 def store_chunks(saved: SnapshotFile, *, verify: bool, progress: Progress | None = None) -> Iterator[bytes]:
-    """The bytes of the store, piece by piece.
+    """The bytes of the store, in chunks.
 
-    `verify`: compare the checksum, if there is one, after the last piece. So use the result only if the iterator ends
+    `verify`: compare the checksum, if there is one, after the last chunk. So use the result only if the iterator ends
     without an error. Raises CorruptionError, OSError.
     """
     sha256 = hashlib.sha256()
@@ -139,10 +139,10 @@ def file_chunks(path: Path) -> Iterator[bytes]:
 class SnapshotWriter:
     """Writes a snapshot as `FILE.part`. When it is complete, verified and durable, it gets the name FILE.
 
-    An older FILE is replaced at that moment, not before. At the end, or after an error, call `discard`.
+    An older FILE is replaced at that point, not before. At the end, or after an error, call `discard`.
 
-    A file descriptor, such as that of standard output, is written directly, and what it got cannot be taken back.
-    With `recipients` everything is encrypted before it is written.
+    A file descriptor, such as that of standard output, is written directly, and those writes cannot be undone. With
+    `recipients` everything is encrypted before it is written.
     """
 
     __slots__ = ("_encryptor", "_fd", "_held_back", "_part", "_path", "_sha256", "is_stream", "written_bytes")
@@ -203,7 +203,7 @@ class SnapshotWriter:
             if stat.S_ISREG(os.fstat(self._fd).st_mode):
                 os.fsync(self._fd)
             return store_bytes
-        # Content before name: even after a power cut, a file with the final name must be complete.
+        # Content before name: even after a power loss, a file with the final name must be complete.
         os.fsync(self._fd)
         os.rename(self._part, self._path)
         self._close()
@@ -211,7 +211,7 @@ class SnapshotWriter:
         return store_bytes
 
     def _close(self) -> None:
-        """Ends the lock. From then on `FILE.part` may belong to another process."""
+        """Releases the lock. From then on `FILE.part` may belong to another process."""
         os.close(self._fd)
         self._fd = -1
 

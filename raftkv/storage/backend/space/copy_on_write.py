@@ -1,4 +1,4 @@
-"""Whether a page that is written again needs a new disk block.
+"""Whether rewriting a page needs a new disk block.
 
 On a copy-on-write file system it always does, so reserved blocks prove nothing. Elsewhere it does if another file
 shares the block (`cp --reflink`), until the page is written once.
@@ -20,7 +20,7 @@ _COPY_ON_WRITE: Final = frozenset({"btrfs", "zfs", "bcachefs"})
 _SHARING: Final = frozenset({"xfs", "ocfs2"})
 
 RECHECK_S: Final = 5.0
-"""How long an answer about shared blocks is used."""
+"""How long the result of the check for shared blocks is cached."""
 
 
 def copies_on_write(mount: Mount | None) -> bool:
@@ -29,7 +29,7 @@ def copies_on_write(mount: Mount | None) -> bool:
 
 
 class CopyOnWrite:
-    """The answer for one open data file. Cheap to call."""
+    """The copy-on-write status of one open data file. Cheap to call."""
 
     __slots__ = ("_checked_s", "_fd", "_shares", "_sharing", "filesystem")
 
@@ -43,7 +43,7 @@ class CopyOnWrite:
         self._shares = False
 
     def report(self, directory: Path) -> None:
-        """Warns in the log if it is a copy-on-write file system."""
+        """Logs a warning if it is a copy-on-write file system."""
         if self.filesystem is not None:
             _log.warning(
                 f"{self.filesystem} is a copy-on-write file system: writes are rejected when free space falls below "
@@ -52,7 +52,7 @@ class CopyOnWrite:
             )
 
     def __call__(self) -> bool:
-        """Whether rewriting takes new blocks. The answer may be a few seconds old."""
+        """Whether rewriting takes new blocks. The result may be a few seconds old."""
         if self.filesystem is not None:
             return True
         now = time.monotonic()

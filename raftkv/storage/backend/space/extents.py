@@ -1,6 +1,6 @@
-"""Which disk blocks a file has, and whether other files share them. Asks the file system (FIEMAP).
+"""Which disk blocks a file has, and whether other files share them. Uses the FIEMAP ioctl.
 
-Not every file system answers; tmpfs, for example, does not.
+Not every file system supports it; tmpfs, for example, does not.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 _FIEMAP: Final = 0xC020660B
 _REQUEST: Final = Struct("=QQIIII")
-"""From, length, flags, extents found, extents asked for, nothing."""
+"""From, length, flags, extents found, extents requested, reserved."""
 _EXTENT: Final = Struct("=QQQ16xI12x")
 """Offset in the file, offset on the disk, length, flags."""
 _EXTENTS_PER_CALL: Final = 1000
@@ -30,7 +30,7 @@ class Extent(NamedTuple):
 
 
 def extents(fd: int) -> Iterator[Extent]:
-    """All extents from the start of the file, also those behind its end. Empty if the file system does not tell."""
+    """All extents from the start of the file, including those past its end. Empty if the file system lacks FIEMAP."""
     begin = 0
     while True:
         response = bytearray(_REQUEST.size + _EXTENTS_PER_CALL * _EXTENT.size)
@@ -52,12 +52,12 @@ def extents(fd: int) -> Iterator[Extent]:
 
 
 def has_shared_blocks(fd: int) -> bool:
-    """Whether this file shares blocks with other files. False if the file system does not tell."""
+    """Whether this file shares blocks with other files. False if the file system lacks FIEMAP."""
     return any(extent.shared for extent in extents(fd))
 
 
 def blocks_end(fd: int) -> int:
-    """The offset up to which the file has all its blocks. 0 if the file system does not tell."""
+    """The offset up to which the file has all its blocks. 0 if the file system lacks FIEMAP."""
     end = 0
     for extent in extents(fd):
         if extent.begin > end:

@@ -2,7 +2,7 @@
 
 The map costs address space, not memory or disk blocks. It must hold what the quota allows, and free pages besides.
 Larger is better, because a map cannot grow while the store is open. So a large one is tried first, and smaller ones if
-the system refuses it.
+the system denies it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _OTHER_BYTES: Final = _GIB
 def choose_map_size(directory: Path, quota_bytes: int | None, used_bytes: int) -> int:
     """The map size for a store in `directory` that has `used_bytes` already. `quota_bytes` None: it may fill the disk.
 
-    Raises LimitError if the system refuses even the smallest map that is enough, OSError.
+    Raises LimitError if the system denies even the smallest sufficient map, OSError.
     """
     allowed_bytes = max(quota_bytes or 0, used_bytes)
     min_bytes = _round_up(allowed_bytes + allowed_bytes // 4 + _GIB)
@@ -59,7 +59,7 @@ def _disk_bytes(directory: Path) -> int:
 
 
 def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
-    """Tries it, because several limits count: those of the process, the machine and the file system."""
+    """Probes by mapping, because several limits apply: those of the process, the machine and the file system."""
     gib = -(-size_bytes // _GIB)
     try:
         mmap.mmap(-1, size_bytes + _OTHER_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, mmap.PROT_READ).close()
@@ -75,7 +75,7 @@ def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
             os.ftruncate(file.fileno(), size_bytes)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            return None  # there is no room for another file, but the store has its own already
+            return None  # there is no space for another file, but the store has its own already
         if error.errno not in (errno.EFBIG, errno.EINVAL):
             raise
         return LimitError(

@@ -1,7 +1,7 @@
 """Reserves disk blocks for LMDB's reader table, the file `lock.mdb`.
 
-LMDB makes the file long, but without blocks, and maps it into memory. On a full disk a reader whose slot gets no block
-would kill the process.
+LMDB creates it as a sparse file and maps it into memory. On a full disk a reader whose slot gets no block would kill
+the process.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ _BLOCK_BYTES: Final = 4096
 
 
 def allocate(path: Path, slots: int) -> int:
-    """How many readers there can be: `slots`, or fewer on a full disk. Raises NoSpaceError if there is no room at all.
+    """How many readers there can be: `slots`, or fewer on a full disk. Raises NoSpaceError if there is no space at all.
 
-    Call it before LMDB opens the file. LMDB locks it, and that lock ends when this process closes any descriptor of it.
+    Call it before LMDB opens the file. LMDB locks it, and that lock is released when this process closes any descriptor
+    of it.
     """
     size_bytes = (slots + _HEADER_SLOTS) * _SLOT_BYTES
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -47,7 +48,7 @@ def allocate(path: Path, slots: int) -> int:
 
 def _has_blocks(fd: int, size_bytes: int) -> bool:
     if blocks_end(fd) >= size_bytes:
-        return True  # on a full disk XFS refuses even these
+        return True  # on a full disk XFS fails fallocate even for existing blocks
     try:
         os.posix_fallocate(fd, 0, size_bytes)
     except OSError as error:

@@ -1,11 +1,11 @@
 """Reserves disk blocks for the data file before a transaction writes to it.
 
-With a writable map a page that finds no block on a full disk kills the process (SIGBUS), and so does a page behind the
-end of the file. So blocks are reserved first, and a write that finds none is refused. On a copy-on-write file system a
-page that is written again needs a new block, so reserved blocks prove little (see copy_on_write.py). There, writes are
-refused while the volume still has room for everything that is rewritten until the next checkpoint.
+With a writable map writing a page that has no block on a full disk kills the process (SIGBUS), and so does a page past
+the end of the file. So blocks are reserved first, and a write is rejected if that fails. On a copy-on-write file system
+rewriting a page needs a new block, so reserved blocks prove little (see copy_on_write.py). There, writes are rejected
+while the volume still has space for everything that is rewritten until the next checkpoint.
 
-All figures are upper bounds that callers announce. This module does not look into transactions.
+All sizes are upper bounds that callers declare. This module does not inspect transactions.
 """
 
 from __future__ import annotations
@@ -21,27 +21,28 @@ from raftkv.storage.backend.files import FULL_ERRNOS
 _log = logging.getLogger(__name__)
 
 RESERVE_STEP_BYTES: Final = 64 << 20
-"""How far a large store reserves ahead. A smaller one doubles, so that a new member needs little disk."""
+"""How far a large store reserves ahead. A smaller one doubles, so that a new member needs little disk space."""
 MIN_STEP_BYTES: Final = 4 << 20
 SPARE_BYTES: Final = 4 << 20
 """The file is longer than its reserved part, by this and a sixteenth of that part, without blocks. So a transaction
-that outgrows its reservation is safe as long as the disk has room."""
+that outgrows its reservation is safe as long as the disk has space."""
 
 MAX_OPEN_PAGES: Final = 100_000
-"""LMDB gives up (MDB_TXN_FULL) at 131,071 dirty pages in one transaction."""
+"""LMDB fails (MDB_TXN_FULL) at 131,071 dirty pages in one transaction."""
 MAX_OPEN_BYTES: Final = 32 << 20
 ENTRY_BYTES: Final = 64
-"""What an entry takes beside its key and value, if its table needs a new page. One page is announced for each entry."""
+"""Overhead of an entry beyond its key and value, if its table needs a new page. One page is declared for each entry."""
 SPLITS_BYTES: Final = 1 << 20
 """For new pages in a small file."""
 COMMON_PAGES: Final = 40
-"""What a transaction changes however small it is: the upper levels of some trees, the root of all, and the list of free
-pages."""
+"""Pages that even the smallest transaction changes: the upper levels of some trees, the main root, and the free
+list."""
 PAGES_PER_COMMON_PAGE: Final = 16
-"""A large transaction changes more of these, at most one for so many of the others."""
+"""A large transaction changes more of these, at most one per this many other pages."""
 
 REWRITTEN_BYTES: Final = 512 << 20
-"""Most bytes of pages that one transaction changes. By then the pages of the one before are being written to disk."""
+"""Maximum bytes of pages that one transaction changes. By then the pages of the one before are being written to
+disk."""
 
 
 class Reservation:
@@ -53,12 +54,12 @@ class Reservation:
     __slots__ = ("_end_bytes", "_fd", "_limit_bytes", "_step_bytes", "reserved_bytes")
 
     def __init__(self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int) -> None:
-        """`limit_bytes`: the map size, which LMDB cannot exceed. LMDB has just made the file that long. This cuts it
-        again, behind its content (`size_bytes`) and the blocks that it had before (`kept_bytes`)."""
+        """`limit_bytes`: the map size, which LMDB cannot exceed. LMDB has just made the file that long. This truncates
+        it again, past its content (`size_bytes`) and the blocks that it had before (`kept_bytes`)."""
         self._fd = fd
         self._step_bytes = step_bytes
         self._limit_bytes = limit_bytes
-        # Not reserved again, because a full XFS refuses even blocks that the file already has.
+        # Not reserved again, because a full XFS fails fallocate even for blocks that the file already has.
         self.reserved_bytes = min(kept_bytes, limit_bytes)
         self._end_bytes = 0
         self._grow_file_past(max(kept_bytes, size_bytes))
@@ -71,7 +72,7 @@ class Reservation:
             self._end_bytes = end_bytes
 
     def extend(self, needed_bytes: int) -> None:
-        """Reserves up to `needed_bytes` and one step more, or only `needed_bytes` if the disk is short.
+        """Reserves up to `needed_bytes` and one step more, or only `needed_bytes` if disk space is low.
 
         Raises NoSpaceError; what was reserved before stays reserved."""
         if needed_bytes > self._limit_bytes:
@@ -133,12 +134,12 @@ class SpaceTracker:
         """Bytes of values that the open transaction may have written."""
 
     def note_end(self, size_bytes: int) -> None:
-        """After a commit or an abort: nothing is open, and the store has `size_bytes`."""
+        """Call after a commit or an abort: nothing is open, and the store has `size_bytes`."""
         self._size_bytes = size_bytes
         self.open_bytes = self._open_pages = 0
 
     def note(self, value_bytes: int, pages: int) -> None:
-        """Announces a write to the open transaction."""
+        """Accounts for a write in the open transaction."""
         self.open_bytes += value_bytes
         self._open_pages += pages
 
@@ -147,11 +148,12 @@ class SpaceTracker:
         self._require(self._growth(value_bytes, pages))
 
     def reserve(self, extra_bytes: int) -> None:
-        """Reserves blocks for so many bytes of new pages, beside those of the open transaction. Raises NoSpaceError."""
+        """Reserves blocks for this many bytes of new pages, in addition to those of the open transaction. Raises
+        NoSpaceError."""
         self._require((self._growth(0, 0) if self._open_pages else 0) + extra_bytes)
 
     def ensure_headroom(self, headroom_bytes: int) -> None:
-        """Makes sure that the store can grow by this later. A small store reserves only a part, and checks that the
+        """Ensures that the store can grow by this much later. A small store reserves only a part, and checks that the
         disk has the rest. Raises NoSpaceError."""
         blocks_bytes = min(headroom_bytes, max(self._size_bytes, MIN_STEP_BYTES))
         self.reserve(blocks_bytes)
@@ -167,7 +169,7 @@ class SpaceTracker:
             raise NoSpaceError(f"the disk has only {free_bytes} bytes left")
 
     def reserve_if_possible(self) -> None:
-        """At the start. Without free space the store can still be read; writes are refused later."""
+        """Called at startup. Without free space the store can still be read; writes are rejected later."""
         try:
             self.reserve(SPLITS_BYTES)
         except NoSpaceError:
@@ -192,7 +194,7 @@ class SpaceTracker:
         return self.open_bytes + value_bytes + changed_bytes + common_bytes
 
     def _require(self, growth_bytes: int) -> None:
-        # Twice, because the pages may be written again while those of the last checkpoint are still being written.
+        # Twice, because the pages may be rewritten while those of the last checkpoint are still being written.
         if self._is_low and self._free_bytes() < 2 * growth_bytes and self._rewriting_takes_blocks():
             raise NoSpaceError(f"not enough disk space for rewritten pages ({2 * growth_bytes} bytes needed)")
         needed_bytes = self._size_bytes + growth_bytes

@@ -1,6 +1,7 @@
-"""The volume below a directory: its mount, file system, mount options, kind of drive and free space.
+"""The volume that holds a directory: its mount, file system, mount options, kind of drive and free space.
 
-Reads /proc and /sys. What the system does not say is None. `raftkv doctor` judges the result, not this module.
+Reads /proc and /sys. Values that the kernel does not report are None. `raftkv doctor` evaluates the result, not this
+module.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.storage.backend import Backend, CorruptionError, LimitError
 from raftkv.storage.backend.snapshot.saved_store import check_by_reading
-from raftkv.storage.backend.space.map_size import MAX_BYTES, USUAL_BYTES, choose_map_size
+from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size
 from tests.unit.storage.backend.support import Stores, content, fill, in_child
 
 GIB = 1 << 30
@@ -36,7 +36,7 @@ def with_address_space(size: int, work: Callable[[], None]) -> None:
 
 
 def test_the_map_holds_the_quota_and_free_pages_beside_it(tmp_path: Path) -> None:
-    assert choose_map_size(tmp_path, 2 * GIB, 0) == USUAL_BYTES
+    assert choose_map_size(tmp_path, 2 * GIB, 0) == DEFAULT_BYTES
     assert choose_map_size(tmp_path, 100 * GIB, 0) == 400 * GIB
     assert choose_map_size(tmp_path, 2 * GIB, 100 * GIB) == 400 * GIB  # the quota was lowered
     assert choose_map_size(tmp_path, 33 * GIB + 1, 0) % (1 << 20) == 0
