@@ -115,9 +115,8 @@ images:         ## Build the images raftkv:local and raftkv-etcd:local, and save
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
 	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
 
-docs: setup     ## Generate docs/reference/configuration.md, docs/reference/metrics.md and the dashboard
-	@$(BIN)/python -m raftkv.config.docs > docs/reference/configuration.md
-	@$(BIN)/python -m raftkv.observability.metrics.docs > docs/reference/metrics.md
+docs: setup     ## Generate the reference pages (configuration, metrics, client API) and the dashboard
+	@$(BIN)/python -m docs.generate
 	@$(BIN)/python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json
 
 clean:          ## Remove .venv and caches, but no data

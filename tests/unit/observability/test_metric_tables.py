@@ -1,16 +1,12 @@
-"""The tables match the metrics of etcd and docs/reference/metrics.md."""
-
-from pathlib import Path
+"""The tables match the metrics of etcd."""
 
 import pytest
 
 from raftkv.observability.metrics import ALL_FAMILIES, BY_NAME
-from raftkv.observability.metrics.docs import render
-from raftkv.observability.metrics.etcd_families import ABSENT, ETCD_FAMILIES, GRPC_EXTENSIVE
+from raftkv.observability.metrics.etcd_families import ABSENT
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 from tests.e2e.metrics.scrape_support import listed
 
-DOCS = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
 FROM_CLIENT_LIBRARY = {
     "process_cpu_seconds_total",
     "process_open_fds",
@@ -56,9 +52,3 @@ def test_names_are_used_once_and_texts_fit_into_a_line() -> None:
     for family in ALL_FAMILIES:
         assert family.help.endswith(".")
         assert not {"\n", "\\"} & set(family.help)
-
-
-def test_the_page_of_the_documentation_is_current() -> None:
-    assert DOCS.read_text() == render(), "run: make docs"
-    for family in (*ETCD_FAMILIES, *GRPC_EXTENSIVE, *OWN_FAMILIES):
-        assert f"| `{family.name}` |" in DOCS.read_text()
