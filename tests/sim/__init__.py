@@ -1,1 +1,1 @@
-"""Whole members in a simulated world: virtual time, a network and disks with faults, and one seed that decides all."""
+"""Deterministic simulation of whole members: virtual time, and network and disk faults, all derived from one seed."""

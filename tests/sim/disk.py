@@ -1,10 +1,10 @@
-"""A disk with a page cache.
+"""A simulated disk with a page cache.
 
-Members use real files. The simulation keeps beside them what the disk has of each: its content as of the last sync, and
-the names as of the last sync of a directory. After a power cut each sector that was not synced is old or new, whatever
-the others are; of the changes of names, a beginning has survived, as in a journal.
+Members use real files. The simulation tracks the durable state separately: each file's content as of its last fsync,
+and the file names as of the last directory fsync. After a power cut, each unsynced sector is independently old or new,
+and a prefix of the name changes survives, as in a journaling file system.
 
-LMDB writes through its map, without system calls, so what was written is found by comparing contents.
+LMDB writes through its memory map, without system calls, so its writes are detected by comparing contents.
 """
 
 from __future__ import annotations
@@ -26,30 +26,30 @@ SECTOR: Final = 512
 REGION: Final = 128 * SECTOR
 SLOWEST_SYNC_S: Final = 0.2
 
-# The real functions: `system` puts others in their place.
+# The real functions, which `system` replaces.
 _open, _close, _pread, _pwrite, _fstat, _ftruncate = os.open, os.close, os.pread, os.pwrite, os.fstat, os.ftruncate
 
 
 class File:
-    """What the disk has of one file."""
+    """The durable state of one file."""
 
     __slots__ = ("confirmed", "descriptor", "durable", "lost")
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
-        """Of our own, so that a deleted file can still be read."""
+        """Our own descriptor, so that a deleted file can still be read."""
         self.durable = b""
         self.lost: dict[int, bytes] = {}
-        """Sectors that could not be written -> their content. The kernel calls them clean afterwards, so no later sync
-        writes them unless they change."""
+        """Offset -> content of the sectors whose write failed. The kernel marks them clean afterwards, so no later
+        fsync writes them unless they change."""
         self.confirmed = False
-        """The disk has confirmed a sync of it that it did not make."""
+        """The disk reported a successful fsync of this file without performing it."""
 
     def content(self) -> bytes:
         return _pread(self.descriptor, _fstat(self.descriptor).st_size, 0)
 
     def replace(self, content: bytes) -> None:
-        """The file is read from the disk again, which has this."""
+        """Reset the file and its durable state to `content`."""
         if self.content() != content:
             _ftruncate(self.descriptor, len(content))
             _pwrite(self.descriptor, content, 0)
@@ -58,7 +58,7 @@ class File:
         self.confirmed = False
 
 
-class Copy(NamedTuple):
+class VolumeSnapshot(NamedTuple):
     names: Names
     files: dict[str, bytes]
 
@@ -68,41 +68,41 @@ class Disk:
         self.root = root
         self.name = name
         self.sync_s = (0.0002, 0.002)
-        """Shortest and longest time of a sync."""
+        """Minimum and maximum duration of an fsync."""
         self.failing_syncs = 0
-        """So many of the next syncs fail."""
+        """The number of upcoming fsyncs that fail."""
         self.fails_sync_of = ""
-        """Only those of a file with this name; empty: of any."""
+        """Restricts the failures to files with this name. Empty: any file."""
         self.read_only = False
         self.hangs_until_s = 0.0
         self.space = Space()
-        self.swallows_syncs = False
-        """It says that data is safe, and does not write it."""
-        self.on_broken_promise: Callable[[], None] = lambda: None
-        """A power cut has taken something whose sync the disk had confirmed."""
+        self.ignores_syncs = False
+        """The disk reports fsyncs as successful without writing anything."""
+        self.on_synced_data_lost: Callable[[], None] = lambda: None
+        """Called when data is lost although its fsync was reported as successful."""
         self.is_replaced = False
-        """Its member has lost all data, and has not joined the cluster again."""
+        """The member has lost all its data and has not yet rejoined the cluster."""
         self.errors = 0
-        """How many the members have got."""
+        """The number of I/O errors returned so far."""
         self.calls_left = -1
-        """After so many more calls that change something the power fails, in the middle of the last one."""
+        """The power fails after this many more modifying system calls, in the middle of the next one."""
         self.cuts_in_sync_of = ""
-        """In the middle of the next sync of a file with this name the power fails."""
+        """The power fails during the next fsync of a file with this name."""
         self.on_power_cut: Callable[[], None] = lambda: None
         self._world = world
         self._rng = world.rng(f"disk {name}")
         self._files: dict[int, File] = {}
         self._names: list[Names] = [{}]
-        """The names on the disk, and after each change since then."""
+        """The durable names, followed by the names after each later change."""
         self._confirmed_names: Names | None = None
-        """As of the last sync that the disk has swallowed."""
+        """The names as of the last directory fsync that the disk ignored."""
         root.mkdir()
         self._tree = Tree(root)
 
     # --- system calls of members --------------------------------------------------------------------------------------
 
     def before_write(self) -> None:
-        """Raises OSError if the disk takes no writes."""
+        """Raises OSError if the disk is read-only."""
         self.calls_left -= 1
         if self.calls_left == -1:
             self.on_power_cut()  # does not return
@@ -112,7 +112,7 @@ class Disk:
             raise self._error(errno.EROFS)
 
     def reserve(self, descriptor: int, end: int) -> None:
-        """Before a file grows up to there. Raises OSError if there are no more blocks."""
+        """Call before a file grows to `end`. Raises OSError if the disk is full."""
         if not self.space.take(_fstat(descriptor).st_ino, end):
             raise self._error(errno.ENOSPC)
 
@@ -121,8 +121,8 @@ class Disk:
         return OSError(number, os.strerror(number))
 
     def on_names_changed(self, *paths: object) -> None:
-        """These files were made, moved or removed; without any: somewhere below the root."""
-        names = self._look(*paths)
+        """These files were created, renamed or removed. Without arguments: any file below the root."""
+        names = self._scan(*paths)
         if names != self._names[-1]:
             self._names.append(names)
 
@@ -131,7 +131,7 @@ class Disk:
         inode = _fstat(descriptor).st_ino
         file = self._files.get(inode)
         if file is None:
-            self.on_names_changed()  # LMDB makes files without our calls
+            self.on_names_changed()  # LMDB creates files without going through `os`
             file = self._files.get(inode)
         names, content = self._names[-1], b"" if file is None else file.content()
         shortest_s, longest_s = self.sync_s
@@ -140,7 +140,7 @@ class Disk:
             self._world.sleep(self.hangs_until_s - self._world.now_s)
         paths = [path for path, each in names.items() if each == inode]
         if self.cuts_in_sync_of and any(path.endswith(self.cuts_in_sync_of) for path in paths):
-            self._world.sleep(self._rng.uniform(0, SLOWEST_SYNC_S))  # the member goes on writing meanwhile
+            self._world.sleep(self._rng.uniform(0, SLOWEST_SYNC_S))  # the member keeps writing meanwhile
             if self.cuts_in_sync_of:
                 self.cuts_in_sync_of = ""
                 self.on_power_cut()  # does not return
@@ -151,14 +151,14 @@ class Disk:
         if file is None:
             if fails:
                 raise self._error(errno.EIO)
-            if self.swallows_syncs:
+            if self.ignores_syncs:
                 self._confirmed_names = names
             else:
                 self._on_names_synced(names)
         elif fails:
             self._lose(file, content)
             raise self._error(errno.EIO)
-        elif self.swallows_syncs:
+        elif self.ignores_syncs:
             file.confirmed = file.confirmed or content != file.durable
         elif file.lost:
             file.durable = self._mixed(file, content, lambda _at: True)
@@ -178,13 +178,13 @@ class Disk:
             _close(self._files.pop(inode).descriptor)
 
     def forget_cache(self, descriptor: int) -> None:
-        """posix_fadvise: clean pages are read from the disk again."""
+        """posix_fadvise: clean pages are dropped and read from the disk again."""
         file = self._files.get(_fstat(descriptor).st_ino)
         if file is not None:
             self._evict(file)
 
-    def certain_files(self, folder: str) -> dict[str, bytes] | None:
-        """What a power cut would certainly leave of the files there. None: the disk has lied about some of it."""
+    def durable_files(self, folder: str) -> dict[str, bytes] | None:
+        """The contents in `folder` that survive any power cut. None if the disk has ignored an fsync there."""
         certain = {name: self._files[inode] for name, inode in self._names[0].items() if inode}
         files = {name: file for name, file in certain.items() if name.startswith(f"{folder}/")}
         if self._confirmed_names is not None or any(file.confirmed for file in files.values()):
@@ -194,7 +194,7 @@ class Disk:
     # --- faults -------------------------------------------------------------------------------------------------------
 
     def _lose(self, file: File, content: bytes) -> None:
-        """The kernel could not write some of the changed sectors, and forgets that they have changed."""
+        """A failed fsync: some dirty sectors are not written, and the kernel marks them clean."""
         changed = [
             at for at in range(0, len(content), SECTOR) if content[at : at + SECTOR] != _sector(file.durable, at)
         ]
@@ -205,30 +205,30 @@ class Disk:
     def _evict(self, file: File) -> None:
         now = file.content()
         if file.lost and file.confirmed:
-            self.on_broken_promise()
+            self.on_synced_data_lost()
         for at, content in file.lost.items():
             if now[at : at + SECTOR] == content:
                 _pwrite(file.descriptor, _sector(file.durable, at)[: len(content)], at)
         file.lost.clear()
 
     def restart_process(self) -> None:
-        """The process has ended and the machine runs on: nothing is lost but what the kernel has given up already."""
+        """The process exited but the machine keeps running: only sectors whose write failed can be lost."""
         for file in self._files.values():
             if file.lost and self._rng.random() < 0.5:
                 self._evict(file)
 
     def write_back(self) -> None:
-        """The kernel writes some of what has changed, in no order."""
+        """The kernel writes back a random subset of the dirty sectors."""
         for file in self._files.values():
             file.durable = self._survivor(file)
 
     def cut_power(self) -> None:
-        """Replace all files by what the disk has."""
-        now = self._look()
+        """Reset all files to their durable state."""
+        now = self._scan()
         self.check_blocks()
-        names, survivors = self._what_is_left()
-        if self._breaks_promise(names, survivors):
-            self.on_broken_promise()
+        names, survivors = self._surviving_state()
+        if self._loses_synced_data(names, survivors):
+            self.on_synced_data_lost()
         self._confirmed_names = None
         if names == now:  # the usual case
             for name, content in survivors.items():
@@ -238,30 +238,30 @@ class Disk:
             return
         self._replace_all(names, survivors)
 
-    def _what_is_left(self) -> tuple[Names, dict[str, bytes]]:
-        """After a power cut: the names, and the content of each file."""
+    def _surviving_state(self) -> tuple[Names, dict[str, bytes]]:
+        """The names and file contents that survive a power cut."""
         names = self._rng.choice(self._names)
         return names, {name: self._survivor(self._files[inode]) for name, inode in names.items() if inode}
 
-    def copy(self) -> Copy:
+    def copy(self) -> VolumeSnapshot:
         """A snapshot of the volume while the member runs."""
-        self._look()
-        return Copy(*self._what_is_left())
+        self._scan()
+        return VolumeSnapshot(*self._surviving_state())
 
-    def set_back(self, copy: Copy) -> None:
-        """The volume is as it was when the copy was made."""
-        now = self._look()
+    def restore_snapshot(self, copy: VolumeSnapshot) -> None:
+        """Restore the volume from a snapshot."""
+        now = self._scan()
         self.check_blocks()
         kept = {name: self._files[inode].durable for name, inode in now.items() if inode}
         if kept != copy.files:
-            self.on_broken_promise()
+            self.on_synced_data_lost()
         self._confirmed_names = None
         self._replace_all(*copy)
 
     def erase(self) -> None:
-        """Another disk takes its place, which is empty."""
+        """Replace the disk with an empty one."""
         self.is_replaced = True
-        self._look()
+        self._scan()
         self.check_blocks()
         self._confirmed_names = None
         self._replace_all({}, {})
@@ -275,34 +275,34 @@ class Disk:
         for name, content in survivors.items():
             (self.root / name).write_bytes(content)
         self.close()
-        self._names = [self._look()]
+        self._names = [self._scan()]
         for name, inode in self._names[0].items():
             if inode:
                 self._files[inode].durable = survivors[name]
         if self.space.is_full:
             self.space.fill(self._contents())
 
-    def _breaks_promise(self, names: Names, survivors: dict[str, bytes]) -> bool:
-        """Perhaps also if only later changes are lost."""
+    def _loses_synced_data(self, names: Names, survivors: dict[str, bytes]) -> bool:
+        """Whether confirmed data is lost. May also be true if only later changes are lost."""
         if self._confirmed_names is not None and names != self._names[-1]:
             return True
         files = ((self._files[inode], survivors[name]) for name, inode in names.items() if inode)
         return any(file.confirmed and file.content() != survivor for file, survivor in files)
 
     def fill(self) -> None:
-        """No more blocks, until `make_room`."""
-        self._look()
+        """Report the disk as full until `free_space`."""
+        self._scan()
         self.check_blocks()
         self.space.fill(self._contents())
 
-    def make_room(self) -> None:
+    def free_space(self) -> None:
         self.check_blocks()
         self.space.free()
 
     def check_blocks(self) -> None:
-        """Before files change in another way than by writes of the member."""
+        """Check for writes to unallocated blocks. Call before the simulation itself changes the files."""
         if self.space.is_full and self.space.overrun(self._contents()):
-            self._world.complaints.append(f"{self.name} wrote to a page without a block on its full disk: SIGBUS")
+            self._world.violations.append(f"{self.name} wrote to an unallocated page on its full disk: SIGBUS")
 
     def _contents(self) -> dict[int, bytes]:
         return {inode: file.content() for inode, file in self._files.items()}
@@ -323,7 +323,7 @@ class Disk:
 
     @staticmethod
     def _mixed(file: File, now: bytes, is_written: Callable[[int], bool]) -> bytes:
-        """The file on the disk if only these of its changed sectors are written."""
+        """The durable content if only the dirty sectors selected by `is_written` are written."""
         old = file.durable[: len(now)].ljust(len(now), b"\0")
         mixed = bytearray(old)
         for at in _changed(now, old):
@@ -332,9 +332,9 @@ class Disk:
                 mixed[at : at + SECTOR] = new
         return bytes(mixed)
 
-    def _look(self, *changed: object) -> Names:
-        """The names now. Files that are new get a descriptor."""
-        names = self._tree.look(*changed)
+    def _scan(self, *changed: object) -> Names:
+        """The current names. Opens a descriptor for each new file."""
+        names = self._tree.scan(*changed)
         for name, inode in names.items():
             if inode and inode not in self._files:
                 self._files[inode] = File(_open(self.root / name, os.O_RDWR | os.O_CLOEXEC))

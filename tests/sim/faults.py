@@ -1,4 +1,4 @@
-"""Which faults happen when. The plan follows from the seed, and any part of it can be left out."""
+"""Fault injection. The plan is derived from the seed, and any fault can be removed from it when shrinking."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 FIRST_S: Final = 0.2
-"""Even the start of a cluster may be disturbed."""
+"""The earliest fault: cluster bootstrap is tested too."""
 QUIET_S: Final = 1.0
 """Most clusters have a leader by then."""
 FAULTS: Final = (5, 12, 40)
-"""How many faults a run has on average, one of these."""
+"""The average number of faults per run. Each seed picks one of these."""
 DEPOSED_WITHIN_S: Final = 5.0
-"""If no other member leads by then, none can."""
-LOOK_S: Final = 0.001
+"""If no other member is elected within this time, none can be."""
+POLL_S: Final = 0.001
 
 WRONG_CLOCKS_S: Final = (-1e9, -3600, -5, -0.5, 0, 0.5, 5, 3600, 1e8)
-"""How far a time of day may be ahead. Every change is a jump."""
+"""Offsets of the wall clock. Every change is a jump."""
 
 
 class Fault(NamedTuple):
@@ -74,21 +74,21 @@ _KINDS: Final[dict[str, tuple[Draw, float]]] = {
     "make_read_only": (_member_for(0.1, 4), 1),
     "write_back": (_member, 3),
     "fill_disk": (_member_for(0.2, 6), 2),
-    "swallow_syncs": (_member_for(0.1, 3), 1),
+    "ignore_syncs": (_member_for(0.1, 3), 1),
     "suspend": (_member_for(0.3, 6), 1),
     "suspend_leader": (lambda rng, _members: (round(rng.uniform(2, 8), 3),), 1),
     "set_clock": (lambda rng, members: (rng.choice(members), rng.choice(WRONG_CLOCKS_S)), 2),
 }
-"""Name of a method of `Nemesis` -> how its arguments are drawn, and how often it comes."""
+"""Name of a `Nemesis` method -> how its arguments are drawn, and its weight."""
 
 
 _BETWEEN_MEMBERS: Final = frozenset({"partition", "cut_one_way", "slow_down", "lose_messages", "depose"})
 
 
 def draw(rng: Random, members: Sequence[str], until_s: float, wanted: Sequence[str] = ()) -> list[Fault]:
-    """Each seed has a few kinds of faults, some of them often: rare combinations need many faults of the same kinds.
+    """Each seed uses only a few kinds of faults, because rare combinations need many faults of the same kinds.
 
-    `wanted`: kinds that must be among them; there are fewer others then.
+    `wanted`: kinds that must be included. Other kinds are then less likely.
     """
     share = 0.1 if wanted else 0.35
     kinds = [
@@ -106,45 +106,45 @@ def draw(rng: Random, members: Sequence[str], until_s: float, wanted: Sequence[s
     return plan
 
 
-def draw_copy(rng: Random, members: Sequence[str], until_s: float) -> Fault:
-    """Not among the others, because little can be checked afterwards."""
+def draw_volume_restore(rng: Random, members: Sequence[str], until_s: float) -> Fault:
+    """Drawn separately from the other faults, because few invariants can be checked afterwards."""
     at_s = round(rng.uniform(FIRST_S, 0.9 * until_s), 3)
     return Fault(at_s, "restore_volume", _member_for(0.01, 0.95 * until_s - at_s)(rng, members))
 
 
 class Nemesis:
-    """Makes the faults of a plan happen, and ends them."""
+    """Injects the faults of a plan, and heals them."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._machines = simulation.machines
         self._network = simulation.network
         self._world = simulation.world
         self._rng = simulation.world.rng("nemesis")
-        self._is_over = False
+        self._stopped = False
 
     def schedule(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
             self._world.at(fault.at_s, self._begin, getattr(self, fault.name), *fault.arguments)
 
     def _begin(self, fault: Callable[..., None], *arguments: Any) -> None:
-        if not self._is_over:
+        if not self._stopped:
             fault(*arguments)
 
     def heal(self) -> None:
-        """End all faults, also those that were to follow from another one."""
-        self._is_over = True
+        """Heal all faults and cancel those that are still pending."""
+        self._stopped = True
         self._network.heal()
         for machine in self._machines.values():
             disk = machine.disk
-            disk.read_only = disk.swallows_syncs = False
-            disk.make_room()
+            disk.read_only = disk.ignores_syncs = False
+            disk.free_space()
             disk.hangs_until_s = 0.0
             disk.failing_syncs = 0
             disk.calls_left = -1
             disk.cuts_in_sync_of = ""
             machine.on_new_term = machine.on_commit = None
             if machine.process is not None:
-                machine.process.go_on()
+                machine.process.resume()
             if machine.is_on:
                 machine.start()
 
@@ -157,12 +157,12 @@ class Nemesis:
         self._machines[name].stop()
 
     def crash_in_election(self, name: str, loses_power: bool) -> None:
-        """Right after it has seen a new term, and perhaps voted in it."""
+        """Crash right after the member has seen a new term, and perhaps voted in it."""
         machine = self._machines[name]
         machine.on_new_term = machine.cut_power if loses_power else machine.kill
 
     def crash_after_commit(self, loses_power: bool) -> None:
-        """The leader, when it has answered a write and the others do not know yet that it is committed."""
+        """Crash the leader after it has committed a write and before its followers know of the commit."""
         machines = list(self._machines.values())
 
         def crash(machine: Machine) -> None:
@@ -184,7 +184,7 @@ class Nemesis:
         self._machines[name].disk.calls_left = calls
 
     def cut_power_in_checkpoint(self, name: str) -> None:
-        """While it syncs its store the next time."""
+        """Cut the power during the next fsync of the database."""
         self._machines[name].disk.cuts_in_sync_of = "data.mdb"
 
     def freeze(self, name: str, duration_s: float) -> None:
@@ -193,13 +193,13 @@ class Nemesis:
             process.frozen_until_s = max(process.frozen_until_s, self._world.now_s + duration_s)
 
     def suspend(self, name: str, duration_s: float) -> None:
-        """A virtual machine that is paused or moved: when it goes on, its member believes that no time has passed."""
+        """As when a virtual machine is paused or migrated: on resuming, the member believes that no time has passed."""
         process = self._machines[name].process
         if process is not None and process.frozen_until_s <= self._world.now_s:
             process.suspend(duration_s)
 
     def suspend_leader(self, duration_s: float) -> None:
-        """Long enough that another one leads when it goes on."""
+        """Long enough for another leader to be elected before it resumes."""
         leader = self._leader()
         if leader is not None:
             self.suspend(leader.name, duration_s)
@@ -221,32 +221,34 @@ class Nemesis:
         self._cut({(sender, receiver)}, duration_s)
 
     def depose(self, hears: bool, then: str) -> None:
-        """Cut off the leader until another member leads. So the logs differ when the two meet. `hears`: it still gets
-        what the others send, also their requests. `then`: what happens to it soon afterwards."""
+        """Isolate the leader until another one is elected, so that their logs conflict when they reconnect.
+
+        `hears`: the old leader still receives messages. `then`: the fault that hits it shortly afterwards.
+        """
         old = self._leader()
         if old is not None:
             others = [name for name in self._machines if name != old.name]
-            ways = {(old.name, other) for other in others}
+            links = {(old.name, other) for other in others}
             if not hears:
-                ways |= {(other, old.name) for other in others}
-            self._network.cut |= ways
-            self._await_successor(old, ways, then, self._world.now_s + DEPOSED_WITHIN_S)
+                links |= {(other, old.name) for other in others}
+            self._network.cut |= links
+            self._await_successor(old, links, then, self._world.now_s + DEPOSED_WITHIN_S)
 
-    def _await_successor(self, old: Machine, ways: set[tuple[str, str]], then: str, until_s: float) -> None:
+    def _await_successor(self, old: Machine, links: set[tuple[str, str]], then: str, until_s: float) -> None:
         is_deposed = any(each.leads for each in self._machines.values() if each is not old)
         if is_deposed or self._world.now_s > until_s:
-            self._mend(ways)
+            self._reconnect(links)
             if then:
                 self._world.after(self._rng.uniform(0, 0.05), self._begin, getattr(old, then))
         else:
-            self._world.after(LOOK_S, self._await_successor, old, ways, then, until_s)
+            self._world.after(POLL_S, self._await_successor, old, links, then, until_s)
 
-    def _cut(self, ways: set[tuple[str, str]], duration_s: float) -> None:
-        self._network.cut |= ways
-        self._world.after(duration_s, self._mend, ways)
+    def _cut(self, links: set[tuple[str, str]], duration_s: float) -> None:
+        self._network.cut |= links
+        self._world.after(duration_s, self._reconnect, links)
 
-    def _mend(self, ways: set[tuple[str, str]]) -> None:
-        self._network.cut -= ways
+    def _reconnect(self, links: set[tuple[str, str]]) -> None:
+        self._network.cut -= links
         self._network.on_healed()
 
     def slow_down(self, sender: str, receiver: str, duration_s: float) -> None:
@@ -264,7 +266,7 @@ class Nemesis:
     # --- disks --------------------------------------------------------------------------------------------------------
 
     def write_back(self, name: str) -> None:
-        """The kernel writes some of what has changed. What changes again is then on the disk as it is now."""
+        """Write back some dirty sectors, so that the disk holds an intermediate version of those that change again."""
         self._machines[name].disk.write_back()
 
     def fail_sync(self, name: str, file: str = "") -> None:
@@ -275,24 +277,24 @@ class Nemesis:
         self._machines[name].disk.hangs_until_s = self._world.now_s + duration_s
 
     def make_read_only(self, name: str, duration_s: float) -> None:
-        """As after an error of the file system, or when a network volume is away. It comes back without a reboot."""
+        """As after a file system error, or while a network volume is detached. Recovers without a reboot."""
         disk = self._machines[name].disk
         disk.read_only = True
         self._world.after(duration_s, setattr, disk, "read_only", False)
 
     def fill_disk(self, name: str, duration_s: float) -> None:
-        """Something else has taken all free blocks, and gives them back later."""
+        """Another process takes all free disk space and releases it later."""
         disk = self._machines[name].disk
         disk.fill()
-        self._world.after(duration_s, disk.make_room)
+        self._world.after(duration_s, disk.free_space)
 
     def restore_volume(self, name: str, age_s: float) -> None:
-        """From a snapshot that is as old as this. The member has then forgotten what it did since."""
+        """Restore a snapshot that is `age_s` old. The member loses everything it wrote since."""
         machine = self._machines[name]
-        self._world.after(age_s, self._begin, machine.set_back, machine.disk.copy())
+        self._world.after(age_s, self._begin, machine.restore_snapshot, machine.disk.copy())
 
-    def swallow_syncs(self, name: str, duration_s: float) -> None:
-        """The disk says that data is safe, and keeps it in a cache that a power cut empties."""
+    def ignore_syncs(self, name: str, duration_s: float) -> None:
+        """The disk reports fsyncs as successful but keeps the data in a volatile cache."""
         disk = self._machines[name].disk
-        disk.swallows_syncs = True
+        disk.ignores_syncs = True
         self._world.after(duration_s, setattr, disk, "swallows_syncs", False)

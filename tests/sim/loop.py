@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
     from tests.sim.world import World
 
-TURN_S: Final = 50e-6
-"""How long a turn takes at least."""
-TURNS: Final = range(2)
-"""So many turns are made at once. What arrives is usually handled in the second one, and a switch between threads costs
-as much as a turn."""
+ITERATION_S: Final = 50e-6
+"""The minimum duration of an iteration."""
+ITERATIONS: Final = range(2)
+"""The iterations that run without yielding. An incoming message is usually handled in the second one, and a thread
+switch costs as much as an iteration."""
 ROUNDING_S: Final = 1e-9
 
 
 class Handle:
-    """A callback that is due; also a timer."""
+    """A scheduled callback or a timer."""
 
     __slots__ = ("_arguments", "_callback", "_when_s")
 
@@ -60,9 +60,9 @@ class Task(asyncio.Task):
 
 
 class Loop(asyncio.AbstractEventLoop):
-    """Sockets are missing: the simulated network calls the members directly.
+    """An event loop without sockets: the simulated network calls the members directly.
 
-    An exception in a callback ends the simulation. asyncio would log it and go on, so it is always a bug.
+    An exception in a callback fails the simulation. asyncio would log it and continue, so it is always a bug.
     """
 
     def __init__(self, world: World, process: Process) -> None:
@@ -70,7 +70,7 @@ class Loop(asyncio.AbstractEventLoop):
         self._process = process
         self._ready: deque[Handle] = deque()
         self._arrived: deque[Handle] = deque()
-        """What the network has brought. Looked at after the timers, as in a real event loop."""
+        """Network deliveries. They run after the timers, as in a real event loop."""
         self._timers: list[tuple[float, int, Handle]] = []
         self._count = 0
         self._task_count = 0
@@ -78,7 +78,7 @@ class Loop(asyncio.AbstractEventLoop):
         self._wakes_at_s = float("inf")
         self._readers: dict[int, Callable[[], object]] = {}
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        self.after_turn: Callable[[], None] = lambda: None
+        self.after_iteration: Callable[[], None] = lambda: None
         self._thread = Thread(world, process, self._run, has_loop=True)
 
     def start(self) -> None:
@@ -87,7 +87,7 @@ class Loop(asyncio.AbstractEventLoop):
     def time(self) -> float:
         return self._process.clock()
 
-    # --- turns --------------------------------------------------------------------------------------------------------
+    # --- iterations ---------------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         ready, timers, world, process = self._ready, self._timers, self._world, self._process
@@ -98,16 +98,16 @@ class Loop(asyncio.AbstractEventLoop):
                 ready.append(heappop(timers)[2])
             ready.extend(self._arrived)
             self._arrived.clear()
-            for _ in TURNS:
+            for _ in ITERATIONS:
                 for _ in range(len(ready)):
                     ready.popleft().run()
                     if process.ended:  # a task has swallowed GreenletExit
                         raise GreenletExit
-                self.after_turn()
+                self.after_iteration()
                 if not ready:
                     break
             if ready:
-                world.sleep(TURN_S + process.take_busy_s())
+                world.sleep(ITERATION_S + process.take_busy_s())
                 continue
             self._waits = True
             if timers:
@@ -158,7 +158,7 @@ class Loop(asyncio.AbstractEventLoop):
         return task
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """In a thread of its own, whatever the executor is. raftkv never gives one more than it has threads for."""
+        """Always uses a new thread. raftkv never submits more jobs to an executor than it has threads."""
         future = self.create_future()
 
         def work() -> None:
@@ -179,7 +179,7 @@ class Loop(asyncio.AbstractEventLoop):
         return self._readers.pop(fd, None) is not None
 
     def deliver(self, callback: Callable[..., object], *args: Any) -> None:
-        """`call_soon` for the network, which is outside of all threads: the loop need not be woken first."""
+        """`call_soon` for the network, which runs outside all threads and can resume the loop directly."""
         self._arrived.append(Handle(callback, args))
         if self._waits:
             self._world.resume(self._thread)
@@ -197,13 +197,13 @@ class Loop(asyncio.AbstractEventLoop):
         return self._process.ended
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """asyncio reports a future whose exception is never looked at, or a task that is dropped while it runs."""
+        """Called for a future whose exception is never retrieved, and for a task that is destroyed while pending."""
         if not self._process.ended:
-            self._world.complaints.append(f"{self._process.name}: {context['message']}: {context.get('exception')!r}")
+            self._world.violations.append(f"{self._process.name}: {context['message']}: {context.get('exception')!r}")
 
 
 def settle(future: asyncio.Future[Any], result: Any = None, failure: Exception | None = None) -> None:
-    """Unless what waits for it was cancelled."""
+    """Complete the future unless it was cancelled."""
     if future.cancelled():
         return
     if failure is None:

@@ -24,16 +24,16 @@ from tests.sim.scenario import name_of
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from tests.sim.disk import Copy
-    from tests.sim.laws import Laws
+    from tests.sim.disk import VolumeSnapshot
+    from tests.sim.invariants import Invariants
+    from tests.sim.monitors import Monitors
     from tests.sim.network import Network
-    from tests.sim.promises import Promises
     from tests.sim.world import World
 
 PEER_PORT: Final = 2380
 CLIENT_PORT: Final = 2379
 RESTART_S: Final = (0.01, 1.0)
-"""Shortest and longest time after which a supervisor starts a member again that has ended."""
+"""Minimum and maximum delay before the supervisor restarts a member that has exited."""
 SETTINGS: Final = (
     "--heartbeat-interval=200",
     "--election-timeout=1000",
@@ -44,7 +44,7 @@ SETTINGS: Final = (
 
 @lru_cache(maxsize=1000)
 def _config(arguments: tuple[str, ...]) -> Config:
-    """A member reads its settings at every start, which would take a third of all time here."""
+    """Cached, because parsing the settings at every start would take a third of the run time."""
     return load(arguments, {})
 
 
@@ -53,13 +53,13 @@ class Machine:
         self,
         world: World,
         network: Network,
-        laws: Laws,
-        promises: Promises,
+        invariants: Invariants,
+        monitors: Monitors,
         number: int,
         root: Path,
         common: tuple[str, ...] = (),
     ) -> None:
-        """`common`: flags of all members."""
+        """`common`: flags shared by all members."""
         self.world = world
         self.name = name_of(number)
         self.disk = Disk(world, self.name, root / self.name)
@@ -69,22 +69,22 @@ class Machine:
         self.settings: tuple[str, ...] = ()
         self._common = common
         self.is_on = False
-        """It is to run: a supervisor starts it again."""
+        """The member should be running, so the supervisor restarts it."""
         self.is_learner = False
         self.is_member = False
         """A voter, as far as the operator knows."""
         self.may_fail = False
-        """It joins or was removed: then it may have a reason to end."""
+        """The member is joining or was removed, so it may legitimately exit."""
         self.on_new_term: Callable[[], None] | None = None
-        """What happens soon after it has seen the next term."""
+        """Called shortly after the member sees the next term."""
         self.on_commit: Callable[[], None] | None = None
-        """What happens as soon as it has committed an entry as the leader."""
+        """Called as soon as the member commits an entry as the leader."""
         self._term = 0
         self._committed = 0
-        self._told_to_stop = asyncio.Event()
+        self._stop_requested = asyncio.Event()
         self._network = network
-        self._laws = laws
-        self._promises = promises
+        self._invariants = invariants
+        self._monitors = monitors
         self._rng = world.rng(self.name)
 
     @property
@@ -97,28 +97,28 @@ class Machine:
 
     @property
     def leads(self) -> bool:
-        """It may not know yet that another one does."""
+        """Whether the member believes that it is the leader. It may already be deposed."""
         return self.node is not None and self.node.rawnode.is_leader
 
     @property
     def runs(self) -> bool:
         return self.process is not None and not self.process.ended
 
-    # --- its life -----------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         self.is_on = True
         if self.runs:
             return
         process = self.process = Process(self.world, self.name, self.disk, clock_s=self._rng.uniform(100, 1e6))
-        self._told_to_stop = asyncio.Event()
-        process.loop.after_turn = self._after_turn
+        self._stop_requested = asyncio.Event()
+        process.loop.after_iteration = self._after_iteration
         process.loop.call_soon(lambda: process.loop.create_task(self._run(process)))
         process.loop.start()
 
-    async def use(self, tool: Callable[[], object]) -> list[Any]:
-        """Run a command-line tool here, while the member is stopped. The list has its result, or nothing if the power
-        failed meanwhile. Raises what the tool has raised."""
+    async def run_tool(self, tool: Callable[[], object]) -> list[Any]:
+        """Run an offline tool while the member is stopped. Returns a list with its result, which is empty if the power
+        failed meanwhile. Propagates the tool's exceptions."""
         process = self.process = Process(self.world, self.name, self.disk)
         caller = asyncio.get_running_loop()
         ended = caller.create_future()
@@ -155,11 +155,11 @@ class Machine:
         self.start()
 
     def leave(self) -> None:
-        """Its member is about to be removed, and may learn of it before the operator does."""
+        """The member is about to be removed, and may learn of it before the operator does."""
         self.may_fail = True
 
-    def leave_for_ever(self) -> None:
-        """The machine is lost. What its process still does in this moment is of no account for the others."""
+    def destroy(self) -> None:
+        """The machine is lost. Whatever its process does before it is killed is no longer checked."""
         self.is_on = self.is_member = False
         self.node = None
         self.may_fail = True
@@ -171,12 +171,12 @@ class Machine:
         self.disk.restart_process()
 
     def cut_power(self) -> None:
-        """From within a system call of the member this does not return."""
+        """Does not return if it is called within one of the member's system calls."""
         self._end_with(self.disk.cut_power)
 
-    def set_back(self, copy: Copy) -> None:
-        """An operator restores a snapshot of its volume, and starts it again."""
-        self._end_with(partial(self.disk.set_back, copy))
+    def restore_snapshot(self, copy: VolumeSnapshot) -> None:
+        """Restore the volume from a snapshot. The supervisor restarts the member."""
+        self._end_with(partial(self.disk.restore_snapshot, copy))
 
     def lose_disk(self) -> None:
         """The supervisor starts it again, with an empty disk and the same settings."""
@@ -184,7 +184,7 @@ class Machine:
         self.world.after(0.0, self._end_with, self.disk.erase)
 
     def _end_with(self, change: Callable[[], None]) -> None:
-        """`change` happens to the disk when no process has its files open."""
+        """Kill the process and apply `change` to the disk once its files are closed."""
         process = self.process
         if process is not None and not process.is_gone:
             process.on_end.append(change)
@@ -205,38 +205,38 @@ class Machine:
     def stop(self) -> None:
         """As SIGTERM. The supervisor starts it again."""
         if self.process is not None and self.runs:
-            self.process.loop.call_soon(self._told_to_stop.set)
+            self.process.loop.call_soon(self._stop_requested.set)
 
     async def _run(self, process: Process) -> None:
         errors = self.disk.errors
         try:
             await self._serve(process)
         except StartError as failure:
-            self._note_end("does not start", failure, errors)
+            self._check_exit("failed to start", failure, errors)
         except Exception as failure:
-            self._note_end("failed", failure, errors)
-        process.loop.call_soon(self.kill)  # it has ended by itself
+            self._check_exit("failed", failure, errors)
+        process.loop.call_soon(self.kill)  # it has exited on its own
 
-    def _note_end(self, how: str, failure: Exception, errors: int) -> None:
-        """A member may only give up because of its disk, while it joins or leaves, or after a disk broke a promise."""
-        if self.disk.errors == errors and not self.may_fail and self._laws.hold:
+    def _check_exit(self, how: str, failure: Exception, errors: int) -> None:
+        """A member may only exit after an I/O error, while it joins or leaves, or after a disk has lost synced data."""
+        if self.disk.errors == errors and not self.may_fail and self._invariants.enabled:
             text = "".join(traceback.format_exception(failure)) if how == "failed" else str(failure)
-            self.world.complaints.append(f"{self.name} {how}: {text}")
+            self.world.violations.append(f"{self.name} {how}: {text}")
 
     async def _serve(self, process: Process) -> None:
-        """As `raftkv.daemon`, without its sockets and pages."""
+        """Like `raftkv.daemon`, without sockets and HTTP endpoints."""
         loop = asyncio.get_running_loop()
         config = self.config()
         initial = None if config.has_data() else await find_initial_cluster(config)
         node = self.node = Node(loop, config, boot(config, initial), status_of)
-        self._promises.check_store(node)
-        self._promises.watch_reads(node)
-        told = self._told_to_stop
-        node.stopped.add_done_callback(lambda _: told.set())
+        self._monitors.check_store(node)
+        self._monitors.watch_reads(node)
+        stop_requested = self._stop_requested
+        node.stopped.add_done_callback(lambda _: stop_requested.set())
         services = Services(node, new_registry_counts(), lambda _families: "")
         peer_routes = build_routes((services.peer_service,))
         self._network.listen(f"{self.name}:{PEER_PORT}", process, lambda: peer_routes)
-        starting, stopping = loop.create_task(node.start()), loop.create_task(told.wait())
+        starting, stopping = loop.create_task(node.start()), loop.create_task(stop_requested.wait())
         await asyncio.wait((starting, stopping), return_when=asyncio.FIRST_COMPLETED)
         if starting.done():
             if starting.exception() is None:
@@ -267,10 +267,10 @@ class Machine:
             *self.settings,
         ]
 
-    def _after_turn(self) -> None:
+    def _after_iteration(self) -> None:
         if self.node is None:
             return
-        self._laws.on_turn(self)
+        self._invariants.on_iteration(self)
         term, self._term = self._term, self.node.rawnode.term
         if self.on_new_term is not None and 0 < term < self._term:
             crash, self.on_new_term = self.on_new_term, None

@@ -1,8 +1,7 @@
-"""The network between simulated machines: connections as TCP has them, with gRPC calls in place of bytes.
+"""The simulated network: TCP-like connections that carry gRPC calls instead of bytes.
 
-A connection keeps the order of what is sent, and delivers all of it or breaks. While a way is cut, what is sent on it
-waits, as TCP repeats it. On top of that, messages of Raft may be lost, repeated or overtaken: the protocol must bear
-that, whatever carries it.
+A connection delivers everything in order, or breaks. While a link is cut, messages wait, as TCP would retransmit them.
+In addition, Raft messages may be lost, duplicated or reordered: the protocol must tolerate that on any transport.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ OnDone = Callable[[Any, Code, str, bytes], None]
 Send = Callable[..., None]
 
 _TYPE_AT: Final = 5
-"""Offset of the type in a sealed message of Raft."""
+"""Offset of the type in a sealed Raft message."""
 _NEVER_TWICE: Final = int(MessageType.PROP)
-"""A forwarded proposal that came twice would be two proposals."""
+"""A duplicate of a forwarded proposal would be a second proposal."""
 MAX_UNREAD: Final = 2
-"""With so many messages on their way to a client, its stream takes no more. So watchers often have to wait."""
+"""A stream applies backpressure with this many messages in flight, so that watchers often have to wait."""
 FARTHEST_S: Final = 0.2
 _NEVER_LOST: Final = int(MessageType.SNAP)
-"""Unless the connection breaks: a leader waits half a minute until it offers a snapshot again."""
+"""Lost only with the connection, because a leader waits half a minute before it offers a snapshot again."""
 REPEATED_S: Final = 0.3
-"""How late the copy of a repeated message is on average."""
+"""The average delay of a duplicate."""
 
 
 class Network:
@@ -49,7 +48,7 @@ class Network:
         self.cut: set[tuple[str, str]] = set()
         """(from, to): nothing gets through."""
         self.lost = self.repeated = self.overtaken = 0.0
-        """How many of Raft's messages."""
+        """Probabilities for each Raft message."""
         self._rng = world.rng("network")
         self._listening: dict[str, tuple[Process, Callable[[], Routes]]] = {}
         self.connections: dict[Connection, None] = {}
@@ -64,14 +63,14 @@ class Network:
         return None if found is None or found[0].ended else found
 
     def close(self, address: str) -> None:
-        """Nothing listens there any more, and the server closes its connections."""
+        """Stop listening on the address and close its connections."""
         process, _ = self._listening.pop(address)
         for each in list(self.connections):
             if each.server is process and each.address == address:
                 each.break_(process)
 
     def _on_process_end(self, process: Process) -> None:
-        """The kernel closes its connections. After a power cut nothing is sent, because both ways are cut then."""
+        """The kernel closes its connections. After a power cut both directions are cut, so nothing is sent."""
         for each in list(self.connections):
             if process in (each.client, each.server):
                 each.break_(process)
@@ -81,7 +80,7 @@ class Network:
         return shortest_s + (longest_s - shortest_s) * self._rng.random() ** 4 + self.slow.get((sender, receiver), 0.0)
 
     def distance(self) -> float:
-        """How much longer messages to and from a client take. A few clients are far away."""
+        """The additional latency of a client's connection. A few clients are far away."""
         return FARTHEST_S * self._rng.random() ** 6
 
     def heal(self) -> None:
@@ -98,8 +97,8 @@ class Network:
     def is_lossy(self) -> bool:
         return bool(self.lost or self.repeated or self.overtaken)
 
-    def fate(self) -> list[float]:
-        """The delay of each copy of a Raft message; no copies: it is lost. Later messages overtake a delayed copy."""
+    def copy_delays(self) -> list[float]:
+        """The delay of each copy of a Raft message; empty if it is lost. Later messages overtake a delayed copy."""
         rng = self._rng
         dice = rng.random()
         if dice < self.lost:
@@ -108,7 +107,7 @@ class Network:
         return [late_s, rng.expovariate(1 / REPEATED_S)] if dice < self.lost + self.repeated else [late_s]
 
 
-class _Way:
+class _Direction:
     """One direction of a connection."""
 
     __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender")
@@ -157,14 +156,14 @@ class Connection:
         self.routes = routes
         self.is_open = True
         self.calls: dict[ClientCall, ServerCall] = {}
-        """What the server works on."""
+        """The calls in flight on the server."""
         self.address = channel.address
         self.far_s = network.distance() if channel.process.disk is None else 0.0
         """Additional delay of each message."""
         self._network = network
         self._channel = channel
-        self.to_server = _Way(self, network, self.client, server)
-        self.to_client = _Way(self, network, server, self.client)
+        self.to_server = _Direction(self, network, self.client, server)
+        self.to_client = _Direction(self, network, server, self.client)
         network.connections[self] = None
 
     def release(self) -> None:
@@ -172,7 +171,7 @@ class Connection:
         self.to_client.release()
 
     def break_(self, by: Process) -> None:
-        """One end closes it, or its process has ended. The other end learns of it if the news gets through."""
+        """One side closes the connection or exits. The other side notices only if the link is up."""
         if not self.is_open:
             return
         if by is self.client:
@@ -206,7 +205,7 @@ class ClientCall:
         self._ended = False
         self.queued_bytes = 0
         self._first: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
-        """What waits for the connection."""
+        """Messages queued until the connection is established."""
         self._timer = None if timeout_s is None else channel.loop.call_later(timeout_s, self._expire)
 
     def begin(self, path: bytes, metadata: Metadata, message: bytes | None, timeout_s: float | None) -> None:
@@ -230,7 +229,7 @@ class ClientCall:
         if isinstance(self._client, Link):
             network.on_raft_message(self._channel.process, message)
             if network.is_lossy:
-                copies = network.fate()
+                copies = network.copy_delays()
                 if message[_TYPE_AT] == _NEVER_TWICE:
                     del copies[1:]
                 elif message[_TYPE_AT] == _NEVER_LOST:
@@ -260,7 +259,7 @@ class ClientCall:
             self._to_server(_on_reset, self)
             self.end(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
 
-    # what the server's answers do
+    # callbacks for the server's responses
 
     def on_message(self, message: bytes) -> None:
         if not self._ended:
@@ -290,7 +289,7 @@ class _Unary:
         self._streamed = b""
 
     def on_message(self, message: bytes) -> None:
-        """The answer of a method that could send more than one."""
+        """The response of a server-streaming method."""
         self._streamed = message
 
     def on_closed(self, code: Code, text: str, response: bytes) -> None:
@@ -487,7 +486,7 @@ class ServerCall:
         self._client = client
         self._metadata = metadata
         self._unread = 0
-        """Messages of the stream that the client has not got."""
+        """The number of stream messages that the client has not yet received."""
         self._when_closed: Callable[[], None] | None = None
         self.method = method
         self.deadline = None if timeout_s is None else connection.server.clock() + timeout_s

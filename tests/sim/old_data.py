@@ -1,4 +1,4 @@
-"""A store of the first release, for clusters that begin with one. The members convert it while clients write."""
+"""A store written by the first release. Clusters that start from it convert it while clients write."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ if TYPE_CHECKING:
 ARCHIVE: Final = Path(__file__).parents[1] / "e2e" / "releases" / "data-1-fa5b51d.tar.xz"
 _STORE: Final = "data/member/snap/data.mdb"
 _MAX_BYTES: Final = 4 << 20
-"""More than the store has. The rest of the file is a hole of 64 GiB."""
+"""More than the store's size. The rest of the file is a 64 GiB hole."""
 
 
 async def restore_old_data(machines: Sequence[Machine]) -> int:
-    """Restore these members from it. The revision that they have then."""
+    """Restore these members from the old store. Returns their revision."""
     backup = machines[0].disk.root.parent / "first-release.db"
     backup.write_bytes(_snapshot())
     found: list[Restored] = []
     for machine in machines:
-        found += await machine.use(partial(restore, machine.config(), backup))
+        found += await machine.run_tool(partial(restore, machine.config(), backup))
     return found[0].revision
 
 
 @cache
 def _snapshot() -> bytes:
-    """As `raftkv snapshot save` writes it."""
+    """In the format of `raftkv snapshot save`."""
     with tarfile.open(ARCHIVE) as archive:
         stored = next(each for each in archive if each.name.removeprefix("./") == _STORE)
         file = archive.extractfile(stored)

@@ -1,4 +1,4 @@
-"""Writes what was run into a page of the docs, between marks that the page has."""
+"""Writes simulation results between the markers in a documentation page."""
 
 from __future__ import annotations
 
@@ -18,16 +18,15 @@ BUGS: Final = (
     '<!-- recorded, planted bugs: begin; `make sim SIM="--bugs --write PAGE"` replaces what is between these marks -->'
 )
 
-_HUNT: Final = re.compile(
+_SUMMARY: Final = re.compile(
     r"\*\*([\d,]+) seeds, ([\d,.]+) simulated hours, (none|\d+) failed.*\.\*\* .*"
-    r" ([\d,]+) calls of clients were checked\. Seeds ([\d., ]+) of the sources `(\w+)`\."
-    r"(?: Earlier sources: ([\d,]+) runs, ([\d,.]+) simulated hours\.)?"
+    r" ([\d,]+) client calls were checked\. Seeds ([\d., ]+), source digest `(\w+)`\."
 )
 """See `write_seeds`."""
 
 
 def check(path: Path) -> None:
-    """Before a long hunt: is there a place for its result? Raises CannotRunError."""
+    """Check that the page has its markers before a long search starts. Raises CannotRunError."""
     split(path, SEEDS)
     split(path, BUGS)
 
@@ -38,25 +37,9 @@ def write_seeds(path: Path, record: Record, command: str) -> None:
     failed = [run.seed for run in runs if run.failure]
     result = f"{len(failed)} failed: {', '.join(map(str, failed[:20]))}" if failed else "none failed"
     summary = f"**{len(runs):,} seeds, {hours:,.1f} simulated hours, {result}.** {_when()}"
-    calls = f"{sum(run.calls for run in runs):,} calls of clients were checked."
-    seeds = f"Seeds {', '.join(_ranges([run.seed for run in runs]))} of the sources `{record.sources}`."
-    earlier_runs, earlier_hours = _earlier(path, record.sources)
-    earlier = ""
-    if earlier_runs:
-        earlier = f" Earlier sources: {earlier_runs:,} runs, {earlier_hours:,.1f} simulated hours."
-        earlier += f" In all: {earlier_runs + len(runs):,} runs, {earlier_hours + hours:,.1f} simulated hours."
-    _write(path, SEEDS, [f"{summary} {calls} {seeds}{earlier}"], command)
-
-
-def _earlier(path: Path, sources: str) -> tuple[int, float]:
-    """Runs and simulated hours of all other sources that the page knows."""
-    found = _HUNT.search(path.read_text(encoding="utf-8"))
-    if found is None:
-        return 0, 0.0
-    runs, hours = _number(found[7] or "0"), _number(found[8] or "0")
-    if found[6] != sources:
-        runs, hours = runs + _number(found[1]), hours + _number(found[2])
-    return int(runs), hours
+    calls = f"{sum(run.calls for run in runs):,} client calls were checked."
+    seeds = f"Seeds {', '.join(_ranges([run.seed for run in runs]))}, source digest `{record.sources}`."
+    _write(path, SEEDS, [f"{summary} {calls} {seeds}"], command)
 
 
 def _number(text: str) -> float:
@@ -64,7 +47,7 @@ def _number(text: str) -> float:
 
 
 def _ranges(seeds: list[int]) -> Iterator[str]:
-    """`seeds` are in order."""
+    """`seeds` must be sorted."""
     first = 0
     for at, seed in enumerate(seeds, 1):
         if at == len(seeds) or seeds[at] != seed + 1:
@@ -72,10 +55,10 @@ def _ranges(seeds: list[int]) -> Iterator[str]:
             first = at
 
 
-def continue_seeds(path: Path, record: Record) -> None:
-    """Take over a hunt of another machine, or from before `make clean`. The page has only its sums, so each seed gets
-    its share of them."""
-    found = _HUNT.search(path.read_text(encoding="utf-8"))
+def resume_seeds(path: Path, record: Record) -> None:
+    """Resume a search from another machine, or from before `make clean`. The page has only totals, so they are divided
+    evenly among the seeds."""
+    found = _SUMMARY.search(path.read_text(encoding="utf-8"))
     if found is None or found[3] != "none" or found[6] != record.sources or record.runs():
         return
     ends = [tuple(map(int, each.split(".."))) for each in found[5].split(", ")]
@@ -87,15 +70,10 @@ def continue_seeds(path: Path, record: Record) -> None:
 
 
 def write_bugs(path: Path, record: Record, bugs: Iterable[Bug], command: str) -> None:
-    rows, found = [], 0
-    for bug in sorted(bugs, key=lambda each: each.kind):
-        runs = record.runs(bug.name)
-        hits = [run for run in runs if run.failure]
-        found += bool(hits)
-        seeds = str(hits[0].seed) if hits else f"none of {len(runs)}"
-        rows.append(f"| {bug.about} | {bug.kind} | {seeds} |")
-    table = ["| planted bug | class | first seed that fails |", "|---|---|---|", *rows]
-    _write(path, BUGS, [f"**{found} of {len(rows)} planted bugs were found.** {_when()}", "", *table], command)
+    names = [bug.name for bug in bugs]
+    missed = [f"`{name}`" for name in names if not any(run.failure for run in record.runs(name))]
+    summary = f"**{len(names) - len(missed)} of {len(names)} planted bugs were found.** {_when()}"
+    _write(path, BUGS, [f"{summary} Not found: {', '.join(missed)}." if missed else summary], command)
 
 
 def _when() -> str:

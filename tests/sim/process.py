@@ -1,4 +1,4 @@
-"""One run of a program on a simulated machine: its threads, its clock, and what the kernel would close for it."""
+"""A process on a simulated machine: its threads, its clock, and the resources that the kernel releases at exit."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ if TYPE_CHECKING:
     from tests.sim.world import Thread, World
 
 close = os.close
-"""The real one: see `system`."""
+"""The real function, which `system` replaces."""
 STEP_S: Final = 2e-6
-"""How much work lies between two looks at the clock."""
+"""The simulated CPU time between two clock readings."""
 
 
 class Process:
     def __init__(self, world: World, name: str, disk: Disk | None = None, *, clock_s: float = 0.0) -> None:
-        """`clock_s`: what its monotonic clock shows when the simulation begins."""
+        """`clock_s`: the value of its monotonic clock at the start of the simulation."""
         self.world = world
         self.name = name
         self.disk = disk
         self.ended = False
         self.is_gone = False
-        """The kernel has closed its files. A process that ends itself has ended a moment before that."""
+        """The kernel has closed its files. A process that kills itself is `ended` slightly earlier."""
         self.frozen_until_s = 0.0
         """As after SIGSTOP, or on a machine without a free core."""
         self._suspended_until_s = 0.0
         self.rng = world.rng(f"{name} at {world.now_s}")
-        """What the program gets when it asks for random numbers."""
+        """The source of the program's random numbers."""
         self.threads: dict[Thread, None] = {}
         self.descriptors: set[int] = set()
         self.stores: list[Any] = []
@@ -45,11 +45,11 @@ class Process:
     # --- clocks -------------------------------------------------------------------------------------------------------
 
     def clock(self) -> float:
-        """CLOCK_MONOTONIC. Stands still during a turn of the event loop, as uvloop's does."""
+        """CLOCK_MONOTONIC. Constant during an event loop iteration, like uvloop's clock."""
         return self._clock_s + self.world.now_s
 
     def precise_clock(self) -> float:
-        """The same, with the work of this turn."""
+        """`clock`, plus the CPU time of the current iteration."""
         self._busy_s += STEP_S
         return self._clock_s + self.world.now_s + self._busy_s
 
@@ -58,16 +58,16 @@ class Process:
         return busy_s
 
     def suspend(self, duration_s: float) -> None:
-        """With its machine: the monotonic clock does not count this time."""
+        """Suspend the whole machine: the monotonic clock stops too."""
         self.frozen_until_s = self._suspended_until_s = self.world.now_s + duration_s
         self._clock_s -= duration_s
 
-    def go_on(self) -> None:
-        """End what `frozen_until_s` and `suspend` have begun."""
+    def resume(self) -> None:
+        """Resume a frozen or suspended process."""
         self._clock_s += max(0.0, self._suspended_until_s - self.world.now_s)
         self.frozen_until_s = self._suspended_until_s = 0.0
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- exit ---------------------------------------------------------------------------------------------------------
 
     def kill(self) -> None:
         """As SIGKILL. From within one of its threads this does not return."""
@@ -75,13 +75,13 @@ class Process:
             return
         self.ended = True
         if self.world.process is self:
-            self.world.at(self.world.now_s, self._bury)
+            self.world.at(self.world.now_s, self._reap)
             self.world.wait()
         else:
-            self._bury()
+            self._reap()
 
-    def _bury(self) -> None:
-        """Unwind what still runs, and close what the kernel would close."""
+    def _reap(self) -> None:
+        """Unwind the threads and tasks, and release what the kernel would release."""
         for thread in list(self.threads):
             self.world.kill(thread)
         self.world.process = self
@@ -89,7 +89,7 @@ class Process:
             task._log_destroy_pending = False  # type: ignore[attr-defined]
             try:
                 task.get_coro().close()  # type: ignore[union-attr]
-            except BaseException:  # its `finally` wanted to wait, or to change a file
+            except BaseException:  # its `finally` block tried to await, or to change a file
                 continue
         self.world.process = None
         for store in self.stores:

@@ -1,4 +1,4 @@
-"""Remembers what was run with these sources, so that a long hunt can be interrupted and continued."""
+"""Records the runs made with the current sources, so that a long search can be interrupted and resumed."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ ROOT: Final = Path(__file__).parents[2]
 DIRECTORY: Final = ROOT / "build" / "sim"
 _SOURCES: Final = ("raftkv", "chaos", "tests/sim")
 _NEVER_RUN: Final = ("raftkv/cli/", "raftkv/tools/backup/", "raftkv/testing/")
-"""No run loads modules of these."""
-_REPORTING: Final = tuple(f"tests/sim/{name}.py" for name in ("__main__", "page", "record", "runner", "story"))
-"""What counts, repeats and describes runs."""
+"""Packages that no run imports."""
+_REPORTING: Final = tuple(f"tests/sim/{name}.py" for name in ("__main__", "page", "record", "runner", "shrinker"))
+"""Modules that only schedule and report runs."""
 _BEGINS: Final = (NEWLINE, INDENT, DEDENT)
 """Tokens before the first one of a statement."""
 
@@ -35,11 +35,11 @@ class Run(NamedTuple):
 
 
 class Record:
-    """A file with a line for each run. A line that was not written to its end does not count."""
+    """A file with one line per run. An incomplete line is ignored."""
 
     def __init__(self, path: Path) -> None:
         self.sources: Final = path.stem
-        """A digest of them."""
+        """The digest of the sources."""
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = path.open("a+", encoding="utf-8")
         self._file.seek(0)
@@ -47,7 +47,7 @@ class Record:
         self._file.write("\n")  # the last line may be cut off
 
     @classmethod
-    def of_these_sources(cls) -> Self:
+    def for_current_sources(cls) -> Self:
         return cls(DIRECTORY / f"{_digest()}.jsonl")
 
     def add(self, outcome: Outcome) -> None:
@@ -66,8 +66,8 @@ class Record:
         """In the order of their seeds."""
         return sorted(run for run in self._runs.values() if run.bug == bug)
 
-    def continued(self, run_all: RunAll) -> RunAll:
-        """`run_all` for those that are not in the record yet."""
+    def resumed(self, run_all: RunAll) -> RunAll:
+        """Wrap `run_all` so that it skips recorded runs and records new ones."""
 
         def run_others(scenarios: Iterable[Scenario]) -> Iterator[Outcome]:
             for outcome in run_all(each for each in scenarios if each not in self):
@@ -85,7 +85,7 @@ def _read(line: str) -> Run | None:
 
 
 def _digest() -> str:
-    """Another product or another simulator makes something else of a seed. Comments and docstrings do not matter."""
+    """Any change to raftkv or the simulator changes what a seed does. Comments and docstrings are ignored."""
     digest = sha256()
     for path in sorted(each for name in _SOURCES for each in (ROOT / name).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
@@ -95,7 +95,7 @@ def _digest() -> str:
 
 
 def code_of(source: str) -> Iterator[str]:
-    """What Python makes something of: no comments, and no strings that are a statement of their own."""
+    """The tokens of `source`, without comments and docstrings."""
     tokens = [each for each in generate_tokens(StringIO(source).readline) if each.type not in (COMMENT, NL)]
     before = NEWLINE
     for token, following in zip_longest(tokens, tokens[1:]):

@@ -1,4 +1,4 @@
-"""Puts others in the place of functions, sizes and modules while a simulation runs."""
+"""Patches functions, constants and modules for the duration of a simulation."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from typing import Any
 
 Replacement = tuple[Any, str, object]
-"""A module or class, the name of something in it, and what stands there instead."""
+"""A module or class, the name of one of its attributes, and the new value."""
 
 
 @contextmanager
 def replaced(replacements: Iterable[Replacement]) -> Iterator[None]:
-    """Raises KeyError if something does not exist any more, because its replacement would have no effect."""
+    """Raises KeyError if an attribute no longer exists, because patching it would have no effect."""
     before: list[Replacement] = []
     try:
         for owner, name, value in replacements:

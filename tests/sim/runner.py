@@ -1,4 +1,4 @@
-"""Runs many seeds in several processes. One that dies, because a bug damaged its memory, costs only its own seed."""
+"""Runs many seeds in worker processes. A worker that crashes, as from memory corruption, fails only its own seed."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any, Final
 
 from tests.sim import bugs
 from tests.sim.scenario import Scenario
-from tests.sim.simulation import BROKEN_PROMISE, Outcome, directory_of, run
+from tests.sim.simulation import SYNCED_DATA_LOST, Outcome, directory_of, run
 
-LOOK_S: Final = 1.0
-"""How often a worker without work looks whether it is still wanted."""
+POLL_S: Final = 1.0
+"""How often an idle worker checks that its parent is alive."""
 
 RunAll = Callable[[Iterable[Scenario]], Iterator[Outcome]]
-"""Runs these, and yields the results as they come."""
+"""Runs the scenarios and yields their outcomes in order of completion."""
 
 
 class _Worker:
@@ -41,13 +41,13 @@ class _Worker:
             self.process.join()
             number = -(self.process.exitcode or 0)
             assert number > 0, "the simulator has a bug, see above"
-            is_excused = number == signal.SIGABRT and (directory_of(self.process.pid or 0) / BROKEN_PROMISE).exists()
+            is_excused = number == signal.SIGABRT and (directory_of(self.process.pid or 0) / SYNCED_DATA_LOST).exists()
             self.end()
             return Outcome(self.scenario, "" if is_excused else f"the process was killed by signal {number}")
         return outcome
 
     def end(self) -> None:
-        """Other workers have its pipe too, so closing that would not end it."""
+        """Other workers have inherited the pipe, so closing it is not enough to stop this one."""
         self.connection.close()
         self.process.terminate()
         self.process.join()
@@ -55,11 +55,11 @@ class _Worker:
 
 
 def _work(connection: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the hunt ends its workers itself
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent terminates its workers
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     parent = os.getppid()
     while os.getppid() == parent:  # a killed parent does not close the pipe, because other workers have it too
-        if connection.poll(LOOK_S):
+        if connection.poll(POLL_S):
             try:
                 scenario: Scenario = connection.recv()
             except EOFError:
@@ -68,7 +68,7 @@ def _work(connection: Connection) -> None:
 
 
 def run_all(scenarios: Iterable[Scenario], jobs: int) -> Iterator[Outcome]:
-    """The results, as they come. Close the iterator to end early."""
+    """Yield the outcomes in order of completion. Close the iterator to stop early."""
     waiting = iter(scenarios)
     working: dict[Any, _Worker] = {}
     try:
@@ -94,10 +94,10 @@ def run_all(scenarios: Iterable[Scenario], jobs: int) -> Iterator[Outcome]:
             worker.end()
 
 
-def hunt(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> Iterator[Outcome]:
-    """The first run that finds each of these bugs, if there is one.
+def find_bugs(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> Iterator[Outcome]:
+    """Yield the first failing run for each planted bug, if there is one.
 
-    Each seed is tried with all bugs that are still missing, so the easy ones come first.
+    Each seed is tried with all remaining bugs, so the easy ones are found first.
     """
     missing = dict.fromkeys(planted)
     scenarios = (bugs.draw_with(bug, seed) for seed in seeds for bug in list(missing) if bug in missing)

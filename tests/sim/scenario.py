@@ -1,4 +1,4 @@
-"""What happens in one run. A seed decides it; a shorter story of the same seed has less of it; JSON keeps it."""
+"""The description of one run. It is drawn from a seed, can be shrunk, and can be saved as JSON."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tests.sim import faults
 from tests.sim.faults import Fault
 
 LENGTHS_S: Final = (4.0, 4.0, 6.0, 12.0)
-"""Until when there are faults, one of these for each seed. Short runs find most bugs as cheaply as long ones; those of
-leases take time."""
-WORK: Final = (
+"""The length of the fault phase; each seed picks one. Short runs find most bugs at a lower cost, but lease bugs take
+longer to appear."""
+WORKLOAD_CHOICES: Final = (
     ("register",),
     ("register",),
     ("append",),
@@ -25,77 +25,77 @@ WORK: Final = (
     ("permission",),
     ("register", "watch"),
 )
-"""What clients do, one of these for each seed."""
-UPKEEP: Final = {
+"""The client workloads; each seed picks one entry."""
+OPERATIONS: Final = {
     "defragment": 0.25,
     "move_leader": 0.3,
     "compact": 0.3,
-    "write_much": 0.2,
+    "large_writes": 0.2,
     "authenticate": 0.15,
     "add_learner": 0.1,
     "replace_member": 0.3,
     "replace_another": 0.15,
 }
-"""What operators do (see `Upkeep`), and in how many of the seeds."""
-LATER_UPKEEP: Final = {"change_crowd": 0.12, "lose_disk": 0.12}
-"""The same. Each is drawn by itself, so that one more changes no other seed."""
+"""Operator actions (see `Operator`) and the fraction of seeds that include each."""
+INDEPENDENT_OPERATIONS: Final = {"bulk_changes": ("change_crowd", 0.12), "lose_disk": ("lose_disk", 0.12)}
+"""More operations, each with the label of its own random stream, so that adding one changes no other seed."""
 SETTINGS: Final = {
     "--feature-gates=LeaseCheckpoint=true": 0.2,
     "--pre-vote=false": 0.1,
     "--value-compression=none": 0.1,
-    "--snapshot-catchup-entries=5": 0.4,  # a member that was away for a moment needs a snapshot then
+    "--snapshot-catchup-entries=5": 0.4,  # a member then needs a snapshot after a brief outage
     "--learner-auto-promote=true": 0.1,
     "--corrupt-check-time=1s": 0.1,
     "--compact-hash-check-time=1s": 0.1,
     "--compaction-batch-limit=3": 0.1,
 }
-"""Of all members, and in how many of the seeds."""
-CALM: Final = 0.05
-"""In how many of the seeds there are no faults at all. Then every call must succeed, whatever operators do."""
-CALM_UPKEEP: Final = ("defragment", "move_leader", "compact", "write_much", "add_learner", "change_crowd")
-"""What operators may do at any time without a client noticing it."""
+"""Flags for all members, and the fraction of seeds that set each."""
+FAULT_FREE: Final = 0.05
+"""The fraction of seeds without any fault. In these runs every call must succeed, whatever the operator does."""
+TRANSPARENT_OPERATIONS: Final = ("defragment", "move_leader", "compact", "large_writes", "add_learner", "bulk_changes")
+"""Operations that must be invisible to clients."""
 RESTORED_VOLUMES: Final = 0.04
-"""In how many of the seeds the disk of a member is set back."""
+"""The fraction of seeds in which a member's volume is restored from an older snapshot."""
 OTHER_SIZES: Final = (2, 2, 5)
-"""Of some of the clusters that would have three members: a majority of two needs both, one of five outlives two."""
+"""Replace the default of three in some runs: two members tolerate no failure, five tolerate two."""
 RECOVERIES: Final = ("rebuild", "force_new_cluster", "restore")
-_LOGS_IN: Final = frozenset({"register", "append"})
-"""Work that goes on when authentication is turned on."""
+_SUPPORTS_AUTH: Final = frozenset({"register", "append"})
+"""Workloads that keep working when authentication is enabled."""
 
 
 class Focus(NamedTuple):
-    """What a run must contain, to meet a certain bug. Empty: whatever the seed says."""
+    """What a run must contain to trigger a particular bug. An empty field is left to the seed."""
 
-    work: str = ""
-    upkeep: str = ""
+    workloads: str = ""
+    operations: str = ""
     faults: str = ""
-    """"none": a calm run."""
+    """Kinds of faults, or "none" for a run without faults."""
 
 
 @dataclass(frozen=True)
 class Scenario:
     seed: int
     faults: tuple[Fault, ...]
-    work: tuple[str, ...]
-    """Names of workloads of `chaos`."""
-    upkeep: tuple[str, ...]
+    workloads: tuple[str, ...]
+    """Names from `chaos.workloads`."""
+    operations: tuple[str, ...]
     recovery: str = ""
-    """What is lost and recovered at the end: a method of `Recovery`."""
+    """The `Recovery` method to run at the end."""
     old_data: bool = False
-    """The members begin with a store of the first release."""
+    """The members start from a store of the first release."""
     members: int = 3
     settings: tuple[str, ...] = ()
-    """Further flags of all members."""
+    """Additional flags for all members."""
     clients: int = 99
-    """At most so many members have clients of each workload."""
+    """The maximum number of members that each workload has clients on."""
     until_s: float = 12.0
     """When the faults end."""
     bug: str = ""
-    """A planted one."""
+    """The name of a planted bug."""
 
     def __str__(self) -> str:
-        upkeep = f", {', '.join(each.replace('_', ' ') for each in self.upkeep)}" if self.upkeep else ""
-        begin = f"{self.members} members{' with old data' * self.old_data}, {' and '.join(self.work)}{upkeep}"
+        operations = f", {', '.join(each.replace('_', ' ') for each in self.operations)}" if self.operations else ""
+        begin = f"{self.members} members{' with old data' * self.old_data}, {' and '.join(self.workloads)}{operations}"
         end = f", then {self.recovery.replace('_', ' ')}" if self.recovery else ""
         return " ".join((f"{begin}, {len(self.faults)} faults{end}", *self.settings))
 
@@ -104,45 +104,47 @@ class Scenario:
 
     @classmethod
     def from_json(cls, text: str) -> Scenario:
-        kept = json.loads(text)
-        kept["faults"] = tuple(Fault(at_s, name, tuple(arguments)) for at_s, name, arguments in kept["faults"])
-        return cls(**{name: tuple(value) if isinstance(value, list) else value for name, value in kept.items()})
+        fields = json.loads(text)
+        fields["faults"] = tuple(Fault(at_s, name, tuple(arguments)) for at_s, name, arguments in fields["faults"])
+        return cls(**{name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()})
 
 
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
     rng = Random(f"{seed} scenario")
-    members = 1 if rng.random() < 0.08 and not focus.upkeep else 3
+    members = 1 if rng.random() < 0.08 and not focus.operations else 3
     size = Random(f"{seed} size")
     if members > 1 and not bug and size.random() < 0.15:
         members = size.choice(OTHER_SIZES)
-    work = rng.choice(WORK)
-    if focus.work:
-        work = tuple(rng.choice(focus.work.split(" or ")).split())
-    wanted = focus.upkeep.split()
-    upkeep = [name for name, share in UPKEEP.items() if rng.random() < share or name in wanted]
+    workloads = rng.choice(WORKLOAD_CHOICES)
+    if focus.workloads:
+        workloads = tuple(rng.choice(focus.workloads.split(" or ")).split())
+    wanted = focus.operations.split()
+    operations = [name for name, share in OPERATIONS.items() if rng.random() < share or name in wanted]
     names = [name_of(number + 1) for number in range(members)]
     until_s = rng.choice(LENGTHS_S)
     plan = faults.draw(rng, names, until_s, focus.faults.split())
     recovery = rng.choice(RECOVERIES) if members > 1 and rng.random() < 0.15 and not bug else ""
-    old_data = rng.random() < 0.04 and not bug and "permission" not in work  # its root has a password of its own
+    old_data = (
+        rng.random() < 0.04 and not bug and "permission" not in workloads
+    )  # the old store has another root password
     if members > 1 and not bug and Random(f"{seed} volume").random() < RESTORED_VOLUMES:
-        plan = sorted([*plan, faults.draw_copy(Random(f"{seed} restored"), names, until_s)])
+        plan = sorted([*plan, faults.draw_volume_restore(Random(f"{seed} restored"), names, until_s)])
     settings = tuple(name for name, share in SETTINGS.items() if rng.random() < share)
-    if old_data or not set(work) <= _LOGS_IN:
-        upkeep = [name for name in upkeep if name != "authenticate"]
-    for name, share in LATER_UPKEEP.items():
-        if members > 1 and (name in wanted or (not bug and Random(f"{seed} {name}").random() < share)):
-            upkeep.append(name)
-    if "lose_disk" in upkeep:  # one replacement at a time: two could take the majority with them
-        upkeep = [name for name in upkeep if not name.startswith("replace_")]
-    if focus.faults == "none" or (not focus.faults and Random(f"{seed} calm").random() < CALM):
-        plan, upkeep = [], [name for name in upkeep if name in CALM_UPKEEP]
+    if old_data or not set(workloads) <= _SUPPORTS_AUTH:
+        operations = [name for name in operations if name != "authenticate"]
+    for name, (stream, share) in INDEPENDENT_OPERATIONS.items():
+        if members > 1 and (name in wanted or (not bug and Random(f"{seed} {stream}").random() < share)):
+            operations.append(name)
+    if "lose_disk" in operations:  # one replacement at a time: two could lose the quorum
+        operations = [name for name in operations if not name.startswith("replace_")]
+    if focus.faults == "none" or (not focus.faults and Random(f"{seed} calm").random() < FAULT_FREE):
+        plan, operations = [], [name for name in operations if name in TRANSPARENT_OPERATIONS]
     return Scenario(
-        seed, tuple(plan), work, tuple(upkeep), recovery, old_data, members, settings, until_s=until_s, bug=bug
+        seed, tuple(plan), workloads, tuple(operations), recovery, old_data, members, settings, until_s=until_s, bug=bug
     )
 
 
 def name_of(number: int) -> str:
-    """Of a machine. Also its address."""
+    """The name of a machine, which is also its address."""
     return f"10.0.0.{number}"

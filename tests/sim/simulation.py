@@ -24,32 +24,32 @@ from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
 from tests.sim import faults, system
 from tests.sim.bugs import planted
-from tests.sim.clients import PASSWORD, Credentials
-from tests.sim.laws import Broken, Laws
+from tests.sim.credentials import PASSWORD, Credentials
+from tests.sim.environment import LogSink, capture_logs, network_of, small_limits
+from tests.sim.invariants import Invariants, InvariantViolation
 from tests.sim.machine import CLIENT_PORT, Machine
+from tests.sim.monitors import Monitors
 from tests.sim.network import Network
 from tests.sim.old_data import restore_old_data
+from tests.sim.operations import Operator
 from tests.sim.process import Process
-from tests.sim.promises import Promises
 from tests.sim.recovery import Recovery
-from tests.sim.scenario import CALM_UPKEEP, Scenario, name_of
-from tests.sim.surroundings import Tell, network_of, small, told
-from tests.sim.upkeep import Upkeep
+from tests.sim.scenario import TRANSPARENT_OPERATIONS, Scenario, name_of
 from tests.sim.world import World
 
 COMPARE_S: Final = 0.5
 """How often the logs of the members are compared."""
 END_S: Final = 120.0
-"""A run that has not ended by then makes no progress."""
+"""A run that takes longer than this is considered stuck."""
 
-BROKEN_PROMISE: Final = "a disk has broken a promise"
-"""Name of a file beside the disks. LMDB may end the process when it finds what such a disk has left of a store."""
+SYNCED_DATA_LOST: Final = "synced-data-lost"
+"""The name of a marker file next to the disks. LMDB may abort the process on a store that has lost synced data."""
 LEADS_BY_S: Final = 3.0
 """By then a cluster without faults has a leader, and all members serve clients."""
 UNPINNED_WITHIN_S: Final = 5.0
-"""By then the last slices of all reads are done."""
+"""All reads must have finished within this time."""
 NOTICE_S: Final = 2.0
-"""Within this time a member notices that its data differ from those of the others."""
+"""The time that a member may take to detect that its data has diverged."""
 
 
 @dataclass
@@ -60,8 +60,8 @@ class Outcome:
     simulated_s: float = 0.0
     calls: int = 0
     trace: str = ""
-    upkeep_done: frozenset[str] = frozenset()
-    """See `Upkeep.done`."""
+    operations_done: frozenset[str] = frozenset()
+    """See `Operator.done`."""
 
 
 class Simulation:
@@ -69,25 +69,25 @@ class Simulation:
         self.scenario = scenario
         self.world = World(scenario.seed)
         self.network = Network(self.world)
-        self.laws = Laws()
-        self.promises = Promises(self.world, self.laws, lambda name: self.machines[name].disk)
-        self.network.on_raft_message = self.promises.on_message
+        self.invariants = Invariants()
+        self.monitors = Monitors(self.world, self.invariants, lambda name: self.machines[name].disk)
+        self.network.on_raft_message = self.monitors.on_message
         self.machines: dict[str, Machine] = {}
         self._root = root
         self.add_cluster(scenario.members)
         self.clients = Process(self.world, "clients")
         self.credentials = Credentials()
         self.workloads: list[Workload] = []
-        self.upkeep: Upkeep | None = None
-        self._broken = asyncio.Event()
-        """A disk has broken a promise."""
+        self.operator: Operator | None = None
+        self._synced_data_lost = asyncio.Event()
+        """Set when a disk has lost synced data."""
         self.ended = False
         self._opened = 0
-        """How many clients `connect` has made."""
+        """The number of clients created so far."""
 
     def add_cluster(self, size: int) -> list[Machine]:
-        """Its members have nothing in common with those that there are, and do not run yet."""
-        self.laws.forget()
+        """Add the machines of a new, unrelated cluster without starting them."""
+        self.invariants.forget()
         new = [self.add_machine() for _ in range(size)]
         cluster = ",".join(f"{each.name}={each.peer_url}" for each in new)
         for machine in new:
@@ -99,22 +99,22 @@ class Simulation:
         machine = Machine(
             self.world,
             self.network,
-            self.laws,
-            self.promises,
+            self.invariants,
+            self.monitors,
             len(self.machines) + 1,
             self._root,
             self.scenario.settings,
         )
         self.machines[machine.name] = machine
-        machine.disk.on_broken_promise = self._on_broken_promise
+        machine.disk.on_synced_data_lost = self._on_synced_data_lost
         return machine
 
-    def _on_broken_promise(self) -> None:
-        """A disk has lost what it had confirmed. From now on Raft promises little: see `_compare_what_is_left`."""
-        self.laws.hold = False
-        self._broken.set()
+    def _on_synced_data_lost(self) -> None:
+        """Raft guarantees little once a disk has lost synced data: see `_compare_survivors`."""
+        self.invariants.enabled = False
+        self._synced_data_lost.set()
         with self.world.outside():
-            (self._root / BROKEN_PROMISE).touch()
+            (self._root / SYNCED_DATA_LOST).touch()
 
     def machine_at(self, peer_url: str) -> Machine:
         return next(each for each in self.machines.values() if each.peer_url == peer_url)
@@ -127,7 +127,7 @@ class Simulation:
         return [each.name for each in self.voters()]
 
     def connect(self, member: str, timeout_s: float) -> AsyncClient:
-        """A client of this member alone. Every other one requires a leader."""
+        """A client of this member only. Every second client requires a leader."""
         return self._connect_as(ROOT if self.has_users else None, member, timeout_s)
 
     def _connect_as(self, user: str | None, member: str, timeout_s: float) -> AsyncClient:
@@ -142,12 +142,12 @@ class Simulation:
 
     @property
     def has_users(self) -> bool:
-        """At least for a while."""
-        return "authenticate" in self.scenario.upkeep or "permission" in self.scenario.work
+        """Whether authentication is enabled at any time during the run."""
+        return "authenticate" in self.scenario.operations or "permission" in self.scenario.workloads
 
     async def _make_visitor(self) -> base.Visitor | None:
-        """Turns authentication on, for work that needs it."""
-        if "permission" not in self.scenario.work:
+        """Enable authentication if a workload needs it."""
+        if "permission" not in self.scenario.workloads:
             return None
         client = AsyncClient([each.client_address for each in self.voters()], user=ROOT, password=PASSWORD)
         admin = Admin(client, self.clients.clock)
@@ -156,7 +156,7 @@ class Simulation:
         return base.Visitor(partial(self._connect_as, VISITOR), admin)
 
     def run(self) -> None:
-        """Raises Broken, or whatever a member raises that it must not."""
+        """Raises InvariantViolation, or any unexpected exception of a member."""
         nemesis = faults.Nemesis(self)
         self._compare_logs()
         loop = self.clients.loop
@@ -164,10 +164,10 @@ class Simulation:
         loop.start()
         self.world.run(END_S, lambda: self.ended)
         if not self.ended:
-            raise Broken(f"no end after {END_S:g} s")
+            raise InvariantViolation(f"the run did not finish within {END_S:g} s")
 
     def _compare_logs(self) -> None:
-        self.laws.compare_logs(self.machines.values())
+        self.invariants.compare_logs(self.machines.values())
         self.world.after(COMPARE_S, self._compare_logs)
 
     def _on_end(self, task: asyncio.Task[None]) -> None:
@@ -183,8 +183,8 @@ class Simulation:
             each.start()
         visitor = await self._make_visitor()
         nemesis.schedule(scenario.faults)
-        upkeep = self.upkeep = Upkeep(self, scenario.upkeep)
-        places = [name_of(number + 1) for number in range(len(self.machines) + upkeep.new_members)]
+        operator = self.operator = Operator(self, scenario.operations)
+        places = [name_of(number + 1) for number in range(len(self.machines) + operator.new_members)]
         stopping = asyncio.Event()
         world = base.World(
             places,
@@ -198,29 +198,29 @@ class Simulation:
             visitor=visitor,
             max_clients=scenario.clients,
         )
-        self.workloads = [WORKLOADS[name](world) for name in scenario.work]
+        self.workloads = [WORKLOADS[name](world) for name in scenario.workloads]
         working = asyncio.gather(*(each.run() for each in self.workloads))
-        upkeep.start()
+        operator.start()
         await asyncio.wait((working,), timeout=scenario.until_s)
         nemesis.heal()
-        checking = self.clients.loop.create_task(self._check(upkeep, stopping, working))
-        breaking = self.clients.loop.create_task(self._broken.wait())
-        await asyncio.wait((checking, breaking), return_when=asyncio.FIRST_COMPLETED)
-        breaking.cancel()
-        if self.laws.hold:
+        checking = self.clients.loop.create_task(self._check(operator, stopping, working))
+        losing = self.clients.loop.create_task(self._synced_data_lost.wait())
+        await asyncio.wait((checking, losing), return_when=asyncio.FIRST_COMPLETED)
+        losing.cancel()
+        if self.invariants.enabled:
             await checking
             return
-        # What a disk has lost may also show after the faults, when a member reads it again.
+        # Lost data may also surface after the fault phase, when a member next reads it.
         checking.cancel()
         await asyncio.gather(checking, return_exceptions=True)
-        upkeep.cancel()
+        operator.cancel()
         stopping.set()
         await working
-        await self._compare_what_is_left()
+        await self._compare_survivors()
 
-    async def _check(self, upkeep: Upkeep, stopping: asyncio.Event, working: asyncio.Future[Any]) -> None:
-        """After the faults."""
-        await upkeep.finish()
+    async def _check(self, operator: Operator, stopping: asyncio.Event, working: asyncio.Future[Any]) -> None:
+        """The checks after the fault phase."""
+        await operator.finish()
         alive = await self._written_by_all()
         stopping.set()
         await asyncio.shield(working)  # this task may be cancelled
@@ -229,63 +229,65 @@ class Simulation:
         await self._compare(alive)
         await self._await_unpinned()
         if self.scenario.recovery:
-            await getattr(Recovery(self, upkeep), self.scenario.recovery)()
+            await getattr(Recovery(self, operator), self.scenario.recovery)()
             await self._compare(await self._written_by_all())
 
     async def _written_by_all(self) -> Sequence[str]:
-        """All members, once each has accepted a write."""
+        """Wait until each member has accepted a write. Returns their names."""
         after = await aftermath.writes_again(self.members(), self.connect, now_s=self.clients.clock)
         if after.verdict.result is not Result.PASSED:
-            raise Broken("; ".join(after.verdict.evidence))
+            raise InvariantViolation("; ".join(after.verdict.evidence))
         return after.alive
 
     async def _compare(self, members: Sequence[str]) -> None:
         same = await aftermath.same_hashes(members, self.connect, now_s=self.clients.clock)
         if same.result is not Result.PASSED:
-            raise Broken("; ".join(same.evidence))
+            raise InvariantViolation("; ".join(same.evidence))
 
     async def _await_unpinned(self) -> None:
-        """No client reads any more. A snapshot that is still pinned would keep its pages for ever, and the store would
-        grow with every write. Copies for other members do not count: one whose reader is gone ends later."""
+        """All reads have finished, so no read transaction may still be pinned: its pages could never be reused, and the
+        database would grow with every write. Snapshots for peers are exempt, since an abandoned one times out later."""
         until_s = self.world.now_s + UNPINNED_WITHIN_S
         while pinned := [
             each.name for each in self.voters() if each.node is not None and each.node.backend.blocking_pin_count
         ]:
             if self.world.now_s > until_s:
-                raise Broken(f"{', '.join(pinned)} still pins a snapshot that nothing reads")
+                raise InvariantViolation(f"{', '.join(pinned)} still pins a snapshot that nothing reads")
             await asyncio.sleep(0.1)
 
-    async def _compare_what_is_left(self) -> None:
-        """A disk has lost what it had confirmed. Acknowledged writes may be gone, and a member may have stopped because
-        it noticed that. But members that serve must not differ."""
+    async def _compare_survivors(self) -> None:
+        """After a disk has lost synced data, acknowledged writes may be gone and a member may have stopped because it
+        detected the loss. But the members that still serve must have the same data."""
         alive = (await aftermath.writes_again(self.members(), self.connect, now_s=self.clients.clock)).alive
         if not alive:
             return
         await asyncio.sleep(NOTICE_S)
         same = await aftermath.same_hashes(alive, self.connect, now_s=self.clients.clock)
         if same.result is Result.FAILED:
-            raise Broken("; ".join(same.evidence))
+            raise InvariantViolation("; ".join(same.evidence))
 
-    def judge(self) -> None:
-        """Raises Broken if clients saw what they must not, or a member ended without a reason."""
-        if self.world.complaints:
-            raise Broken("\n".join(self.world.complaints))
-        if not self.laws.hold:
+    def check_results(self) -> None:
+        """Raises InvariantViolation if a client history is invalid or a member exited unexpectedly."""
+        if self.world.violations:
+            raise InvariantViolation("\n".join(self.world.violations))
+        if not self.invariants.enabled:
             return
-        if not self.scenario.faults and set(self.scenario.upkeep) <= set(CALM_UPKEEP):
-            self._judge_calm()
+        if not self.scenario.faults and set(self.scenario.operations) <= set(TRANSPARENT_OPERATIONS):
+            self._check_all_calls_succeeded()
         found = [revisions.check("all", (op for each in self.workloads for op in each.ops()))]
         for each in self.workloads:
             found += each.verdicts(inf)
         for verdict in found:
             if verdict.result is not Result.PASSED:
-                raise Broken("\n".join((f"{verdict.workload}: {verdict.law}", *verdict.evidence)))
+                raise InvariantViolation("\n".join((f"{verdict.workload}: {verdict.law}", *verdict.evidence)))
 
-    def _judge_calm(self) -> None:
-        """Nothing was broken, so no client may have waited in vain. At the beginning there is no leader yet."""
+    def _check_all_calls_succeeded(self) -> None:
+        """Without faults, every call after the first election must succeed."""
         for op in (op for each in self.workloads for op in each.ops()):
             if op.called_s > LEADS_BY_S and op.outcome is not history.Outcome.OK:
-                raise Broken(f"without any fault {op.member} failed a call at {op.called_s:.3f} s: {op.error}")
+                raise InvariantViolation(
+                    f"in a run without faults, {op.member} failed a call at {op.called_s:.3f} s: {op.error}"
+                )
 
     def end(self) -> None:
         for machine in self.machines.values():
@@ -296,18 +298,18 @@ class Simulation:
         self.clients.kill()
 
 
-def run(scenario: Scenario, tell: Tell | None = None) -> Outcome:
-    """`tell` gets the members' logs, line by line."""
-    gc.disable()  # what an ended member leaves must not be unwound while another one runs
-    gc.freeze()  # so that the collection at the end looks only at this run
+def run(scenario: Scenario, log_sink: LogSink | None = None) -> Outcome:
+    """`log_sink` receives the members' log lines."""
+    gc.disable()  # a dead member's objects must not be finalized while another member runs
+    gc.freeze()  # so that the final collection scans only this run's objects
     try:
-        return _run(scenario, tell)
+        return _run(scenario, log_sink)
     finally:
-        gc.collect()  # now that nothing refers to the simulation: what is left would be frozen for ever
+        gc.collect()  # nothing refers to the simulation now, and the next run would freeze its garbage
         gc.enable()
 
 
-def _run(scenario: Scenario, tell: Tell | None) -> Outcome:
+def _run(scenario: Scenario, log_sink: LogSink | None) -> Outcome:
     directory = directory_of(os.getpid())
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(mode=0o700)
@@ -315,17 +317,17 @@ def _run(scenario: Scenario, tell: Tell | None) -> Outcome:
     world, outcome = simulation.world, Outcome(scenario)
     try:
         with (
-            small(),
+            small_limits(),
             planted(scenario.bug),
-            told(world, tell),
-            simulation.promises.watch_commits(),
+            capture_logs(world, log_sink),
+            simulation.monitors.watch_commits(),
             system.installed(world, network_of(simulation.network)),
         ):
             try:
                 simulation.run()
-                simulation.judge()
+                simulation.check_results()
             except Exception as failure:
-                also = [each for each in world.complaints if each not in str(failure)]
+                also = [each for each in world.violations if each not in str(failure)]
                 outcome.failure = "\n".join((f"{type(failure).__name__}: {failure}", *also))
                 outcome.trace = traceback.format_exc()
             finally:
@@ -335,11 +337,11 @@ def _run(scenario: Scenario, tell: Tell | None) -> Outcome:
     outcome.trace_hash = world.trace_hash
     outcome.simulated_s = world.now_s
     outcome.calls = sum(len(each.ops()) for each in simulation.workloads)
-    outcome.upkeep_done = frozenset() if simulation.upkeep is None else frozenset(simulation.upkeep.done)
+    outcome.operations_done = frozenset() if simulation.operator is None else frozenset(simulation.operator.done)
     return outcome
 
 
 def directory_of(pid: int) -> Path:
-    """Where a process has its simulated disks: always the same, so that members need not read their settings again."""
+    """The directory for a process's simulated disks. It is the same in every run, so that settings stay cached."""
     memory = Path("/dev/shm")
     return (memory if memory.is_dir() else Path(tempfile.gettempdir())) / f"raftkv-sim-{pid}"

@@ -1,7 +1,7 @@
-"""The blocks of a disk: which files have theirs, and what happens while there are no more.
+"""Block allocation on a simulated disk that can become full.
 
-A file has the blocks that were reserved or written while the disk had room. LMDB writes through its map. If it writes
-to a page without a block on a full disk, the kernel kills the process (SIGBUS).
+A file owns the blocks that were reserved or written while the disk had free space. LMDB writes through its memory map,
+so if it writes to an unallocated page on a full disk, the kernel kills the process with SIGBUS.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ class Space:
     def __init__(self) -> None:
         self.is_full = False
         self._ends: dict[int, int] = {}
-        """Inode -> the end of its blocks. Kept only while the disk is full, or for what was reserved."""
+        """Inode -> the end of its allocated blocks. Only reservations are tracked until the disk is full."""
 
     def fill(self, contents: Mapping[int, bytes]) -> None:
-        """No more blocks from now on. `contents` of all files, by inode: they have theirs."""
+        """Allocate no more blocks. `contents` maps inodes to their data, which counts as allocated."""
         self._ends = {inode: max(self._ends.get(inode, 0), _end(content)) for inode, content in contents.items()}
         self.is_full = True
 
@@ -29,7 +29,7 @@ class Space:
         self.is_full = False
 
     def take(self, inode: int, end: int) -> bool:
-        """Give a file blocks up to there. False if there are none."""
+        """Allocate a file's blocks up to `end`. Returns False if the disk is full."""
         if end <= self._ends.get(inode, 0):
             return True
         if self.is_full:
@@ -38,7 +38,7 @@ class Space:
         return True
 
     def overrun(self, contents: Mapping[int, bytes]) -> list[int]:
-        """While the disk is full: files with data where it had no block for them."""
+        """The inodes that have data in unallocated blocks. Only meaningful while the disk is full."""
         return [inode for inode, content in contents.items() if _end(content) > self._ends.get(inode, 0)]
 
 

@@ -1,7 +1,7 @@
-"""What raftkv gets instead of the operating system, while a simulation runs.
+"""Replaces the operating system for raftkv while a simulation runs.
 
-Calls that change files go through the simulated disk of the member that makes them. Clocks, random numbers and threads
-are those of the simulation. Code outside of simulated processes, such as pytest, keeps the real ones.
+Calls that modify files go through the calling member's simulated disk. Clocks, random numbers and threads are simulated
+too. Code outside simulated processes, such as pytest, keeps the real ones.
 """
 
 from __future__ import annotations
@@ -41,33 +41,33 @@ if TYPE_CHECKING:
 _monotonic, _perf_counter = time.monotonic, time.perf_counter
 
 CHILD_S: Final = (0.01, 0.3)
-"""Shortest and longest time of what a member has done in another process."""
+"""Minimum and maximum duration of work in a child process."""
 EPOCH_S: Final = 1_700_000_000
-"""The time of day when a simulation begins."""
+"""The wall clock time at the start of a simulation."""
 
 Call = Callable[..., Any]
 
 
 def installed(world: World, others: dict[object, object]) -> AbstractContextManager[None]:
-    """`others`: further objects that raftkv's modules have imported, and what they get instead."""
+    """`others` maps additional objects that raftkv's modules have imported to their replacements."""
     calls = _Calls(world)
     in_os = [(os, name, wrap(calls, getattr(os, name))) for name, wrap in _CALLS.items()]
-    stand_ins = _stand_ins(world)
-    return replaced([*in_os, *_in_modules(stand_ins), *_wherever_imported({**stand_ins, **others})])
+    fakes = _fakes(world)
+    return replaced([*in_os, *_in_modules(fakes), *_wherever_imported({**fakes, **others})])
 
 
-def _in_modules(stand_ins: dict[Any, Any]) -> Iterator[Replacement]:
-    """Compiled modules do not look for the modules that they have imported again, only for what is in these."""
+def _in_modules(fakes: dict[Any, Any]) -> Iterator[Replacement]:
+    """Compiled modules bind imported modules once, so the attributes of those modules are patched instead."""
     if IS_COMPILED:
-        clock, threads = stand_ins[time], stand_ins[threading]
+        clock, threads = fakes[time], fakes[threading]
         for name in ("time", "monotonic", "perf_counter"):
             yield time, name, getattr(clock, name)
         for name in ("Thread", "Lock"):
             yield threading, name, getattr(threads, name)
 
 
-def _wherever_imported(stand_ins: dict[object, object]) -> Iterator[Replacement]:
-    by_id = {id(real): stand_in for real, stand_in in stand_ins.items()}
+def _wherever_imported(fakes: dict[object, object]) -> Iterator[Replacement]:
+    by_id = {id(real): fake for real, fake in fakes.items()}
     for module_name, module in sys.modules.items():
         if module_name.startswith(("raftkv.", "chaos.")):
             for name, value in vars(module).items():
@@ -79,7 +79,7 @@ def _wherever_imported(stand_ins: dict[object, object]) -> Iterator[Replacement]
 
 
 class _Calls:
-    """Each method makes the stand-in of a function of `os`."""
+    """Each method builds the replacement for a function of `os`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -158,7 +158,7 @@ class _Calls:
             process.disk.before_write()
             process.disk.reserve(descriptor, offset + length)
             if offset + length > os.fstat(descriptor).st_size:
-                self._truncate(descriptor, offset + length)  # without blocks, which would only cost time
+                self._truncate(descriptor, offset + length)  # sparse: allocating would only cost time
 
         self._truncate = os.ftruncate
         return reserved
@@ -198,14 +198,14 @@ class _Calls:
         return lambda *_args: None
 
     def free_space(self, real: Call) -> Call:
-        def asked(where: Any) -> Any:
+        def statvfs(where: Any) -> Any:
             process = self._process()
             if process is None:
                 return real(where)
             blocks = 0 if process.disk.space.is_full else 1 << 20
             return SimpleNamespace(f_bavail=blocks, f_bfree=blocks, f_blocks=1 << 20, f_frsize=4096)
 
-        return asked
+        return statvfs
 
 
 _OF_TWO_NAMES: Final = (os.rename, os.link)
@@ -235,8 +235,8 @@ _CALLS: Final[dict[str, Callable[[_Calls, Call], Call]]] = {
 # --- clocks, random numbers, threads ----------------------------------------------------------------------------------
 
 
-def _stand_ins(world: World) -> dict[object, object]:
-    """What raftkv imports -> what it gets."""
+def _fakes(world: World) -> dict[object, object]:
+    """Objects that raftkv imports -> their replacements."""
     return {
         time: _Time(world),
         time.perf_counter: lambda: running(world).precise_clock(),
@@ -260,7 +260,7 @@ def _stand_ins(world: World) -> dict[object, object]:
 
 
 def _in_child(world: World) -> Call:
-    """The work is done at once. But it takes its time, in which the member may change what was read."""
+    """Runs the function immediately and then sleeps, so that the member can meanwhile change what was read."""
 
     def run_in_child(_doing: str, function: Call, *arguments: Any, pass_fds: Any = (), on_start: Any = None) -> Any:
         result = function(*arguments)
@@ -272,13 +272,13 @@ def _in_child(world: World) -> Call:
 
 
 def running(world: World) -> Any:
-    """The process whose code runs now."""
+    """The currently running process."""
     assert world.process is not None, "only simulated processes run raftkv"
     return world.process
 
 
 def _hashpw(password: bytes, salt: bytes) -> bytes:
-    """Without random salt, and at once."""
+    """A fast, deterministic replacement for bcrypt."""
     return salt[:7] + sha512(password).hexdigest()[:53].encode()
 
 
@@ -300,7 +300,7 @@ class _Time:
         return _monotonic() if process is None else process.clock()
 
     def clock_gettime(self, _clock: int) -> float:
-        """For leases of clients. They may ask for the time since the machine started, which is the same here."""
+        """Client leases use CLOCK_BOOTTIME, which equals the monotonic clock here."""
         return self.monotonic()
 
     def perf_counter(self) -> float:
@@ -309,7 +309,7 @@ class _Time:
 
 
 class _Random:
-    """Stands for the modules `random` and `secrets`."""
+    """Replaces the modules `random` and `secrets`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -401,7 +401,7 @@ class _Condition:
 
 
 class _KernelSyncs:
-    """The class `KernelSync`. Some machines do not have it."""
+    """Replaces the class `KernelSync`, which is unavailable on some machines."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -446,7 +446,7 @@ class _KernelSync:
 
 
 class _Lmdb:
-    """The module `lmdb`. Remembers what is open, for the end of the process."""
+    """Replaces the module `lmdb`. Tracks open environments so that they are closed when the process exits."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -454,7 +454,7 @@ class _Lmdb:
     def open(self, path: bytes, **settings: Any) -> Any:
         process = running(self._world)
         if not settings.get("readonly"):
-            _check_room(process.disk, path)
+            _check_disk_space(process.disk, path)
         try:
             store = lmdb.open(path, **settings)
         except lmdb.Error as rejection:
@@ -470,14 +470,14 @@ class _Lmdb:
 
 
 def _open_copy(path: bytes, directory: Path, settings: dict[str, Any]) -> Any:
-    """What a child reads (`_in_child`). LMDB does not open a file twice in one process."""
+    """Open a copy for a simulated child process (`_in_child`): LMDB cannot open a file twice in one process."""
     with tempfile.NamedTemporaryFile(dir=directory) as copy:
         shutil.copyfile(path, copy.name)
         return lmdb.open(copy.name, **settings)
 
 
-def _check_room(disk: Any, path: bytes) -> None:
-    """LMDB writes the first pages of an empty file itself. On a full disk the kernel refuses them."""
+def _check_disk_space(disk: Any, path: bytes) -> None:
+    """LMDB writes the first pages of an empty file itself, which fails on a full disk."""
     if disk.space.is_full and os.path.exists(path) and os.path.getsize(path) == 0:
         failure = lmdb.Error(f"{os.fsdecode(path)}: {os.strerror(errno.ENOSPC)}")
         failure.code = errno.ENOSPC

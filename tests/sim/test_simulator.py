@@ -1,4 +1,4 @@
-"""The simulator: the same seed gives the same run, and planted bugs are found. `.ci/run` also tries new seeds."""
+"""Runs are deterministic, regressions stay fixed, and planted bugs are found. `.ci/run` also tries new seeds."""
 
 import gc
 import os
@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from raftkv.system.compiled import IS_COMPILED
-from tests.sim import bugs, kept, page
+from tests.sim import bugs, page, regressions
 from tests.sim.disk import Disk
 from tests.sim.machine import Machine
+from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
-from tests.sim.runner import hunt, run_all
+from tests.sim.runner import find_bugs, run_all
 from tests.sim.scenario import Scenario, draw
+from tests.sim.shrinker import shrink
 from tests.sim.simulation import Outcome, run
-from tests.sim.story import shrink
-from tests.sim.upkeep import Upkeep
 from tests.sim.world import World
 
 ROOT = Path(__file__).parents[2]
@@ -49,27 +49,29 @@ RARE_BUGS = {
     "two_changes_at_once",
     "vote_for_shorter_log",
 }
-"""It takes some ten seeds and more to find one of these. `make sim SIM=--bugs` does."""
+"""These take tens of seeds or more to find, so only `make sim SIM=--bugs` searches for them."""
 
 
 def trace_of(seed: int, hash_seed: str) -> str:
-    """The last line of a run in a process of its own."""
+    """The line with the trace hash of a run in a separate process."""
     command = [sys.executable, "-m", "tests.sim", "--seed", str(seed)]
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True)
     return done.stdout.splitlines()[-1]
 
 
-def test_simulated_operators_get_done_what_they_want() -> None:
-    """Else their jobs would test nothing."""
-    jobs = ("defragment", "compact", "move_leader", "write_much")
-    outcome = run(replace(draw(1), upkeep=jobs, work=("register",), faults=(), old_data=False, recovery="", members=3))
+def test_operator_actions_succeed() -> None:
+    """Otherwise they would test nothing."""
+    jobs = ("defragment", "compact", "move_leader", "large_writes")
+    outcome = run(
+        replace(draw(1), operations=jobs, workloads=("register",), faults=(), old_data=False, recovery="", members=3)
+    )
     assert not outcome.failure
-    assert outcome.upkeep_done == set(jobs)
+    assert outcome.operations_done == set(jobs)
 
 
-def test_a_sync_that_was_overtaken_changes_no_names(tmp_path: Path) -> None:
-    """Also if a file was made and removed again, so that the names are the same as before."""
+def test_overtaken_directory_sync_does_not_revert_names(tmp_path: Path) -> None:
+    """Even if a file was created and removed again, so that the names equal the earlier ones."""
     disk = Disk(World(1), "disk", tmp_path / "disk")
     before, made, removed = ({"a": 0}, {"a": 0, "b": 0}, {"a": 0})
     disk._names = [made, removed]
@@ -77,43 +79,47 @@ def test_a_sync_that_was_overtaken_changes_no_names(tmp_path: Path) -> None:
     assert disk._names == [made, removed]
 
 
-def test_a_member_that_has_joined_needs_a_reason_to_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    remove = Upkeep._remove_other_than
+def test_unexpected_exit_of_a_newly_joined_member_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    remove = Operator._remove_other_than
 
-    async def fail_first(upkeep: Upkeep, new: Machine) -> None:
-        new._note_end("failed", RuntimeError("of itself"), new.disk.errors)
-        await remove(upkeep, new)
+    async def fail_first(operator: Operator, new: Machine) -> None:
+        new._check_exit("failed", RuntimeError("unexpected exit"), new.disk.errors)
+        await remove(operator, new)
 
-    monkeypatch.setattr(Upkeep, "_remove_other_than", fail_first)
-    calm = replace(draw(1), upkeep=("replace_member",), work=("register",), faults=(), old_data=False, recovery="")
-    assert "of itself" in run(replace(calm, members=3, until_s=12.0)).failure
+    monkeypatch.setattr(Operator, "_remove_other_than", fail_first)
+    fault_free = replace(
+        draw(1), operations=("replace_member",), workloads=("register",), faults=(), old_data=False, recovery=""
+    )
+    assert "unexpected exit" in run(replace(fault_free, members=3, until_s=12.0)).failure
 
 
-def test_the_same_seed_gives_the_same_run_in_another_process() -> None:
+def test_same_seed_gives_same_trace_in_another_process() -> None:
     assert trace_of(7, "1") == trace_of(7, "2")
 
 
 @pytest.mark.skipif(not IS_COMPILED, reason="compares compiled modules with their sources: make test COMPILED=1")
 @pytest.mark.parametrize("seed", range(20, 25))
-def test_compiled_modules_do_the_same_as_their_sources(seed: int) -> None:
+def test_compiled_modules_give_the_same_trace_as_their_sources(seed: int) -> None:
     """`trace_of` runs the sources."""
     assert run(draw(seed)).trace_hash in trace_of(seed, "1")
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_a_cluster_keeps_its_promises(seed: int) -> None:
+def test_invariants_hold(seed: int) -> None:
     outcome = run(draw(seed))
-    assert not outcome.failure, f'repeat it with: make sim SIM="--seed {seed}"\n{outcome.failure}\n{outcome.trace}'
+    assert not outcome.failure, f'reproduce with: make sim SIM="--seed {seed}"\n{outcome.failure}\n{outcome.trace}'
 
 
-@pytest.mark.parametrize("name", kept.names())
-def test_a_story_that_once_ended_badly_ends_well(name: str) -> None:
-    outcome = run(kept.load(name))
-    assert not outcome.failure, f'repeat it with: make sim SIM="--story {name}"\n{outcome.failure}\n{outcome.trace}'
+@pytest.mark.parametrize("name", regressions.names())
+def test_regression_scenario_passes(name: str) -> None:
+    outcome = run(regressions.load(name))
+    assert not outcome.failure, (
+        f'reproduce with: make sim SIM="--regression {name}"\n{outcome.failure}\n{outcome.trace}'
+    )
 
 
-def test_processes_without_work_end() -> None:
-    """They would keep open what this process had open when it made them."""
+def test_idle_workers_exit() -> None:
+    """Otherwise they would keep the descriptors that they inherited open."""
     before = set(active_children())
     assert len(list(run_all(map(draw, [1, 2]), 2))) == 2
     assert set(active_children()) <= before
@@ -129,13 +135,13 @@ def test_more_seeds() -> None:
 @pytest.mark.sources
 def test_planted_bugs_are_found() -> None:
     common = set(bugs.load()) - RARE_BUGS
-    outcomes = hunt(sorted(common), range(1, 31), partial(run_all, jobs=JOBS))
+    outcomes = find_bugs(sorted(common), range(1, 31), partial(run_all, jobs=JOBS))
     assert {each.scenario.bug for each in outcomes if each.failure} == common
 
 
 @pytest.mark.sources
-def test_every_planted_bug_still_fits() -> None:
-    """Its functions exist in raftkv, so it has an effect."""
+def test_every_planted_bug_can_be_planted() -> None:
+    """The attributes that it patches still exist in raftkv."""
     for name in bugs.load():
         with bugs.planted(name):
             pass
@@ -143,16 +149,16 @@ def test_every_planted_bug_still_fits() -> None:
 
 @pytest.mark.slow
 @pytest.mark.sources
-def test_a_failing_run_is_shrunk_to_a_short_story() -> None:
+def test_failing_scenario_is_shrunk() -> None:
     failed = next(each for seed in range(1, 31) if (each := run(bugs.draw_with("event_dropped", seed))).failure)
-    scenario, story = failed.scenario, shrink(failed)
-    assert story.failure
-    assert len(story.scenario.faults) <= 1
-    assert story.scenario.until_s < scenario.until_s
-    assert run(Scenario.from_json(story.scenario.to_json())).trace_hash == story.trace_hash
+    shrunk = shrink(failed)
+    assert shrunk.failure
+    assert len(shrunk.scenario.faults) <= 1
+    assert shrunk.scenario.until_s < failed.scenario.until_s
+    assert run(Scenario.from_json(shrunk.scenario.to_json())).trace_hash == shrunk.trace_hash
 
 
-def test_a_page_continues_the_hunt_of_another_machine(tmp_path: Path) -> None:
+def test_search_resumes_from_the_page_written_on_another_machine(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text(f"before\n{page.SEEDS}\n<!-- recorded: end -->\nafter\n")
     first = Record(tmp_path / "here" / "abc.jsonl")
@@ -161,40 +167,25 @@ def test_a_page_continues_the_hunt_of_another_machine(tmp_path: Path) -> None:
     page.write_seeds(path, first, "make sim")
     second, other = Record(tmp_path / "there" / "abc.jsonl"), Record(tmp_path / "there" / "def.jsonl")
     for record in (second, other):
-        page.continue_seeds(path, record)
+        page.resume_seeds(path, record)
     assert other.runs() == []
     assert [run.seed for run in second.runs()] == [1, 2, 3, 7]
     assert sum(run.calls for run in second.runs()) == 33
     assert sum(run.simulated_s for run in second.runs()) == pytest.approx(4 * 3600)
 
 
-def test_a_page_adds_up_the_runs_of_earlier_sources(tmp_path: Path) -> None:
-    path = tmp_path / "page.md"
-    path.write_text(f"{page.SEEDS}\n<!-- recorded: end -->\n")
-    for sources, seeds in (("aaa", 1200), ("bbb", 2), ("ccc", 3)):
-        record = Record(tmp_path / f"{sources}.jsonl")
-        for seed in range(1, seeds + 1):
-            record.add(Outcome(Scenario(seed, (), (), ()), "it broke" if seed == 2 else "", simulated_s=3600))
-            if seed > seeds - 2:
-                page.write_seeds(path, record, "make sim")
-    text = path.read_text()
-    assert "**3 seeds, 3.0 simulated hours, 1 failed: 2.**" in text
-    assert text.count("Earlier sources: 1,202 runs, 1,202.0 simulated hours.") == 1
-    assert "In all: 1,205 runs, 1,205.0 simulated hours." in text
-
-
-def test_an_interrupted_hunt_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_interrupted_search_resumes(tmp_path: Path) -> None:
     def pretend(scenarios):  # type: ignore[no-untyped-def]
         for scenario in scenarios:
             yield Outcome(scenario, "it broke" if scenario.seed == 2 else "", simulated_s=10, calls=5)
 
     path = tmp_path / "record.jsonl"
-    first = Record(path).continued(pretend)(map(draw, range(1, 100)))
+    first = Record(path).resumed(pretend)(map(draw, range(1, 100)))
     assert [next(first).scenario.seed for _ in range(3)] == [1, 2, 3]
     with path.open("a") as file:
         file.write('["", 4, "", 10')  # the process was killed while it wrote this
     record = Record(path)
-    assert [each.scenario.seed for each in record.continued(pretend)(map(draw, range(1, 6)))] == [4, 5]
+    assert [each.scenario.seed for each in record.resumed(pretend)(map(draw, range(1, 6)))] == [4, 5]
     assert [(run.seed, run.failure) for run in Record(path).runs()] == [
         (1, ""),
         (2, "it broke"),
@@ -204,7 +195,7 @@ def test_an_interrupted_hunt_goes_on_where_it_was(tmp_path: Path) -> None:
     ]
 
 
-def test_comments_do_not_end_a_hunt() -> None:
+def test_source_digest_ignores_comments() -> None:
     first = '"""Text."""\nN = 1\n"""What it is."""\n\n\ndef f():\n    """Text."""\n    return "a"  # why\n'
     second = 'N = 1\ndef f():\n    # another reason\n    return "a"\n'
     third = 'N = 1\ndef f():\n    return "b"\n'
@@ -212,7 +203,7 @@ def test_comments_do_not_end_a_hunt() -> None:
     assert "".join(code_of(first)) != "".join(code_of(third))
 
 
-def test_a_run_loads_nothing_that_may_change_without_ending_a_hunt() -> None:
+def test_run_imports_nothing_that_the_source_digest_excludes() -> None:
     program = """
 import sys
 from dataclasses import replace
@@ -229,8 +220,8 @@ print([name for name in sys.modules if f"{name.replace('.', '/')}/".startswith(_
     assert done.stdout.strip() == "[]"
 
 
-def test_a_run_leaves_no_memory_behind() -> None:
-    """A worker makes thousands of them."""
+def test_runs_do_not_leak_memory() -> None:
+    """A worker performs thousands of runs."""
     run(draw(1))
     run(draw(1))
     before = gc.get_freeze_count()

@@ -1,4 +1,4 @@
-"""The names of all files below a directory. After a change only the directories that it touched are read again."""
+"""The names of all files below a directory. After a change, only the affected directories are reread."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ class Tree:
     def __init__(self, root: Path) -> None:
         self._root = str(root)
         self._listings: dict[str, Names] = {}
-        """Directory -> what is in it. The root is the empty path."""
+        """Directory -> its entries. The root is the empty path."""
 
-    def look(self, *changed: object) -> Names:
-        """All names now. `changed`: paths of files that were made, moved or removed; without any, all is read again."""
+    def scan(self, *changed: object) -> Names:
+        """The current names. `changed`: paths that were created, renamed or removed. Without any, rereads all."""
         directories = {self._directory_of(path) for path in changed}
         if not directories or None in directories or not directories <= self._listings.keys():
             self._listings = {}
@@ -27,7 +27,7 @@ class Tree:
         return {path: inode for _, listing in sorted(self._listings.items()) for path, inode in listing.items()}
 
     def _directory_of(self, path: object) -> str | None:
-        """None: it is not known, as with a path that is relative to a descriptor."""
+        """None if the directory is unknown, as for a path that is relative to a descriptor."""
         above = os.path.dirname(os.fspath(path))  # type: ignore[call-overload]
         if above == self._root:
             return ""

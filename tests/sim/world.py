@@ -1,7 +1,7 @@
-"""Virtual time, and threads that take turns.
+"""Virtual time and cooperatively scheduled threads.
 
-Every thread of every simulated process is a greenlet. It runs until it waits for something, and then the world goes on
-with whatever is due next. So the order of everything follows from the seed, and nothing really waits.
+Every thread of every simulated process is a greenlet. It runs until it blocks, and then the next due event runs. So the
+seed determines the order of all events, and nothing waits in real time.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 MAX_EVENTS: Final = 200_000
-"""A run has some 5,000. With so many more, members answer each other without a pause."""
+"""A typical run has about 5,000 events. Far more means that the members are in a livelock."""
 ONE_TASK_PER_THREAD: Final = sys.version_info >= (3, 14)
-"""Older versions of asyncio know a running task for each loop, later ones a single task for each real thread."""
+"""Before Python 3.14, asyncio tracks the current task per loop; since then, per OS thread."""
 
 
 class World:
@@ -35,28 +35,31 @@ class World:
         self.seed = seed
         self.now_s = 0.0
         self.clock_errors_s: dict[str, float] = {}
-        """Machine -> how far its time of day is ahead, if it is wrong."""
+        """Machine -> the offset of its wall clock, if any."""
         self.process: Process | None = None
-        """The process whose code runs now."""
+        """The currently running process."""
         self.thread: Thread | None = None
         self._hub = getcurrent()
         self._due: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._count = 0
         self._until_s = 0.0
         self._loop: Loop | None = None
-        """What asyncio takes for the running loop."""
+        """The loop that asyncio sees as running."""
         self._trace = blake2b(digest_size=8)
-        self.complaints: list[str] = []
-        """What asyncio would log as errors in the program."""
+        self.violations: list[str] = []
+        """Failed checks that do not stop the run immediately, including errors that asyncio would only log."""
 
     def rng(self, name: str) -> random.Random:
-        """Random numbers for one purpose, so that a change elsewhere does not shift them."""
+        """An independent random stream, so that a change elsewhere does not shift it.
+
+        `name` is part of the seed: renaming a stream changes every run, including the saved regressions.
+        """
         return random.Random(f"{self.seed} {name}")
 
-    # --- what is due --------------------------------------------------------------------------------------------------
+    # --- scheduling ---------------------------------------------------------------------------------------------------
 
     def at(self, when_s: float, action: Callable[..., object], *arguments: Any) -> None:
-        """Have `action` called at that time, outside of all processes. Never before what is due earlier."""
+        """Schedule `action` to run outside all processes. Events run in time order."""
         self._count += 1
         heappush(self._due, (max(when_s, self.now_s), self._count, action, arguments))
 
@@ -64,13 +67,13 @@ class World:
         self.at(self.now_s + delay_s, action, *arguments)
 
     def run(self, until_s: float, done: Callable[[], bool] = lambda: False) -> None:
-        """Let everything happen that is due until then, or until `done`."""
+        """Run all events up to `until_s`, or until `done` returns true."""
         due, self._until_s = self._due, until_s
         while due and due[0][0] <= until_s and not done():
             self.now_s, _, action, arguments = heappop(due)
             action(*arguments)
             if self._count > MAX_EVENTS:
-                raise RuntimeError(f"{MAX_EVENTS:,} events in {self.now_s:.1f} s: the members never pause")
+                raise RuntimeError(f"{MAX_EVENTS:,} events in {self.now_s:.1f} s: livelock")
         if not done():
             self.now_s = max(self.now_s, until_s)
         self._leave_loop()
@@ -78,7 +81,7 @@ class World:
     # --- the trace ----------------------------------------------------------------------------------------------------
 
     def trace(self, what: str) -> None:
-        """Something happened. Two runs with the same seed must have the same trace."""
+        """Add an event to the trace. Two runs with the same seed must have the same trace."""
         self._trace.update(f"{self.now_s:.6f} {what}\n".encode())
 
     @property
@@ -88,7 +91,7 @@ class World:
     # --- threads ------------------------------------------------------------------------------------------------------
 
     def resume(self, thread: Thread) -> None:
-        """Go on with a thread until it waits again. Not from within a thread."""
+        """Run a thread until it blocks again. Must not be called from a thread."""
         process = thread.process
         if process.ended or thread.done:
             return
@@ -98,7 +101,7 @@ class World:
         self._switch(thread, None)
 
     def kill(self, thread: Thread) -> None:
-        """End a thread of a process that has ended. What it does while it unwinds has no effect: see `system`."""
+        """Unwind a thread of an exited process. Its system calls have no effect meanwhile: see `system`."""
         if not thread.done:
             self._switch(thread, GreenletExit)
             self._leave_loop()
@@ -127,7 +130,7 @@ class World:
                 thread.task = tasks._swap_current_task(self._loop, None)
 
     def sleep(self, duration_s: float) -> None:
-        """Within a thread: go on after this time."""
+        """Block the current thread for this long."""
         assert self.thread is not None
         until_s = self.now_s + duration_s
         if until_s <= self._until_s and (not self._due or self._due[0][0] > until_s):
@@ -139,7 +142,7 @@ class World:
 
     @contextmanager
     def outside(self) -> Iterator[None]:
-        """For what the simulation does itself while a process runs. Its disk does not notice."""
+        """Let the simulation use real system calls while a process runs, bypassing its simulated disk."""
         process, self.process = self.process, None
         try:
             yield
@@ -147,7 +150,7 @@ class World:
             self.process = process
 
     def wait(self) -> None:
-        """Within a thread: go on after `wake`. It may also come back earlier, so check what you wait for."""
+        """Block the current thread until `wake`. Spurious wakeups are possible, so recheck the condition."""
         self._hub.switch()
 
     def wake(self, thread: Thread) -> None:
@@ -165,7 +168,7 @@ class Thread:
         self.has_loop = has_loop
         self.done = False
         self.task: Task[Any] | None = None
-        """The one in which the thread waits, if the event loop runs in it."""
+        """The current asyncio task, if this thread runs the event loop."""
         self._world = world
         self._target = target
         self._joining: list[Thread] = []

@@ -1,6 +1,6 @@
-"""Bugs that are planted on purpose, to prove that the simulator finds them.
+"""Planted bugs, which show that the simulator detects real defects.
 
-Each one replaces a few functions of raftkv while a simulation runs, and has a sentence that says what is wrong then.
+Each one patches a few functions of raftkv during a simulation, and has a one-line description.
 """
 
 from __future__ import annotations
@@ -22,22 +22,26 @@ Replacements = Callable[[], Iterator[Replacement]]
 class Bug(NamedTuple):
     name: str
     kind: str
-    """Its module."""
-    about: str
+    """The name of its module."""
+    description: str
     focus: Focus
-    """What a run needs to meet it."""
+    """What a run needs to trigger it."""
     replacements: Replacements
 
 
 BUGS: Final[dict[str, Bug]] = {}
 
 
-def bug(about: str, *, work: str = "", upkeep: str = "", faults: str = "") -> Callable[[Replacements], Replacements]:
-    """The last three are those of `Focus`."""
+def bug(
+    description: str, *, workloads: str = "", operations: str = "", faults: str = ""
+) -> Callable[[Replacements], Replacements]:
+    """Register a bug. The keyword arguments are the fields of `Focus`."""
 
     def register(function: Replacements) -> Replacements:
         kind = function.__module__.rpartition(".")[2]
-        BUGS[function.__name__] = Bug(function.__name__, kind, about, Focus(work, upkeep, faults), function)
+        BUGS[function.__name__] = Bug(
+            function.__name__, kind, description, Focus(workloads, operations, faults), function
+        )
         return function
 
     return register
@@ -51,7 +55,7 @@ def load() -> dict[str, Bug]:
 
 
 def draw_with(name: str, seed: int) -> Scenario:
-    """The run of this seed, with this bug and with what it takes to meet it. The empty name stands for no bug."""
+    """The scenario of this seed, with the bug and whatever triggers it. An empty name means no bug."""
     return draw(seed, load()[name].focus if name else None, name)
 
 

@@ -18,7 +18,7 @@ from raftkv.storage.wal import Wal
 from tests.sim.bugs import Replacement, bug
 
 
-@bug("a voter forgets in a restart for which candidate it voted", work="register", faults="crash_in_election partition")
+@bug("a vote is lost in a restart", workloads="register", faults="crash_in_election partition")
 def vote_not_saved() -> Iterator[Replacement]:
     stage = Wal.stage
 
@@ -28,7 +28,7 @@ def vote_not_saved() -> Iterator[Replacement]:
     yield Wal, "stage", stage_without_vote
 
 
-@bug("the term is saved only together with entries", work="register", faults="crash_in_election partition")
+@bug("the term is saved only together with entries", workloads="register", faults="crash_in_election partition")
 def term_not_saved() -> Iterator[Replacement]:
     stage = Wal.stage
 
@@ -38,14 +38,14 @@ def term_not_saved() -> Iterator[Replacement]:
     yield Wal, "stage", stage_with_entries
 
 
-@bug("a vote is sent before it is on disk", work="register", faults="crash_in_election partition")
+@bug("a vote is sent before it is on disk", workloads="register", faults="crash_in_election partition")
 def vote_before_sync() -> Iterator[Replacement]:
     yield from _send_early(MessageType.VOTE_RESP)
 
 
 @bug(
     "a follower acknowledges entries before they are on its disk",
-    work="register or append",
+    workloads="register or append",
     faults="cut_all_power cut_power partition",
 )
 def acknowledged_before_sync() -> Iterator[Replacement]:
@@ -62,8 +62,8 @@ def _send_early(kind: MessageType) -> Iterator[Replacement]:
 
 
 @bug(
-    "entries of older terms are committed by counting copies (Raft paper, figure 8)",
-    work="register",
+    "entries of older terms are committed by counting replicas (Raft paper, figure 8)",
+    workloads="register",
     faults="kill partition cut_one_way",
 )
 def old_term_committed_by_counting() -> Iterator[Replacement]:
@@ -77,12 +77,12 @@ def old_term_committed_by_counting() -> Iterator[Replacement]:
     yield Raft, "_maybe_commit", maybe_commit
 
 
-@bug("a candidate gets votes although its log is shorter", work="register or append", faults="partition kill")
+@bug("a candidate gets votes although its log is shorter", workloads="register or append", faults="partition kill")
 def vote_for_shorter_log() -> Iterator[Replacement]:
     yield RaftLog, "is_up_to_date", lambda _log, _last_index, _last_term: True
 
 
-@bug("a leader commits what only a minority has", work="register or append", faults="partition")
+@bug("a leader commits entries that only a minority has stored", workloads="register or append", faults="partition")
 def committed_by_minority() -> Iterator[Replacement]:
     def minority_value(values: Iterable[int]) -> int:
         return max(values)
@@ -90,7 +90,7 @@ def committed_by_minority() -> Iterator[Replacement]:
     yield progress, "majority_value", minority_value
 
 
-@bug("half of the votes are enough to lead", faults="partition")
+@bug("a minority of the votes wins an election", faults="partition")
 def elected_by_minority() -> Iterator[Replacement]:
     def joint_vote(incoming: tuple[int, ...], _outgoing: Any, votes: Mapping[int, bool]) -> VoteResult:
         yes = sum(votes.get(each) is True for each in incoming)
@@ -100,8 +100,8 @@ def elected_by_minority() -> Iterator[Replacement]:
 
 
 @bug(
-    "a follower commits as far as the leader says, even if its own entries there are others",
-    work="register",
+    "a follower commits up to the leader's commit index even if its own entries differ",
+    workloads="register",
     faults="depose partition",
 )
 def committed_beyond_match() -> Iterator[Replacement]:
@@ -119,7 +119,7 @@ def committed_beyond_match() -> Iterator[Replacement]:
 
 @bug(
     "a follower accepts entries without checking the one before them",
-    work="register",
+    workloads="register",
     faults="depose partition",
 )
 def log_gap_not_checked() -> Iterator[Replacement]:
@@ -134,9 +134,9 @@ def log_gap_not_checked() -> Iterator[Replacement]:
 
 
 @bug(
-    "two changes of the membership may be under way at once",
-    work="register",
-    upkeep="replace_member replace_another add_learner",
+    "two configuration changes can be in flight at the same time",
+    workloads="register",
+    operations="replace_member replace_another add_learner",
     faults="slow_down",
 )
 def two_changes_at_once() -> Iterator[Replacement]:
@@ -145,7 +145,10 @@ def two_changes_at_once() -> Iterator[Replacement]:
 
 
 @bug(
-    "a learner's copy counts for the majority", work="register or append", upkeep="add_learner", faults="partition kill"
+    "a learner counts toward the quorum",
+    workloads="register or append",
+    operations="add_learner",
+    faults="partition kill",
 )
 def learner_counted() -> Iterator[Replacement]:
     def committed(tracker: progress.Tracker) -> int:
@@ -155,7 +158,7 @@ def learner_counted() -> Iterator[Replacement]:
     yield progress.Tracker, "committed", committed
 
 
-@bug("a snapshot replaces a state that is newer", work="register", faults="lose_messages partition slow_down kill")
+@bug("a snapshot replaces a newer state", workloads="register", faults="lose_messages partition slow_down kill")
 def snapshot_over_newer_state() -> Iterator[Replacement]:
     def restore(raft: Raft, _sender: int, snapshot: Any) -> None:
         raft.log.restore(snapshot)
@@ -170,18 +173,18 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
     yield Inbox, "_on_snapshot_offer", on_offer
 
 
-@bug("a member that has lost its disk takes part again under its old id", upkeep="lose_disk", faults="kill partition")
-def forgetful_member_admitted() -> Iterator[Replacement]:
+@bug("a member that lost its disk rejoins under its old id", operations="lose_disk", faults="kill partition")
+def wiped_member_admitted() -> Iterator[Replacement]:
     yield data_dir, "secrets", SimpleNamespace(randbits=lambda _bits: 1)  # all data directories have the same id
     yield initial_cluster, "_reject_known", lambda *_: None
 
 
 @bug(
-    "a member notices that another one has lost its disk only if it knew the old one from the log",
-    upkeep="lose_disk",
+    "a peer's lost disk is detected only if its old data directory id is in the Raft log",
+    operations="lose_disk",
     faults="kill partition",
 )
-def met_directories_ignored() -> Iterator[Replacement]:
+def known_directories_ignored() -> Iterator[Replacement]:
     recognises = KnownDirectories.recognises
 
     def published_only(directories: KnownDirectories, member_id: int, data_id: int) -> bool:

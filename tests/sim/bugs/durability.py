@@ -1,4 +1,4 @@
-"""Bugs between memory and disk."""
+"""Bugs in durability and crash recovery."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from raftkv.storage.wal import Wal, files, reader, wal
 from tests.sim.bugs import Replacement, bug
 
 
-@bug("the log reports a flush as done without a sync", faults="cut_all_power cut_power")
+@bug("the WAL reports a sync as complete without calling fsync", faults="cut_all_power cut_power")
 def log_not_synced() -> Iterator[Replacement]:
     def sync(log: Any) -> None:
         log._unsynced, log._synced = False, log._offset
@@ -32,8 +32,8 @@ def log_not_synced() -> Iterator[Replacement]:
 
 
 @bug(
-    "a sync of the log that failed counts as done",
-    work="register or append",
+    "a failed WAL fsync is treated as successful",
+    workloads="register or append",
     faults="fail_sync cut_power cut_all_power",
 )
 def failed_sync_ignored() -> Iterator[Replacement]:
@@ -63,7 +63,7 @@ def _shifted_index(by: int) -> Iterator[Replacement]:
     yield Applier, "_before_commit", commit
 
 
-@bug("the log is released a little beyond the last checkpoint", work="register", faults="kill cut_power")
+@bug("the WAL is released slightly beyond the last checkpoint", workloads="register", faults="kill cut_power")
 def log_released_too_early() -> Iterator[Replacement]:
     release = Wal.release_before
     yield Wal, "release_before", lambda log, index: release(log, index + 60)
@@ -79,17 +79,17 @@ def names_not_synced() -> Iterator[Replacement]:
 
 @bug(
     "after a crash the store keeps its newest pages instead of those of the last checkpoint",
-    work="register",
+    workloads="register",
     faults="cut_power cut_all_power",
 )
-def store_not_put_back() -> Iterator[Replacement]:
+def store_not_rolled_back() -> Iterator[Replacement]:
     yield datadir, "roll_back", lambda _directory, _record: None
     yield datadir, "check_data_file", lambda _directory, _record: None
 
 
 @bug(
     "LMDB may reuse the pages of the last checkpoint before the next one is on disk",
-    work="register",
+    workloads="register",
     faults="cut_power_in_checkpoint hang_disk write_back",
 )
 def checkpoint_unpinned_early() -> Iterator[Replacement]:
@@ -102,7 +102,7 @@ def checkpoint_unpinned_early() -> Iterator[Replacement]:
     yield Durability, "begin", begin_without_pin
 
 
-@bug("a checkpoint names its pages before they are on disk", work="register", faults="cut_power_in_checkpoint")
+@bug("a checkpoint names its pages before they are on disk", workloads="register", faults="cut_power_in_checkpoint")
 def checkpoint_before_pages() -> Iterator[Replacement]:
     def sync(checkpoint: Checkpoint) -> None:
         checkpoint_file.write_checkpoint(checkpoint._directory, checkpoint.record)
@@ -112,7 +112,7 @@ def checkpoint_before_pages() -> Iterator[Replacement]:
     yield Checkpoint, "sync", sync
 
 
-@bug("entries that a new leader replaced come back after a restart", work="register", faults="depose partition")
+@bug("entries that a new leader replaced come back after a restart", workloads="register", faults="depose partition")
 def replaced_entries_come_back() -> Iterator[Replacement]:
     on_entries = reader._Replay._on_entries
 
@@ -127,7 +127,7 @@ def replaced_entries_come_back() -> Iterator[Replacement]:
     yield reader._Replay, "_on_entries", keep_old
 
 
-@bug("a compaction removes some keys that still exist", work="register", upkeep="compact")
+@bug("a compaction removes some keys that still exist", workloads="register", operations="compact")
 def live_key_compacted() -> Iterator[Replacement]:
     supersede = Compaction._supersede
 
@@ -143,14 +143,14 @@ def live_key_compacted() -> Iterator[Replacement]:
     yield Compaction, "_supersede", supersede_too_much
 
 
-@bug("writes go on while the store is defragmented", work="register or append", upkeep="defragment")
+@bug("writes continue during defragmentation", workloads="register or append", operations="defragment")
 def writes_during_defragmentation() -> Iterator[Replacement]:
     yield ApplyQueue, "pause", lambda _queue: None
 
 
 @bug(
     "a checkpoint whose sync failed is synced again, and then trusted",
-    work="register or append",
+    workloads="register or append",
     faults="fail_sync cut_power cut_all_power",
 )
 def failed_checkpoint_trusted() -> Iterator[Replacement]:
@@ -165,7 +165,7 @@ def failed_checkpoint_trusted() -> Iterator[Replacement]:
     yield Checkpoint, "sync", sync
 
 
-@bug("after a failed write the log trusts what only the cache has", faults="fail_sync kill cut_power")
+@bug("after a failed write the WAL trusts data in the page cache", faults="fail_sync kill cut_power")
 def cached_log_trusted() -> Iterator[Replacement]:
     write_at = files.write_at
 
@@ -178,6 +178,6 @@ def cached_log_trusted() -> Iterator[Replacement]:
     yield wal, "write_at", write_without_the_unproven
 
 
-@bug("a full disk has room for the pages of the entries, but not for all that a commit changes", work="register")
+@bug("the disk space reservation omits the pages that every commit changes", workloads="register")
 def common_pages_not_reserved() -> Iterator[Replacement]:
     yield reservation, "COMMON_PAGES", 0

@@ -12,12 +12,12 @@ from raftkv.state.lease.expiry import ExpiryClock
 from tests.sim.bugs import Replacement, bug
 
 
-@bug("a renewal is answered and forgotten", work="lease")
+@bug("a renewal is acknowledged but has no effect", workloads="lease")
 def renewal_forgotten() -> Iterator[Replacement]:
     yield ExpiryClock, "renew", lambda _clock, lease, now_s: lease.expires_at_s > now_s
 
 
-@bug("a new leader gives leases half of their time", work="short-lease", upkeep="move_leader", faults="kill")
+@bug("a new leader gives leases half of their TTL", workloads="short-lease", operations="move_leader", faults="kill")
 def short_lease_after_election() -> Iterator[Replacement]:
     begin = ExpiryClock.__init__
 
@@ -27,18 +27,22 @@ def short_lease_after_election() -> Iterator[Replacement]:
     yield ExpiryClock, "__init__", begin_late
 
 
-@bug("a lease never expires", work="lease")
+@bug("a lease never expires", workloads="lease")
 def lease_alive_after_expiry() -> Iterator[Replacement]:
     yield ExpiryClock, "expired", lambda _clock, _now_s, _limit: []
 
 
-@bug("a leader that was suspended ends leases that its successor has renewed", work="short-lease", faults="freeze")
+@bug(
+    "a leader that was suspended expires leases that its successor has renewed",
+    workloads="short-lease",
+    faults="freeze",
+)
 def expiry_of_old_leader() -> Iterator[Replacement]:
     yield node, "LATE_TICKS", 1 << 30
     yield handlers, "_check_term", lambda _entry, _term: None
 
 
-@bug("a leader renews leases without making sure that it still leads", work="short-lease", faults="suspend_leader")
+@bug("a leader renews leases without confirming its leadership", workloads="short-lease", faults="suspend_leader")
 def renewal_by_old_leader() -> Iterator[Replacement]:
     def renew(calls: LeaderCalls, body: bytes, response: Any, context: Any, _until_s: float) -> None:
         calls._keep_alive_confirmed((body, response, context), None)

@@ -1,4 +1,4 @@
-"""Bugs in the way of a read or write from the client and back."""
+"""Bugs in the read and write paths."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftkv.state.auth import AuthStore, Identity, PermissionDenied
 from tests.sim.bugs import Replacement, bug
 
 
-@bug("a leader answers reads without asking whether it still leads", work="register", faults="partition freeze suspend")
+@bug("a leader serves reads without confirming its leadership", workloads="register", faults="partition freeze suspend")
 def read_after_losing_leadership() -> Iterator[Replacement]:
     linearizable = RaftNode.linearizable
 
@@ -28,23 +28,23 @@ def read_after_losing_leadership() -> Iterator[Replacement]:
     yield RaftNode, "linearizable", read_as_leader
 
 
-@bug("every member answers reads from its own store", work="register")
+@bug("every member serves linearizable reads from its local store", workloads="register")
 def read_from_any_member() -> Iterator[Replacement]:
     yield RaftNode, "linearizable", lambda _node, read, context: read(context, None)
 
 
-@bug("a confirmed read does not wait until its index is applied", work="register", faults="slow_down freeze")
+@bug("a confirmed read does not wait until its index is applied", workloads="register", faults="slow_down freeze")
 def read_before_applied() -> Iterator[Replacement]:
     on_read_states = Reads.on_read_states
     yield Reads, "on_read_states", lambda reads, states, _applied, now: on_read_states(reads, states, 1 << 62, now)
 
 
-@bug("a new leader answers reads before it knows what is committed", work="register", faults="crash_after_commit")
+@bug("a new leader serves reads before its first commit", workloads="register", faults="crash_after_commit")
 def read_before_first_commit() -> Iterator[Replacement]:
     yield Raft, "committed_in_term", property(lambda _raft: True)
 
 
-@bug("a follower forwards some proposals twice", work="append or register")
+@bug("a follower forwards some proposals twice", workloads="append or register")
 def proposal_forwarded_twice() -> Iterator[Replacement]:
     propose = RawNode._propose_as_follower
 
@@ -57,16 +57,16 @@ def proposal_forwarded_twice() -> Iterator[Replacement]:
 
 
 @bug(
-    "after a restart a member gives its proposals the numbers of earlier ones",
-    work="append or register",
+    "a member reuses proposal ids after a restart",
+    workloads="append or register",
     faults="kill slow_down",
 )
-def proposal_number_used_again() -> Iterator[Replacement]:
+def proposal_id_reused() -> Iterator[Replacement]:
     yield from _counted_from_one(Proposals)
 
 
-@bug("after a restart a member gives its reads the numbers of earlier ones", work="register", faults="kill slow_down")
-def read_number_used_again() -> Iterator[Replacement]:
+@bug("a member reuses read ids after a restart", workloads="register", faults="kill slow_down")
+def read_id_reused() -> Iterator[Replacement]:
     yield from _counted_from_one(Reads)
 
 
@@ -75,8 +75,8 @@ def _counted_from_one(part: Any) -> Iterator[Replacement]:
     yield part, "__init__", lambda self, owner, _first, *more: begin(self, owner, 1, *more)
 
 
-@bug("a user who was once allowed to write a key may write it for ever", work="permission")
-def lasting_permission() -> Iterator[Replacement]:
+@bug("a user who was once allowed to write a key may write it forever", workloads="permission")
+def revocation_ignored() -> Iterator[Replacement]:
     check_write = AuthStore.check_write
     allowed: set[tuple[str, bytes]] = set()
 
@@ -92,8 +92,8 @@ def lasting_permission() -> Iterator[Replacement]:
     yield AuthStore, "check_write", check_first_write
 
 
-@bug("a long read whose client gives up keeps its snapshot for ever", upkeep="change_crowd", faults="freeze partition")
-def snapshot_pinned_for_ever() -> Iterator[Replacement]:
+@bug("a cancelled long read never releases its read transaction", operations="bulk_changes", faults="freeze partition")
+def snapshot_never_unpinned() -> Iterator[Replacement]:
     def on_snapshot(backend: Any, scan: Any, steps: Iterator[None]) -> Iterator[None]:
         if not scan.is_done:
             pin = backend.pin()
@@ -105,8 +105,8 @@ def snapshot_pinned_for_ever() -> Iterator[Replacement]:
     yield long_read, "on_snapshot", on_snapshot
 
 
-@bug("the next leader does not hear that the leadership was handed over to it", upkeep="move_leader", faults="none")
-def hand_over_unheard() -> Iterator[Replacement]:
+@bug("a leadership transfer never sends TimeoutNow", operations="move_leader", faults="none")
+def timeout_now_dropped() -> Iterator[Replacement]:
     send = Raft._send
 
     def send_others(raft: Raft, message: Message) -> None:

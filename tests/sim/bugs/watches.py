@@ -14,7 +14,7 @@ from raftkv.state.mvcc.watch import WatchHub, catchup
 from tests.sim.bugs import Replacement, bug
 
 
-@bug("live watchers miss one revision in fifty", work="watch")
+@bug("live watchers miss one revision in fifty", workloads="watch")
 def event_dropped() -> Iterator[Replacement]:
     publish = WatchHub.publish
 
@@ -24,7 +24,7 @@ def event_dropped() -> Iterator[Replacement]:
     yield WatchHub, "publish", publish_most
 
 
-@bug("a watcher that comes back begins one revision too late", work="watch", faults="kill")
+@bug("a resumed watch starts one revision too late", workloads="watch", faults="kill")
 def event_lost_on_reconnect() -> Iterator[Replacement]:
     watch = WatchHub.watch
 
@@ -37,7 +37,7 @@ def event_lost_on_reconnect() -> Iterator[Replacement]:
     yield WatchHub, "watch", watch_late
 
 
-@bug("progress is told to watchers that are still behind", work="watch", faults="kill")
+@bug("progress notifications are sent to unsynced watchers", workloads="watch", faults="kill")
 def progress_too_early() -> Iterator[Replacement]:
     def report(stream: WatchStream, _request: rpc_pb2.WatchRequest) -> None:
         stream._send(stream._context.header(stream._hub.revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
@@ -45,7 +45,7 @@ def progress_too_early() -> Iterator[Replacement]:
     yield watch, "_HANDLERS", {**watch._HANDLERS, "progress_request": report}
 
 
-@bug("the events of one revision come in two parts", work="watch")
+@bug("the events of one revision are split across responses", workloads="watch")
 def revision_split() -> Iterator[Replacement]:
     publish = WatchHub._publish_revision
 
@@ -56,7 +56,7 @@ def revision_split() -> Iterator[Replacement]:
     yield WatchHub, "_publish_revision", publish_each
 
 
-@bug("watchers miss what a copy of another member's store has brought", work="watch", faults="partition freeze")
+@bug("watchers miss the changes in an installed snapshot", workloads="watch", faults="partition freeze")
 def event_lost_with_new_store() -> Iterator[Replacement]:
     def resync(hub: WatchHub, tables: Any) -> None:
         hub.rebind(tables)
@@ -65,7 +65,7 @@ def event_lost_with_new_store() -> Iterator[Replacement]:
     yield WatchHub, "resync_all", resync
 
 
-@bug("a compaction removes events that watchers still need", work="watch", upkeep="compact", faults="kill")
+@bug("a compaction removes events that watchers still need", workloads="watch", operations="compact", faults="kill")
 def compacted_too_far() -> Iterator[Replacement]:
     pack_revision = compaction.pack_revision
 
@@ -75,15 +75,15 @@ def compacted_too_far() -> Iterator[Replacement]:
     yield compaction, "pack_revision", pack_later
 
 
-@bug("watchers miss a change of many keys that is applied in slices", upkeep="change_crowd")
-def sliced_change_unseen() -> Iterator[Replacement]:
+@bug("watchers miss a change of many keys that is applied in several steps", operations="bulk_changes")
+def stepped_change_missed() -> Iterator[Replacement]:
     def skip(hub: WatchHub, revision: int, _spans: Any) -> None:
         hub._revision = revision
 
     yield WatchHub, "publish_spans", skip
 
 
-@bug("a long revision comes in parts to watchers that catch up", upkeep="change_crowd")
+@bug("a large revision is split across responses to unsynced watchers", operations="bulk_changes")
 def long_revision_split() -> Iterator[Replacement]:
     def deliver_part(walk: Any, revision: int, revision_key: bytes, hits: Any, cost: int) -> catchup.StepResult:
         part, walk.long = walk.long or catchup.LongRevision(revision), catchup.LongRevision(revision)

@@ -1,4 +1,4 @@
-"""Stories of seeds that once found a bug, as JSON. Each is a test for ever: see `test_simulator`."""
+"""Scenarios that once exposed a bug, saved as JSON. `test_simulator` runs each as a regression test."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def load(name: str) -> Scenario:
     return Scenario.from_json((_HERE / f"{name}.json").read_text(encoding="utf-8"))
 
 
-def keep(name: str, scenario: Scenario) -> Path:
+def save(name: str, scenario: Scenario) -> Path:
     path = _HERE / f"{name}.json"
     path.write_text(f"{scenario.to_json()}\n", encoding="utf-8")
     return path

@@ -1,4 +1,4 @@
-"""How an operator logs in."""
+"""The simulated operator's credentials."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ PASSWORD: Final = password_of(ROOT)
 
 
 class Credentials:
-    """The operator's token, once authentication is on."""
+    """The operator's token, once authentication is enabled."""
 
     def __init__(self) -> None:
         self.are_needed = False
         self._token = ""
 
     async def of(self, channel: Channel) -> tuple[tuple[str, str], ...]:
-        """Metadata of a call. Asks this member for a token if there is none. Raises RpcError."""
+        """The metadata for a call. Requests a token from this member if there is none. Raises RpcError."""
         if not self.are_needed:
             return ()
         if not self._token:

@@ -1,4 +1,4 @@
-"""What surrounds a run: small files, and the members' logs with the simulated time."""
+"""The environment of a run: simulated channels, small limits, and logs with simulated timestamps."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 MAP_BYTES: Final = 16 << 20
-"""LMDB makes its file that long for a moment when it opens it."""
+"""LMDB briefly extends its file to this size when it opens it."""
 
-Tell = Callable[[str], None]
+LogSink = Callable[[str], None]
 
 
 def network_of(network: Network) -> dict[object, object]:
-    """What raftkv's modules get instead of real connections and a map of many GiB."""
+    """Replacements for real connections and for a memory map of many GiB."""
 
     def peer_channel(loop: Any, url: str, connect_timeout_s: float = 2.0, *, tls: Any = None) -> Channel:
         return Channel(network, running(network.world), url.removeprefix("http://"), connect_timeout_s)
@@ -50,10 +50,10 @@ def network_of(network: Network) -> dict[object, object]:
     }
 
 
-def small() -> AbstractContextManager[None]:
-    """Small files and few calls, so that a run takes little time. Nothing depends on these sizes.
+def small_limits() -> AbstractContextManager[None]:
+    """Small files and few calls, so that runs are fast. Correctness does not depend on these values.
 
-    In modules that are compiled they are an `int` and not `Final`, which would be a part of the machine code.
+    Compiled modules declare them as `int` rather than `Final`, which mypyc would inline.
     """
     return replaced(
         [
@@ -74,7 +74,7 @@ def small() -> AbstractContextManager[None]:
             (catchup, "LONG_REVISION", 10),
             (Lessor, "__init__", partialmethod(Lessor.__init__, checkpoint_interval_s=1.0)),
             (apply_queue, "MAX_WORK", 20),
-            (checks, "STEADY_S", 0.5),  # else hardly any member would be added while there are faults
+            (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults
             *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
         ]
     )
@@ -83,24 +83,24 @@ def small() -> AbstractContextManager[None]:
 class _Logs(logging.Handler):
     """The logs of the members, with the simulated time."""
 
-    def __init__(self, world: World, tell: Tell) -> None:
+    def __init__(self, world: World, log_sink: LogSink) -> None:
         super().__init__()
         self._world = world
-        self._tell = tell
+        self._log_sink = log_sink
 
     def emit(self, record: logging.LogRecord) -> None:
         name = self._world.process.name if self._world.process is not None else "-"
         fields = " ".join(f"{key}={value}" for key, value in getattr(record, "kv", {}).items())
-        self._tell(f"{self._world.now_s:7.3f} s  {name} {record.levelname.lower()}: {record.getMessage()} {fields}")
+        self._log_sink(f"{self._world.now_s:7.3f} s  {name} {record.levelname.lower()}: {record.getMessage()} {fields}")
 
 
 @contextmanager
-def told(world: World, tell: Tell | None) -> Iterator[None]:
+def capture_logs(world: World, log_sink: LogSink | None) -> Iterator[None]:
     log = logging.getLogger("raftkv")
     before = log.level, log.propagate
     log.propagate = False
-    handler = _Logs(world, tell or (lambda _line: None))
-    log.setLevel(logging.CRITICAL + 1 if tell is None else logging.INFO)
+    handler = _Logs(world, log_sink or (lambda _line: None))
+    log.setLevel(logging.CRITICAL + 1 if log_sink is None else logging.INFO)
     log.addHandler(handler)
     try:
         yield

@@ -1,7 +1,7 @@
-"""Many keys that are always written and deleted together. Whatever a client sees of them, it must see all or none.
+"""A workload of many keys that are always written and deleted together, so a client must see all or none of them.
 
-Members apply such changes in slices, read the keys in slices, and hand their events over in one piece. Meanwhile their
-stores are compacted, rewritten or replaced.
+Members apply such changes and read the keys in several steps, but must deliver the events of a revision together.
+Meanwhile their stores are compacted, defragmented or replaced by snapshots.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ TTL_S: Final = 5
 TIMEOUT_S: Final = 2.0
 PAGE_KEYS: Final = 11
 STAY_S: Final = (0.5, 4.0)
-"""How long a watch stays with a member."""
-LOOK_S: Final = 0.3
+"""How long a watch stays on one member."""
+POLL_S: Final = 0.3
 
 
-class Crowd:
-    def __init__(self, simulation: Simulation, is_over: Callable[[], bool]) -> None:
+class BulkWorkload:
+    def __init__(self, simulation: Simulation, stopped: Callable[[], bool]) -> None:
         self._simulation = simulation
-        self._is_over = is_over
+        self._stopped = stopped
         self._rng = simulation.world.rng("crowd")
         self._lease = 0
-        """Of the last keys that had one. It may have ended."""
+        """The most recently granted lease. It may have expired."""
         self._next_revision = 0
-        """Where the next watch begins. 0: with the next change."""
+        """The start revision of the next watch. 0: the next change."""
         self._version: int | None = None
-        """Of all keys, as of the last event. 0: they are deleted. None: unknown."""
+        """The version of all keys as of the last event. 0: deleted. None: unknown."""
 
     async def run(self) -> None:
         await asyncio.gather(
@@ -50,8 +50,8 @@ class Crowd:
     async def _repeat(
         self, step: Callable[[AsyncClient], Awaitable[None]], shortest_s: float, longest_s: float
     ) -> None:
-        """Each time through another member."""
-        while not self._is_over():
+        """Run `step` repeatedly, each time on a random member."""
+        while not self._stopped():
             await asyncio.sleep(self._rng.uniform(shortest_s, longest_s))
             async with self._simulation.connect(self._rng.choice(self._simulation.members()), TIMEOUT_S) as client:
                 with suppress(EtcdError):
@@ -60,7 +60,7 @@ class Crowd:
     # --- changes ------------------------------------------------------------------------------------------------------
 
     async def _change_and_read(self, client: AsyncClient) -> None:
-        """A member applies a change within a millisecond. So it is read all the time until the change is done."""
+        """A member applies a change within a millisecond, so read continuously until the change completes."""
         change = asyncio.ensure_future(self._change(client))
         try:
             while not change.done():
@@ -69,7 +69,7 @@ class Crowd:
             await change
 
     async def _change(self, client: AsyncClient) -> None:
-        """A lease that ends deletes all its keys at once, too."""
+        """Revoking a lease also deletes all of its keys atomically."""
         roll = self._rng.random()
         if roll < 0.2:
             await client.delete(prefix=PREFIX)
@@ -82,7 +82,7 @@ class Crowd:
             puts = (Op.put(f"{PREFIX}{number:02}", "here", lease=lease) for number in range(KEYS))
             await client.txn().then(*puts).commit()
 
-    # --- what clients see ---------------------------------------------------------------------------------------------
+    # --- reads and watches --------------------------------------------------------------------------------------------
 
     async def _read(self, client: AsyncClient) -> None:
         serializable = self._rng.random() < 0.5
@@ -90,19 +90,19 @@ class Crowd:
             self._check_read(await client.range(prefix=PREFIX, serializable=serializable))
         else:
             pages = client.pages(prefix=PREFIX, size=PAGE_KEYS, serializable=serializable)
-            self._check_read([kv async for page in pages for kv in page])  # all as of the first one
+            self._check_read([kv async for page in pages for kv in page])  # all at the first page's revision
 
     def _check_read(self, found: Sequence[KeyValue]) -> None:
         revisions = {kv.mod_revision for kv in found}
         if found and (len(found) != KEYS or len(revisions) != 1):
-            self._complain(f"a read shows {len(found)} of {KEYS} keys, of the revisions {sorted(revisions)}")
+            self._report(f"a read returned {len(found)} of {KEYS} keys, with revisions {sorted(revisions)}")
 
     async def _watch(self, client: AsyncClient) -> None:
         until_s = self._simulation.world.now_s + self._rng.uniform(*STAY_S)
         try:
             async with client.watch(prefix=PREFIX, revision=self._next_revision) as watch:
-                while self._simulation.world.now_s < until_s and not self._is_over():
-                    response = await watch.next_answer(LOOK_S)
+                while self._simulation.world.now_s < until_s and not self._stopped():
+                    response = await watch.next_answer(POLL_S)
                     if response is not None:
                         self._check(response.events)
                     self._next_revision = watch.revision
@@ -110,18 +110,18 @@ class Crowd:
             self._next_revision, self._version = 0, None
 
     def _check(self, events: Iterable[Event]) -> None:
-        """Each revision has one event of every key, and none is missing between two."""
+        """Each revision must have one event per key, and no revision may be skipped."""
         for revision, some in groupby(events, lambda event: event.revision):
             changes = list(some)
             keys, versions = {event.kv.key for event in changes}, {event.kv.version for event in changes}
             if len(changes) != KEYS or len(keys) != KEYS or len(versions) != 1:
-                text = f"a watch shows {len(changes)} events of {len(keys)} keys at revision {revision}, not {KEYS}"
-                self._complain(text)
+                text = f"a watch got {len(changes)} events of {len(keys)} keys at revision {revision}, not {KEYS}"
+                self._report(text)
             version, before = versions.pop(), self._version
             if before is not None and version != before + 1 and (version or not before):
-                self._complain(f"a watch shows version {version} at revision {revision}, after version {before}")
+                self._report(f"a watch got version {version} at revision {revision}, after version {before}")
             self._version = version
 
-    def _complain(self, text: str) -> None:
-        if self._simulation.laws.hold:
-            self._simulation.world.complaints.append(f"keys that change together: {text}")
+    def _report(self, text: str) -> None:
+        if self._simulation.invariants.enabled:
+            self._simulation.world.violations.append(f"bulk workload: {text}")
