@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Counters:
-    """All since the start."""
+    """Totals since startup."""
 
     __slots__ = ("applied_bytes", "backups", "late_heartbeats", "leader_changes", "slow_applies", "wal_bytes")
 
@@ -15,4 +15,4 @@ class Counters:
         self.applied_bytes = 0
         self.wal_bytes = 0
         self.backups = 0
-        """Copies of the store that clients have read to the end."""
+        """Snapshots that clients have downloaded completely."""

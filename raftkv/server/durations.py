@@ -17,6 +17,6 @@ class Durations:
         self.hash_kv = new_histogram("etcd_mvcc_hash_rev_duration_seconds")
         self.loop_lag = new_histogram("raftkv_loop_lag_seconds")
         self.snapshot = new_histogram("etcd_disk_backend_snapshot_duration_seconds")
-        """For each complete copy of the store that was sent."""
+        """For each snapshot that was sent completely."""
         self.wal_fsync = new_histogram("etcd_disk_wal_fsync_duration_seconds")
         self.wal_write = new_histogram("etcd_disk_wal_write_duration_seconds")

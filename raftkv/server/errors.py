@@ -1,30 +1,30 @@
-"""Errors that a member itself gives as the answer to a request, and reasons for which a member stops.
+"""Errors with which a member fails a request, and reasons for which a member stops.
 
     NodeError
     ├── RequestTimedOut                not applied, or no read index, within the request timeout
-    │   ├── TimedOutByLeaderFailure    ... and a leader was lost at about the time when the request began
+    │   ├── TimedOutByLeaderFailure    ... and a leader was lost at about the time when the request started
     │   └── TimedOutByConnectionLoss   ... and the connection to the leader, or to a quorum, was down meanwhile
     ├── ApplyLags                      the leader did not apply in time what it has committed
     ├── NoLeaderInTime                 a proposal waited for a leader until its timeout
     ├── TooManyRequests                a queue is full, usually that of proposals
     ├── LeaderChanged                  a linearizable read was waiting for the old leader
-    ├── ProposalLost                   Raft dropped the proposal: a transfer of the leadership is under way
+    ├── ProposalLost                   Raft dropped the proposal: a leadership transfer is in progress
     ├── NoLeader                       no leader is known, and the request needs one
     ├── NotLeader                      only the leader can do this
-    ├── BadTransferee                  the leadership cannot be transferred to that member
-    ├── TransferTooSlow                the transfer of the leadership did not finish in time
-    ├── NotPrimaryLessor               a lease was renewed on a member that has lost the leadership
-    ├── Forwarded                      the leader's answer, code and text, to a forwarded request
+    ├── BadTransferee                  leadership cannot be transferred to that member
+    ├── TransferTooSlow                leadership transfer did not finish in time
+    ├── NotPrimaryLessor               a lease was renewed on a member that has lost leadership
+    ├── Forwarded                      the leader's error code and text for a forwarded request
     └── Stopped                        the member is stopping
 
 They are passed to the callback of a request as its result; `api` gives each its status code and etcd's text.
 
     StopReason
     ├── Removed                        this member was removed from the cluster
-    ├── DataDirectoryMismatch                  its data directory is not the one with which it joined
+    ├── DataDirectoryMismatch          its data directory is not the one with which it joined
     └── Diverged                       its state differs from that of the other members
 
-These end the member; the text says what happened and what to do.
+These stop the member; the text says what happened and what to do.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class NoLeaderInTime(NodeError):
 
 
 class TooManyRequests(NodeError):
-    """Refused before it was proposed."""
+    """Rejected before it was proposed."""
 
 
 class LeaderChanged(NodeError):
@@ -103,7 +103,7 @@ class Stopped(NodeError):
 
 
 class StopReason(Exception):
-    """The reason why a member that works must stop."""
+    """The reason why a member must stop although nothing has failed locally."""
 
 
 class Removed(StopReason):

@@ -1,4 +1,4 @@
-"""How a part of a member notifies parts that are built after it, and that it must not know."""
+"""Lets a part of a member notify parts that are built after it, without depending on them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ P = ParamSpec("P")
 
 
 class Hook(Generic[P]):
-    """Listeners are called at once, in the order of their subscription. Their exceptions reach the emitter."""
+    """Listeners are called synchronously, in the order of their subscription. Their exceptions reach the emitter."""
 
     __slots__ = ("_listeners",)
 

@@ -1,4 +1,4 @@
-"""Whether this member still runs: its background tasks, and what ends it."""
+"""Tracks whether this member is still running, its background tasks, and the reason why it stops."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ class Lifecycle:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, stop_writing: Callable[[], None], fail_waiting: Callable[[], None]
     ) -> None:
-        """`stop_writing` is called after a failure, `fail_waiting` whatever ends the member: it answers all requests
-        that wait."""
+        """`stop_writing` is called after a failure. `fail_waiting` is called whenever the member stops, and fails all
+        pending requests."""
         self.stopped: asyncio.Future[Exception | None] = loop.create_future()
-        """Done when the member must end: with None after `Node.stop`, with the reason otherwise."""
+        """Done when the member must stop: with None after `Node.stop`, with the reason otherwise."""
         self.failed = False
         """Nothing may be written any more."""
         self._loop = loop
@@ -41,15 +41,15 @@ class Lifecycle:
                 self.stopped.set_result(failure)
 
     def end(self, reason: StopReason) -> None:
-        """This member is sound and must stop all the same; the text says why, and what to do."""
+        """Stop this member although nothing has failed. The message of `reason` says why, and what to do."""
         if not self.stopped.done():
             _log.critical(str(reason), extra={"kv": {"reason": type(reason).__name__}})
             self._fail_waiting()
             self.stopped.set_result(reason)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a coroutine in the background. It handles its own errors; an unexpected one ends the member, so that
-        nothing waits for the result in vain."""
+        """Run a coroutine in the background. It handles its own errors; an unexpected one stops the member, so that
+        nothing waits forever for the result."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)

@@ -83,19 +83,19 @@ if TYPE_CHECKING:
 MAX_PROGRESS_JITTER: Final = 0.1
 """Spreads the progress notifications of many watchers over time."""
 MAX_UNCOMMITTED_BYTES: Final = 128 << 20
-"""Proposals that no quorum has yet: a leader without one takes no more than this before it steps down."""
+"""Limit on uncommitted proposals: a leader without a quorum accepts no more than this before it steps down."""
 MAX_UNAPPLIED_BYTES: Final = 1 << 30
-"""Proposals that the leader has not applied yet. Every member keeps them in memory. A delete of very many keys holds up
-all that follows, and clients whose writes time out meanwhile send them again."""
+"""Proposals that the leader has not applied yet. Every member keeps them in memory. A delete of very many keys blocks
+all later entries, and clients whose writes time out meanwhile retry them."""
 MAX_INFLIGHT_BYTES: Final = 16 << 20
-"""Appends on the way to one follower. Below what a link queues, and above what a fast network holds."""
+"""Appends in flight to one follower. Below what a link queues, and above what a fast network holds."""
 MAX_INFLIGHT_MSGS: Final = 512
 LATE_TICKS: Final = 3
-"""After so many heartbeat intervals without a tick a leader may have been suspended."""
+"""After this many heartbeat intervals without a tick a leader may have been suspended."""
 
 
 class Node:
-    """Made from what `boot` returns; then `start`, and at last `stop`."""
+    """Created from the result of `boot`. Call `start`, and finally `stop`."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Node:
         signed_tokens: SignedTokens | None = None,
         to_peers: Tls | None = None,
     ) -> None:
-        """`status_of`: what a client is told of an error (api.errors). `signed_tokens`: of --auth-token=jwt.
+        """`status_of`: maps an error to its gRPC status (api.errors). `signed_tokens`: for --auth-token=jwt.
         `to_peers`: for calling members over https."""
         self.loop = loop
         self.config = config
@@ -137,7 +137,7 @@ class Node:
     # --- building the parts -------------------------------------------------------------------------------------------
 
     def _set_state(self, booted: Booted) -> None:
-        """What lives on disk, and the state machines over it."""
+        """The persistent state, and the state machines on top of it."""
         self.member_id = booted.member_id
         self.cluster_id = booted.cluster_id
         self.backend = booted.backend
@@ -168,7 +168,8 @@ class Node:
             pre_vote=self.config.pre_vote,
         )
         versions = self.applier.versions
-        # First numbers are random and not taken from the clock, which may have been set back since the last start.
+        # The initial numbers are random rather than taken from the clock, which may have been set back since the last
+        # start.
         self.proposals = Proposals(
             self.member_id, secrets.randbits(62), self.loop.time, self.slow_requests, lambda: versions.batch_format
         )
@@ -225,7 +226,7 @@ class Node:
             self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.is_leader, self.propose).on_tick)
 
     def _make_peer_manager(self, booted: Booted, tls: Tls | None) -> None:
-        """The links to other members, and what uses nothing else."""
+        """The peer links, and the parts that depend only on them."""
         config, raft = self.config, self.raft
         peer_manager = self.peer_manager = PeerManager(raft, config, booted, self.durations.snapshot, tls)
         links = peer_manager.links
@@ -314,7 +315,7 @@ class Node:
             auto_disarm=self.config.auto_disarm,
         )
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
-        self.log_writer.flushed.subscribe(self._on_flushed)
+        self.log_writer.synced.subscribe(self._on_wal_synced)
         self._apply_stage.before_apply.subscribe(self.space.before_apply)
         self._apply_stage.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
@@ -336,14 +337,14 @@ class Node:
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
 
-    def _on_flushed(self, result: SyncResult) -> None:
+    def _on_wal_synced(self, result: SyncResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
         self.counters.wal_bytes += result.bytes_written
         self.durations.wal_write.observe(result.write_s)
         if result.sync_s:
             self.durations.wal_fsync.observe(result.sync_s)
         if self._wal.preallocate_failed and not self.quota.has_full_disk:
-            self.space.check()  # at once: a small segment may be full before the next regular check
+            self.space.check()  # immediately: a small segment may be full before the next regular check
 
     def _max_response_bytes(self, batch: Batch) -> int:
         is_awaited = batch.proposer == self.member_id and self.proposals.is_waiting(batch.number)
@@ -375,14 +376,14 @@ class Node:
     async def start(self) -> None:
         """Join an election, replay the log, and publish this member. Afterwards clients can be served.
 
-        The peer URLs must be served already. Raises what ended the member instead.
+        The peer URLs must be served already. If the member stops first, raises the reason.
         """
         clear_marker_if_unset(self.config)
         self.peer_manager.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         self.peer_manager.first_election.start()
         self._loop_lag.start()
-        self.log_writer.is_full()  # begins to allocate the next segment
+        self.log_writer.is_full()  # starts allocating the next segment
         self.raft.wake()
         self.compactor.wake()
         self._converter.wake()
@@ -409,17 +410,17 @@ class Node:
         await publisher.publish()
 
     async def transfer_leadership(self) -> None:
-        """Before `stop`: transfer the leadership, so that the others need not wait for an election timeout."""
+        """Before `stop`: transfer leadership, so that the others need not wait for an election timeout."""
         if not self.stopped.done():
             await self.leadership.transfer_before_stop(self.config.election_timeout_ms / 1000)
 
     async def stop(self) -> None:
-        """Answer all requests that wait, make everything durable, close the files."""
+        """Fail all pending requests, make everything durable, and close the files."""
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self._loop_lag.stop()
         self._stop_writing()
-        self.log_writer.stop(flush=not self.lifecycle.failed)
+        self.log_writer.stop(sync=not self.lifecycle.failed)
         self._fail_waiting()
         self.authenticator.close()
         self.peer_service.end_streams()
@@ -459,7 +460,7 @@ class Node:
     # --- the clock ----------------------------------------------------------------------------------------------------
 
     def on_tick(self, callback: Callable[[float], None]) -> None:
-        """Have `callback(now)` called every heartbeat interval."""
+        """Call `callback(now)` every heartbeat interval."""
         self._ticked.subscribe(callback)
 
     def _tick(self) -> None:
@@ -489,10 +490,10 @@ class Node:
         self.quota.update()
 
     def progress_interval_s(self) -> float:
-        """Until the next automatic progress notification."""
+        """The time until the next automatic progress notification."""
         return self.config.watch_progress_notify_interval_s * (1 + MAX_PROGRESS_JITTER * random.random())
 
-    # --- this member's place in the cluster ---------------------------------------------------------------------------
+    # --- cluster status -----------------------------------------------------------------------------------------------
 
     @property
     def leader_id(self) -> int:
@@ -501,7 +502,7 @@ class Node:
 
     @property
     def is_leader(self) -> bool:
-        """This member leads and knows every lease."""
+        """This member is the leader and knows every lease."""
         return self.lease_keeper.primary
 
     @property
@@ -514,6 +515,6 @@ class Node:
 
     @property
     def is_learner(self) -> bool:
-        """This member has no vote yet, and refuses most requests."""
+        """This member has no vote yet, and rejects most requests."""
         own = self.members.get(self.member_id)
         return own is not None and own.is_learner

@@ -5,9 +5,9 @@ What a job yields says when it continues:
 - nothing: after the other jobs. They run round robin, one step per loop iteration, and sockets are served in between.
   While there is urgent work, only every fifth iteration runs a step.
 - a `Signal`: the same, once the signal is notified.
-- a number: after so many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
+- a number: after that many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
 
-A job that is cancelled is closed at once, so its `finally` and `with` blocks release what it holds.
+A job that is cancelled is closed immediately, so its `finally` and `with` blocks release what it holds.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Scheduler:
         self._has_urgent_work = has_urgent_work
         self._skipped = 0
         self._tasks: dict[Task, None] = {}
-        """At most one for each open request, and a few of the member itself."""
+        """At most one for each open request, and a few for background work."""
         self._ready: OrderedDict[Task, None] = OrderedDict()
         """Those that neither wait nor sleep."""
         self._scheduled = False
@@ -98,7 +98,7 @@ class Scheduler:
         return task
 
     def stop(self) -> None:
-        """Close all jobs, because the member stops. Their calls end when the connections are closed."""
+        """Close all jobs, because the member is stopping. Their calls fail when the connections are closed."""
         for task in list(self._tasks):
             task.cancel()
 

@@ -101,7 +101,8 @@ class Divergence:
     async def _majority_agrees(self, own: int, index: int, other: int) -> bool:
         """Whether a majority has the same hash as this member.
 
-        Members that have not applied the entry or do not respond are polled again. Otherwise a diverged member could make a correct one stop, although a third, slower one would have confirmed it.
+        Members that have not applied the entry or do not respond are polled again. Otherwise a diverged member could
+        make a correct one stop, although a third, slower one would have confirmed it.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + DECIDE_TIMEOUT_S

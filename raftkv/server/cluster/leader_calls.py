@@ -107,8 +107,8 @@ class LeaderCalls:
         context: Any,
         deadline_s: float | None = None,
     ) -> None:
-        """`body` is the client's request, well formed. `respond` is called once, possibly synchronously. `deadline_s`: the
-        client's deadline, if it has one (loop time)."""
+        """`body` is the client's request, well formed. `respond` is called once, possibly synchronously. `deadline_s`:
+        the client's deadline, if it has one (loop time)."""
         until_s = self._until(deadline_s)
         if self._leases.primary:
             self._handlers[method](body, respond, context, until_s)
@@ -232,8 +232,8 @@ class LeaderCalls:
         self._promotions.promote(member_id, until_s, finish, None)
 
     def _keep_alive(self, body: bytes, respond: Respond, context: Any, until_s: float) -> None:
-        """Renew a known lease without waiting for unapplied entries, as etcd 3.7 does. Otherwise a leader would lose short leases
-        while it is defragmented or applies a long entry."""
+        """Renew a known lease without waiting for unapplied entries, as etcd 3.7 does. Otherwise a leader would lose
+        short leases while it is defragmented or applies a long entry."""
         if rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID in self._lessor:
             self._renew(body, respond, context, until_s)
         else:

@@ -2,7 +2,9 @@
 
 The removal may be committed with this member's copy of the entry, while no other member knows of it. The others then
 still count its vote, and of two members the other one could not become leader without it. So this member keeps running
-and polls the others until a quorum of them has applied the removal. A client that sent the removal request to this member waits for that too, at most for the request timeout: once it has the response, it may shut the machine down permanently.
+and polls the others until a quorum of them has applied the removal. A client that sent the removal request to this
+member waits for that too, at most for the request timeout: once it has the response, it may shut the machine down
+permanently.
 """
 
 from __future__ import annotations

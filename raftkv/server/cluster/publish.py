@@ -38,7 +38,8 @@ class Publisher:
         retry_s: float,
         repeat_s: float,
     ) -> None:
-        """`own`: the record to publish. `cluster_versions`: see `PeerManager`. `lags_without_space`: this member is lagging because its disk is full. `retry_s`: the pause after a rejection. `repeat_s`: how long to wait for a
+        """`own`: the record to publish. `cluster_versions`: see `PeerManager`. `lags_without_space`: this member is
+        lagging because its disk is full. `retry_s`: the pause after a rejection. `repeat_s`: how long to wait for a
         result before the record is proposed again."""
         self._own = own
         self._lifecycle = raft.lifecycle

@@ -82,8 +82,8 @@ class Reconfiguration:
         self._max_learners = config.max_learners
         self._queue: deque[_Change] = deque()
         self._forwarded: deque[Callable[[], None]] = deque()
-        """Each retries a membership change proposed by a follower. While another change is in flight, the core would replace
-        it by an empty entry."""
+        """Each retries a membership change proposed by a follower. While another change is in flight, the core would
+        replace it by an empty entry."""
         self._in_flight = 0
         """Batch number of this member's change that is in the log; 0 for none."""
 

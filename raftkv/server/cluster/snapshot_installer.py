@@ -1,10 +1,10 @@
-"""Fetches a copy of the leader's store and replaces this member's store by it.
+"""Fetches a snapshot from the leader and installs it in place of this member's store.
 
-A leader offers a snapshot if its log no longer has the entries that this member needs next. This member then fetches a
-copy of the leader's store, while its own store still serves reads. When the copy is complete and on disk, the core gets
-the snapshot message. If the core accepts it, the log is restarted behind the snapshot, and then the stores are
-exchanged between two turns of the loop. After a crash at any point, a record in the log decides whether the old store
-or the new one is used (raftkv.storage.backend.snapshot.received).
+A leader offers a snapshot if its log no longer has the entries that this member needs next. This member then fetches
+it, while the old store still serves reads. When the snapshot is complete and on disk, the core gets the snapshot
+message. If the core accepts it, the WAL restarts after the snapshot, and the stores are swapped between two loop
+iterations. After a crash at any point, a WAL record decides whether the old store or the new one is used
+(raftkv.storage.backend.snapshot.received).
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 DRAIN_READS_S: Final = 1.0
-"""How long the exchange waits for long reads before it refuses new ones."""
+"""How long the swap waits for long reads before it rejects new ones."""
 RETRY_S: Final = 0.01
 PROGRESS_S: Final = 5.0
 """How often the progress of a transfer is logged."""
 NO_SPACE_S: Final = 5.0
 """How long to wait between attempts on a full disk: each costs the leader work."""
 OPEN_S: Final = 30.0
-"""A leader offers its store again after this long if no copy was opened. Until then it is asked again."""
+"""How long to retry opening the snapshot. After this long the leader repeats its offer."""
 NEXT_ENTRIES_S: Final = 1.0
-"""A leader whose log continues a copy has sent the next entries by then."""
+"""If the leader's log continues from the snapshot, the next entries arrive within this time."""
 
 
 class Receiver(Protocol):
@@ -57,7 +57,7 @@ class Receiver(Protocol):
 
     @property
     def last_index(self) -> int:
-        """Where the log ends."""
+        """The last index of the Raft log."""
 
 
 class Installer:
@@ -83,18 +83,18 @@ class Installer:
         self._on_failed = on_failed
         self._tls = tls
         self._received: ReceivedSnapshot | None = None
-        """The copy, once it is complete and on disk and offered to the core."""
+        """The snapshot, once it is complete and on disk and offered to the core."""
         self._fetch_task: tuple[int, asyncio.Task[None]] | None = None
-        """The member that a copy is being fetched from, and the task."""
+        """The member that a snapshot is being fetched from, and the task."""
         self._fetched = False
-        """The copy is complete, and is being checked in a thread."""
+        """The transfer is complete, and the snapshot is being verified in a thread."""
         self._aborting = False
-        """The fetch has failed, or was given up for that of a new leader, and is being cleared away."""
+        """The fetch has failed, or was cancelled in favour of a new leader's offer, and is being cleaned up."""
         self._next_offer: tuple[Message, str] | None = None
-        """What to fetch if the fetch under way fails, or if the leader's log does not continue the copy."""
+        """The offer to take if the current fetch fails, or if the leader's log does not continue from the snapshot."""
         self._stopped = False
         self._full_at: int | None = None
-        """Where the log ended when the disk was too full for a copy."""
+        """The last log index when the disk was too full for a snapshot."""
         self.installed = 0
         self.failed = 0
         self.transfers = TransferTable("etcd_network_snapshot_receive_total_duration_seconds")
@@ -102,12 +102,12 @@ class Installer:
 
     @property
     def installing(self) -> bool:
-        """A complete copy is being put in place."""
+        """A complete snapshot is being installed."""
         return self._received is not None
 
     @property
     def lacks_space(self) -> bool:
-        """The disk was too full for the last copy that was offered, and no entries have come since."""
+        """The disk was too full for the last snapshot that was offered, and no entries have arrived since."""
         return self._full_at == self._receiver.last_index
 
     @property
@@ -117,8 +117,8 @@ class Installer:
     # --- fetching -----------------------------------------------------------------------------------------------------
 
     def on_offer(self, message: Message, url: str) -> None:
-        """A leader offers a snapshot. One is fetched at a time. A leader that hears of a failure repeats its offer, and
-        that may come before the failed fetch has ended here."""
+        """A leader offers a snapshot. One is fetched at a time. A leader repeats its offer after a failure, possibly
+        before the failed fetch has been cleaned up here."""
         if self._stopped:
             return
         if not self.busy:
@@ -126,10 +126,10 @@ class Installer:
             return
         self._next_offer = (message, url)
         if self._fetch_task is None or self._fetched:
-            return  # a complete copy is used, even if another member leads by now
+            return  # a complete snapshot is used even if the leader has changed
         if self._fetch_task[0] == message.sender or self._aborting:
             return
-        # The leader has changed, and the old one may not answer any more. Cancel that transfer; the next begins when
+        # The leader has changed, and the old one may not respond any more. Cancel that transfer; the next starts when
         # the cancelled one has removed its file. Cancelling twice would interrupt that.
         self._aborting = True
         self._fetch_task[1].cancel()
@@ -147,8 +147,8 @@ class Installer:
             self._start_fetch(*self._next_offer)
 
     def _schedule_offer_retry(self) -> None:
-        """A complete copy is in place, or was not needed. The last offer came before that, so the leader may wait for
-        this member to take it."""
+        """A snapshot was installed, or was not needed. The last offer arrived before that, so the leader may still be
+        waiting for this member to fetch it."""
         if self._next_offer is not None:
             asyncio.get_running_loop().call_later(NEXT_ENTRIES_S, self._retry_offer, self._receiver.last_index)
 
@@ -227,14 +227,14 @@ class Installer:
             transfers.in_flight -= 1
 
     def _finish(self, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
-        """In a thread: check the copy, write this member's identity into it, and sync it."""
+        """In a thread: verify the snapshot, write this member's identity into it, and sync it."""
         identity = self._identity
         expect = Expected(info.applied, info.term, identity.cluster_id, info.conf_state, identity.member_id)
         received.finish(expect)
 
     def _offer_to_core(self, message: Message, received: ReceivedSnapshot, info: SnapshotInfo) -> None:
         if self._stopped:
-            return  # the next start removes it, because the log has no record of it
+            return  # the next start removes it, because the WAL has no record of it
         message.snapshot = Snapshot(info.applied, info.term, decode_conf_state(info.conf_state))
         self._received = received
         if not self._receiver.on_snapshot_ready(message):
@@ -242,10 +242,10 @@ class Installer:
             self._spawn(_discard(received))
             self._schedule_offer_retry()
 
-    # --- exchanging ---------------------------------------------------------------------------------------------------
+    # --- swapping the stores ------------------------------------------------------------------------------------------
 
     def install(self, snapshot: Snapshot, done: Callable[[], None]) -> None:
-        """The log has been restarted behind this snapshot, durably: put its store in place, then call `done`."""
+        """The WAL has durably restarted after this snapshot: swap in its store, then call `done`."""
         received = self._received
         assert received is not None, "only the installer passes snapshots to the core"
         assert (received.consistent_index, received.term) == (snapshot.index, snapshot.term), (
@@ -254,7 +254,7 @@ class Installer:
         self._spawn(self._lock_and_swap(received, snapshot, done))
 
     async def _lock_and_swap(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
-        async with self._swap_lock:  # a defragmentation may be under way
+        async with self._swap_lock:  # a defragmentation may be in progress
             await self._swap(received, snapshot, done)
 
     async def _swap(self, received: ReceivedSnapshot, snapshot: Snapshot, done: Callable[[], None]) -> None:
@@ -269,7 +269,7 @@ class Installer:
             self._backend.install(received)
             self._receiver.on_store_replaced()
         except Exception as failure:
-            # The log refers to a store that is not in place, so the member must stop. The next start finishes this.
+            # The WAL refers to a store that is not in place, so the member must stop. The next start finishes this.
             self._on_failed(failure)
             return
         finally:
@@ -283,7 +283,7 @@ class Installer:
         self._schedule_offer_retry()
 
     async def _wait_for_readers(self) -> None:
-        """Wait until no long read uses the old store. After DRAIN_READS_S new ones are refused."""
+        """Wait until no long read uses the old store. After DRAIN_READS_S new ones are rejected."""
         loop = asyncio.get_running_loop()
         drain_until_s = loop.time() + DRAIN_READS_S
         while self._backend.blocking_pin_count:

@@ -1,1 +1,1 @@
-"""Requests on their way through the log: proposed, made durable, committed, applied, answered."""
+"""The path of a request through the Raft log: propose, persist, commit, apply, respond."""

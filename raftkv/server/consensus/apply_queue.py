@@ -1,7 +1,7 @@
 """Holds committed entries until they may be applied, and limits how much is applied per loop iteration.
 
-Entries wait while the store is replaced or defragmented, while the disk is full, and behind a long entry. Heartbeats,
-votes and the WAL continue meanwhile.
+Entries wait while the store is replaced or defragmented, while the disk is full, and while a long entry is in progress.
+Heartbeats, votes and the WAL continue meanwhile.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class ApplyQueue:
         if not self._space.fits_entries(entries):
             if not lacked_space:
                 self._raft.wake()  # the next batch was waiting for this apply
-            return False  # the next tick tries again
+            return False  # retried on the next tick
         long_entry = self._apply_stage.apply(entries)
         if self._apply_stage.index >= entries[0].index:
             self._advance()
@@ -108,7 +108,7 @@ class ApplyQueue:
         self.is_paused = True
 
     async def settled(self) -> None:
-        """Wait for the end of a long entry."""
+        """Wait until a long entry is fully applied."""
         while self._in_long_entry:
             await asyncio.sleep(SETTLE_POLL_S)
 

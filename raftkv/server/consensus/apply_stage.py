@@ -74,7 +74,7 @@ class ApplyStage:
         self.before_respond: Final[Hook[[]]] = Hook()
         self.members_changed: Final[Hook[[]]] = Hook()
         self.applied: Final[Hook[[int]]] = Hook()
-        """With the index of the last applied entry, after clients and watchers were told."""
+        """With the index of the last applied entry, after clients and watchers were notified."""
 
     @property
     def index(self) -> int:

@@ -1,7 +1,7 @@
 """Decides when queued requests become log entries (docs/internals/design.md).
 
 A batch costs every member a message, a WAL record and an fsync, so larger batches are cheaper. There is no timer: the
-leader's requests gather while its last batch is in flight, that is, until that batch is applied.
+leader's requests accumulate while its last batch is in flight, that is, until that batch is applied.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
 
 MAX_PROPOSED_BYTES: int = 8 << 20
-"""The most that is taken from the queue at once, so that its fsync and its apply stay short."""
+"""The most that is taken from the queue per batch, so that its fsync and apply stay short."""
 RTT_PER_BATCH_S: Final = 0.002
 """One more batch may be in flight for each 2 ms of round trip to a quorum. With distant members the network takes most
 of the time, so it is kept busy."""
@@ -30,7 +30,7 @@ MAX_BATCHES_IN_FLIGHT: Final = 16
 
 class Network(Protocol):
     def reaches(self, member_id: int) -> bool:
-        """Whether a message to that member has a chance to arrive."""
+        """Whether a message to that member can currently be delivered."""
 
     def quorum_rtt_s(self, voters: Collection[int]) -> float:
         """The round trip to the nearest quorum, without load."""
@@ -45,7 +45,7 @@ class Batcher:
         network: Network,
         before_batch: Callable[[], None],
     ) -> None:
-        """`before_batch` is called before this leader makes log entries of the queue. It may add to the queue."""
+        """`before_batch` is called before this leader turns the queue into log entries. It may add to the queue."""
         self._raft = raft
         self._core = raft.core
         self._proposals = raft.proposals
@@ -82,7 +82,7 @@ class Batcher:
 
     def _is_window_full(self) -> bool:
         """While apply lags, a batch counts only until it is committed. Catching up may take minutes after a pause, and
-        the other members need to hear of expired leases and of alarms meanwhile."""
+        the other members must still receive lease expirations and alarms meanwhile."""
         done = self._core.committed if self._apply_queue.lags else self._core.applied
         while self._in_flight and self._in_flight[0] <= done:
             self._in_flight.popleft()
@@ -101,7 +101,7 @@ class Batcher:
                 self._proposals.fail_batch(number, ProposalLost())
 
     def _defers_to_next_leader(self, size_bytes: int) -> bool:
-        """This leader's disk is nearly full. Another member will lead soon, and get what is queued."""
+        """This leader's disk is nearly full. Another member will be leader soon, and get the queued requests."""
         core = self._core
         return core.is_leader and not core.is_quorum and not self._log.has_space_for(size_bytes + MAX_ENTRY_BYTES)
 

@@ -30,7 +30,7 @@ class LogWriter:
         self._wal = wal
         self._storage = storage
         self._on_failed = on_failed
-        self._syncer = WalSyncer(loop, wal, self._on_flushed, on_failed, KernelSync.open())
+        self._syncer = WalSyncer(loop, wal, self._on_synced, on_failed, KernelSync.open())
         self._staged: list[Ready] = []
         """Waiting for the next fsync, in order."""
         self._syncing: list[Ready] = []
@@ -39,7 +39,7 @@ class LogWriter:
         """Entries from other members that are not staged yet. Only counted on a full disk."""
         self.lacks_space = False
         """The last entries from another member were dropped."""
-        self.flushed: Final[Hook[[SyncResult]]] = Hook()
+        self.synced: Final[Hook[[SyncResult]]] = Hook()
         self.saved: Final[Hook[[Sequence[Ready]]]] = Hook()
         """These are durable, and in the log in memory."""
 
@@ -49,7 +49,7 @@ class LogWriter:
 
     @property
     def is_backlogged(self) -> bool:
-        """Nothing more may be staged until the fsync in flight has ended."""
+        """Nothing more may be staged until the fsync in flight has completed."""
         return self._wal.backlogged
 
     def stage(self, ready: Ready) -> None:
@@ -59,31 +59,31 @@ class LogWriter:
         self._staged.append(ready)
         self._accepted_bytes = 0
 
-    def flush(self) -> None:
-        """Write what is staged and begin an fsync, unless one is in flight. Call this after taking all Readys."""
+    def start_sync(self) -> None:
+        """Write what is staged and start an fsync, unless one is in flight. Call this after taking all Readys."""
         if not self._wal.backlogged:
             self._accepted_bytes = 0  # entries that were not staged were duplicates
         if self._staged and not self._syncer.busy:
             self._syncing, self._staged = self._staged, []
             self._syncer.kick()
 
-    def _on_flushed(self, result: SyncResult) -> None:
+    def _on_synced(self, result: SyncResult) -> None:
         saved, self._syncing = self._syncing, []
         try:
-            for ready in saved:  # before the core is told, which then forgets its own copy of the entries
+            for ready in saved:  # before the core is notified, which then drops its own copy of the entries
                 if ready.hard_state is not None:
                     self._storage.set_hard_state(ready.hard_state)
                 if ready.snapshot is not None:
                     self._storage.apply_snapshot(ready.snapshot)
                 self._storage.append(ready.entries)
-            self.flushed.emit(result)
+            self.synced.emit(result)
             self.saved.emit(saved)
         except Exception as failure:
             self._on_failed(failure)
 
-    def stop(self, *, flush: bool) -> None:
-        """Wait for the fsync in flight. `flush`: then write what is staged, so that the next start has it. Blocks."""
-        if self._syncer.stop() and self._staged and flush:
+    def stop(self, *, sync: bool) -> None:
+        """Wait for the fsync in flight. `sync`: then write what is staged, so that the next start has it. Blocks."""
+        if self._syncer.stop() and self._staged and sync:
             try:
                 self._wal.sync()
             except WalError as failure:
@@ -111,11 +111,11 @@ class LogWriter:
     def is_full(self, *, space_was_freed: bool = False) -> bool:
         """Whether the disk is too full for the next WAL segment. If so, try to allocate it again.
 
-        Returns the result of the last attempt. With `space_was_freed` the file system is asked instead.
+        Returns the result of the last attempt. With `space_was_freed` the file system is queried instead.
         """
         was_full = self._wal.preallocate_failed
         if was_full:
             self._wal.retry_preallocation()
-        # This usually follows a flush. A member that started without a spare segment may accept nothing to flush.
+        # This usually follows a sync. A member that started without a spare segment may accept nothing to sync.
         self._syncer.maintain_log()
         return was_full and not (space_was_freed and self._wal.disk_has_space())

@@ -1,7 +1,7 @@
 """The queue of requests that become log entries, and the callbacks that wait for their results.
 
-All requests that arrive while one batch is being written go into the next log entry together: group commit. Knows
-nothing of Raft, and of a request only its kind and bytes.
+All requests that arrive while one batch is being written go into the next log entry together: group commit. This module
+is independent of Raft, and sees only the kind and bytes of a request.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class ErrorOf(Protocol):
-    """Why something that began to wait at `started_s` was not done in time."""
+    """Returns the error for a request that has waited since `started_s` and timed out."""
 
     def __call__(self, started_s: float, *, proposed: bool) -> Exception: ...
 
@@ -30,7 +30,7 @@ class ErrorOf(Protocol):
 MAX_ENTRY_BYTES: Final = 1 << 20
 """A batch is closed when it has grown to this; one request may be larger. Also the most that one append carries."""
 MAX_QUEUED_BYTES: Final = 64 << 20
-"""Requests that wait to be proposed. When the queue is full, new ones are refused, so memory does not grow."""
+"""Requests that wait to be proposed. When the queue is full, new ones are rejected, so memory does not grow."""
 MAX_QUEUED: Final = 50_000
 """The same, for very small requests."""
 
@@ -62,10 +62,10 @@ class Proposals:
         slow: SlowRequests | None = None,
         batch_format: Callable[[], int] = lambda: HASHED_RESPONSES,
     ) -> None:
-        """`clock` gives seconds of a monotonic clock. `slow` is told how long batches took.
+        """`clock` gives seconds of a monotonic clock. `slow` records how long batches took.
 
         No number from `first_number` on may have been used before a restart of this member: entries from before the
-        restart may still be applied, and would answer a proposal that was made since.
+        restart may still be applied, and would complete a newer proposal.
         """
         self._member_id = member_id
         self._clock = clock
@@ -76,13 +76,13 @@ class Proposals:
         self._waiters: list[Waiter] = []
         """Parallel to `_requests`."""
         self._since: list[float] = []
-        """Parallel to `_requests`: when each came. Each has its own timeout for finding a leader."""
+        """Parallel to `_requests`: when each arrived. Each has its own timeout for finding a leader."""
         self._bytes = 0
         self._in_flight: dict[int, tuple[float, list[Waiter]]] = {}
         """Batch number -> (when proposed, waiters), ascending. `expire` removes those that wait too long."""
         self.batch_requests = new_histogram("raftkv_batch_requests")
         self.failed = 0
-        """Proposals that ended without a result (etcd_server_proposals_failed_total)."""
+        """Proposals that failed without a result (etcd_server_proposals_failed_total)."""
 
     @property
     def queued(self) -> int:
@@ -94,7 +94,7 @@ class Proposals:
         return len(self._requests) + sum(len(waiters) for _, waiters in self._in_flight.values())
 
     def add(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> bool:
-        """False: the queue is full and nothing was taken."""
+        """Returns False if the queue is full."""
         requests = self._requests
         size = self._bytes + len(message)
         if size > MAX_QUEUED_BYTES or len(requests) >= MAX_QUEUED:
@@ -169,7 +169,7 @@ class Proposals:
             self._slow.note("writes", len(waiters), self._clock() - started_s)
 
     def expire(self, before: float, error_of: ErrorOf) -> None:
-        """Fail all requests that came before that moment. Those in the log may still be applied later."""
+        """Fail all requests that arrived before that time. Those in the log may still be applied later."""
         if self._since and self._since[0] < before:
             count = bisect_left(self._since, before)
             late = list(zip(self._waiters[:count], self._since[:count], strict=True))
@@ -206,8 +206,7 @@ class Proposals:
         self._fail(waiters, error)
 
     def fail_in_flight(self, error: Exception) -> None:
-        """Fail all requests that are proposed. They may be in the log, or applied already in a store that was
-        fetched."""
+        """Fail all proposed requests. They may be in the log, or already applied in an installed snapshot."""
         in_flight, self._in_flight = self._in_flight, {}
         for _, waiters in in_flight.values():
             self._fail(waiters, error)

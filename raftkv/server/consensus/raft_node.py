@@ -1,4 +1,4 @@
-"""Raft as the rest of a member uses it: proposals, linearizable reads, and messages of other members.
+"""Raft as the rest of a member uses it: proposals, linearizable reads, and messages from peers.
 
 Every input wakes the Ready loop, which does the resulting work. So the parts that call this need not know that loop.
 """
@@ -44,8 +44,8 @@ class RaftNode:
         self.woken: Final[Hook[[]]] = Hook()
 
     def propose(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
-        """Have a request applied by all members; `finish(context, result)` is called later, exactly once. A proposal
-        made without a leader waits for one."""
+        """Propose a request for all members to apply; `finish(context, result)` is called later, exactly once. A
+        proposal made without a leader waits for one."""
         if self.lifecycle.stopped.done():
             finish(context, Stopped())
         elif self.proposals.add(kind, message, finish, context):
@@ -65,13 +65,14 @@ class RaftNode:
 
     @property
     def _has_applied_all_acknowledged(self) -> bool:
-        """The only member acknowledges a write after applying it, and what others acknowledged lies before the first
-        entry of its term. So its reads need not wait for a defragmentation, a full disk or a long entry."""
+        """In a single-node cluster a write is acknowledged after it is applied, and whatever former members
+        acknowledged precedes the first entry of this term. So reads need not wait for a defragmentation, a full disk or
+        a long entry."""
         return self.core.has_applied_all or (self.is_only_member() and self._applier.term == self.core.term)
 
     def confirm_leadership(self, read: Read[Context], context: Context) -> None:
-        """Call `read(context, None)` when a majority has said that this member still leads, or `read(context, error)`.
-        Unlike `linearizable` it does not wait until anything is applied, which a defragmentation may delay for long."""
+        """Call `read(context, None)` when a quorum has confirmed this member as leader, or `read(context, error)`.
+        Unlike `linearizable` it does not wait until anything is applied, which a defragmentation may delay."""
         if self.lifecycle.stopped.done():
             read(context, Stopped())
         elif self.core.is_quorum:
@@ -85,7 +86,7 @@ class RaftNode:
         self.wake()
 
     def step(self, message: Message) -> None:
-        """Give the core a message of another member. Raises BadMessage."""
+        """Pass a message from a peer to the core. Raises BadMessage."""
         try:
             self.core.step(message)
         except WalCorrupt as error:

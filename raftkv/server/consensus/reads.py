@@ -1,7 +1,7 @@
 """Linearizable reads: wait for a read index, then until that entry is applied (thesis §6.4).
 
-One ReadIndex round is under way at a time; all reads that arrive meanwhile share the next one. A late answer to an old
-round is ignored. The only voter of a cluster needs no round at all: no other member can have committed anything.
+One ReadIndex round is in flight at a time; all reads that arrive meanwhile share the next one. A late response to an
+old round is ignored. The only voter of a cluster needs no round at all: no other member can have committed anything.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from raftkv.server.slow_requests import SlowRequests
 
 RETRY_S: Final = 0.5
-"""A round without an answer is asked for again: the request or its answer may have been lost."""
+"""A round without a response is retried: the request or the response may have been lost."""
 CHECK_INTERVAL_S: Final = 1.0
-"""How often to look for reads whose clients are gone."""
+"""How often to check for reads whose clients are gone."""
 
 Waiter: TypeAlias = "tuple[Read[Any], Any]"
 """A callback and its context."""
@@ -42,16 +42,16 @@ class Reads:
     )
 
     def __init__(self, rawnode: RawNode, first_round: int, slow_requests: SlowRequests | None = None) -> None:
-        """`first_round`: a random number of 62 bits, so that no round number is used again after a restart. An answer
+        """`first_round`: a random number of 62 bits, so that no round number is used again after a restart. A response
         to a round from before the restart may still arrive, and it does not cover what was written since."""
         self._rawnode = rawnode
         self._slow_requests = slow_requests
         self._pending: list[Waiter] = []
         """Reads for the next round. Bounded by the open requests of the clients."""
         self._sent: list[Waiter] = []
-        """Reads of the round under way."""
+        """Reads of the round in flight."""
         self._leader_checks: list[Waiter] = []
-        """For the next round, too: see `add_leader_check`."""
+        """Also for the next round: see `add_leader_check`."""
         self._sent_leader_checks: list[Waiter] = []
         self._round = first_round
         self._started_at = 0.0
@@ -70,11 +70,11 @@ class Reads:
         self._pending.append((read, context))
 
     def add_leader_check(self, read: Read[Context], context: Context) -> None:
-        """Like `add`, but `read` does not wait until anything is applied. It only learns that this leader leads."""
+        """Like `add`, but `read` does not wait for apply. It only learns that this member is still the leader."""
         self._leader_checks.append((read, context))
 
     def maybe_start(self, now: float) -> None:
-        """Begin the next round if reads wait and none is under way."""
+        """Start the next round if reads are waiting and no round is in flight."""
         if (self._pending or self._leader_checks) and not (self._sent or self._sent_leader_checks):
             self._sent, self._pending = self._pending, []
             self._sent_leader_checks, self._leader_checks = self._leader_checks, []
@@ -100,13 +100,13 @@ class Reads:
         self.maybe_start(now)
 
     def on_applied(self, applied: int) -> None:
-        """Do the reads whose index is applied now."""
+        """Run the reads whose index is applied now."""
         while self._ready_at and self._ready_at[0][0] <= applied:
             for read, context in self._ready_at.pop(0)[1]:
                 read(context, None)
 
     def on_leader_changed(self, error: NodeError, now: float) -> None:
-        """The old leader will not answer the round under way. Reads that wait for the next round go to the new
+        """The old leader will not respond to the round in flight. Reads that wait for the next round go to the new
         leader."""
         if self._sent or self._sent_leader_checks:
             self._fail_round(error)
@@ -119,7 +119,7 @@ class Reads:
         self._fail(waiting, error)
 
     def on_tick(self, now: float, timeout_s: float, error: NodeError) -> None:
-        """Ask again if no answer came; fail reads that are older than the request timeout."""
+        """Retry a round that got no response; fail reads that are older than the request timeout."""
         if self._ready_at and now - self._checked_at >= CHECK_INTERVAL_S:
             self._checked_at = now
             self._drop_abandoned()
@@ -133,8 +133,8 @@ class Reads:
             self._request_index(now)
 
     def _drop_abandoned(self) -> None:
-        """A member with a full disk, or one that fetches another one's store, may apply nothing for hours. Its clients
-        give up and ask again, so without this the reads would only become more."""
+        """A member with a full disk, or one that is fetching a snapshot, may apply nothing for hours. Its clients time
+        out and retry, so without this the waiting reads would pile up."""
         gone: list[Waiter] = []
         left: list[tuple[int, list[Waiter]]] = []
         for index, reads in self._ready_at:
@@ -160,6 +160,6 @@ class Reads:
 
 
 def _is_abandoned(context: object) -> bool:
-    """Whether the client is gone, or its deadline has passed. `context` is its call, or a tuple that begins with it."""
+    """Whether the client is gone, or its deadline has passed. `context` is its call, or a tuple that starts with it."""
     call = context[0] if isinstance(context, tuple) else context
     return getattr(call, "cancelled", None) is True

@@ -1,8 +1,8 @@
-"""The Ready loop: does what Raft's core asks for. Leaders and followers run the same four steps.
+"""The Ready loop: carries out the work that the Raft core requests. Leaders and followers run the same four steps.
 
-1. Propose: `batching` turns queued requests into log entries.
-2. Persist: new entries and hard state are written to the WAL, and an fsync begins in the background.
-3. Send: messages leave at once, so all disks work at the same time. Acknowledgements and votes wait for the fsync.
+1. Propose: `batcher` turns queued requests into log entries.
+2. Persist: new entries and hard state are written to the WAL, and an fsync starts in the background.
+3. Send: messages go out immediately, so all disks work at the same time. Acknowledgements and votes wait for the fsync.
 4. Apply: committed entries are applied, and their clients get responses.
 
 `raft.Ready` explains why this order is safe. The loop decides nothing about requests or members.
@@ -25,13 +25,12 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
 
 Install: TypeAlias = Callable[[Snapshot, Callable[[], None]], None]
-"""install(snapshot, done): the WAL has durably restarted behind this snapshot. Put its store in place, then call
-`done`."""
+"""install(snapshot, done): the WAL has durably restarted after this snapshot. Swap in its store, then call `done`."""
 
 
 class Transport(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
-        """To their receivers, in this order, without waiting. They may be lost."""
+        """Send in this order, without blocking. Messages may be lost."""
 
 
 class ReadyLoop:
@@ -66,9 +65,9 @@ class ReadyLoop:
             self._batcher.propose()
             while self._core.has_ready() and not self._log.is_backlogged:
                 self._persist_and_send(self._core.ready())
-            self._log.flush()
+            self._log.start_sync()
             if self._apply_queue.apply_next():
-                # After the responses have left and the sockets were read: the next batch is larger then.
+                # Deferred until the responses are sent and the sockets are read, so that the next batch is larger.
                 self._raft.loop.call_soon(self._raft.wake)
         except Exception as failure:
             self._raft.lifecycle.fail(failure)
@@ -96,7 +95,7 @@ class ReadyLoop:
         self._run()
 
     def _acknowledge_saved(self) -> None:
-        """In order, up to the next snapshot. The core hears of a snapshot only when it is installed."""
+        """In order, up to the next snapshot. The core learns of a snapshot only when it is installed."""
         while self._saved:
             snapshot = self._saved[0].snapshot
             if snapshot is not None:

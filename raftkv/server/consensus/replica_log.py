@@ -1,8 +1,8 @@
-"""The log in memory, which Raft's core reads: how much of it is kept, and which snapshot replaces the rest.
+"""The in-memory Raft log that the core reads: how much of it is kept, and which snapshot replaces the rest.
 
-It keeps the entries that are not applied yet, and before them what a follower that lags may need: a number of entries,
-limited in bytes too, because one entry holds a whole batch. A follower that needs older entries gets a copy of the
-store instead, which is always as new as what is applied.
+It keeps the unapplied entries, and before them what a lagging follower may need: a number of entries, also limited in
+bytes because one entry holds a whole batch. A follower that needs older entries gets a snapshot, which is always at the
+applied index.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from raftkv.state.apply import Applier
 
 MAX_KEPT_BYTES: Final = 64 << 20
-"""Of applied entries; about 200,000 small writes."""
+"""Limit for applied entries; about 200,000 small writes."""
 
 
 class ReplicaLog(MemoryStorage):
-    """See the module. `applier` knows what is applied, and the configuration as of that entry."""
+    """`applier` provides the applied index, and the configuration as of that entry."""
 
     __slots__ = ("_applier",)
 
@@ -29,12 +29,13 @@ class ReplicaLog(MemoryStorage):
         self._applier = applier
 
     def snapshot(self) -> Snapshot:
-        """Describes the store as it is now. A member that gets this fetches a copy, at this index or a later one."""
+        """Describes the current store. A member that is offered this fetches a snapshot at this index or a later
+        one."""
         applier = self._applier
         return Snapshot(applier.index, applier.term, applier.conf_state)
 
     def first_needed_on_disk(self, durable_index: Index) -> Index:
-        """The log on disk may drop the entries before this one, now that the store is durable up to `durable_index`.
+        """The WAL may drop the entries before this one, now that the store is durable up to `durable_index`.
         Entries kept in memory for followers are kept on disk too."""
         return min(durable_index, self.first_index() - 1)
 

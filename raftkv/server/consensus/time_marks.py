@@ -1,7 +1,7 @@
-"""As leader, adds the time to the log before the first request of each second (state/mvcc/times.py).
+"""As leader, adds a timestamp to the log before the first request of each second (state/mvcc/times.py).
 
-The clock of one member may be wrong. So the leader takes the middle one of all members' clocks, which it knows from
-their probes. Nothing here can refuse or delay a request: without a mark, revisions count as written a little earlier.
+One member's clock may be wrong, so the leader uses the median of all members' clocks, which it learns from probes. This
+never rejects or delays a request: without a timestamp, revisions count as written slightly earlier.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.state.apply import Result
 
 MAX_CLOCK_BEHIND_S: Final = 300.0
-"""If the stored times are ahead of the clock for so long, they are wrong, and not the clock."""
+"""If the stored times stay ahead of the clock for this long, they are assumed to be wrong rather than the clock."""
 NO_PROPOSER: Final = 0
 """For a batch whose results no member waits for."""
 
@@ -43,17 +43,17 @@ class TimeMarks:
         self._newest_s = newest_s
         self._clocks_ahead_s = clocks_ahead_s
         self._due_s = 0.0
-        """Monotonic time at which the next second begins. Until then there is nothing to do."""
+        """Monotonic time at which the next second starts. Until then there is nothing to do."""
         self._behind: tuple[int, float] | None = None
         """(term, monotonic time) since when the stored times are ahead of the clock."""
 
     def before_own(self) -> None:
-        """This leader is about to make log entries of its queue."""
+        """Called before this leader turns its own queue into log entries."""
         if (message := self._mark()) is not None:
             self._proposals.add_first(Kind.LEASE_CHECKPOINT, message, self._on_result, None)
 
     def before_forwarded(self) -> None:
-        """Another member has sent entries for the log of this leader."""
+        """Called before this leader appends entries that a follower has forwarded."""
         if (message := self._mark()) is not None:
             try:
                 self._rawnode.propose([encode_batch(NO_PROPOSER, 0, [(Kind.LEASE_CHECKPOINT, message)])])
@@ -62,10 +62,10 @@ class TimeMarks:
 
     def _on_result(self, _context: None, result: Result) -> None:
         if isinstance(result, Exception):
-            self._due_s = 0.0  # it may not have reached the log, so the next batch tries again
+            self._due_s = 0.0  # it may not have reached the log, so the next batch retries
 
     def _mark(self) -> bytes | None:
-        """What to add to the log, if anything."""
+        """The timestamp request to add to the log, if one is due."""
         if time.monotonic() < self._due_s:
             return None
         newest_s, ahead_s = self._newest_s(), self._clocks_ahead_s()
@@ -74,7 +74,7 @@ class TimeMarks:
         now_s = int(clock_s)
         self._due_s = time.monotonic() + now_s + 1 - clock_s
         if newest_s is None and None in ahead_s:
-            return None  # that member may be of an earlier release, and all members must store the same
+            return None  # that member may run an earlier release, and all members must store the same data
         term = self._rawnode.term
         if newest_s is None or now_s > newest_s:
             self._behind = None

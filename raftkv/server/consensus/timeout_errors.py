@@ -1,7 +1,7 @@
 """Chooses the error for a request that timed out.
 
-etcd has different texts for a lost leader, a lost connection and neither (G-52), and operators rely on them. So this
-module remembers when leaders were elected, and asks since when other members could be reached.
+etcd has different texts for a lost leader, a lost connection and neither, and operators rely on them. So this
+module remembers when leaders were elected, and checks how long peers have been connected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 ConnectedSince = Callable[[int], "float | None"]
-"""Loop time since when a member could be reached without a break; None when it cannot be reached."""
+"""Loop time since which a member has been continuously reachable; None if it is unreachable."""
 
 
 class TimeoutErrors:
@@ -50,7 +50,7 @@ class TimeoutErrors:
         self.leader_id = leader_id
 
     def proposal_error(self, started_s: float, *, proposed: bool) -> NodeError:
-        """For a proposal that has waited since `started_s`. `proposed`: it was given to Raft. One that came while a
+        """For a proposal that has waited since `started_s`. `proposed`: it was given to Raft. One that arrived while a
         leader was known counts as accepted, even if it was held back because the leader could not be reached."""
         if not proposed and self.leader_id == NOBODY and started_s >= self._lost_s:
             return NoLeaderInTime()
@@ -72,7 +72,7 @@ class TimeoutErrors:
         return connected > len(voters) // 2
 
     def connected_for(self, seconds: float, now: float) -> set[int]:
-        """The voters, this one included, that could be reached all that time."""
+        """The voters, this one included, that have been continuously reachable for that long."""
         return {
             each for each in self._voters() if each == self._own_id or self._is_connected_since(each, now - seconds)
         }

@@ -1,15 +1,15 @@
-"""Writes the log to disk without blocking the event loop.
+"""Writes and fsyncs the WAL without blocking the event loop.
 
-At most one flush is under way; what is staged meanwhile goes with the next one: group commit without a timer. There are
-two ways to flush:
+At most one sync is in flight; whatever is staged meanwhile goes into the next one: group commit without a timer. A sync
+runs in one of two places:
 
-- usually the loop writes into the page cache, and the kernel syncs in a thread of its own and makes a descriptor
-  readable when it is done. No Python thread takes part, so none competes with the loop for the interpreter;
-- in a Python thread: large flushes, those that end a segment, housekeeping, and everything where the kernel has no
+- usually the loop writes to the page cache, and the kernel fsyncs asynchronously and signals completion on a
+  descriptor. No Python thread is involved, so none competes with the loop for the GIL;
+- in a Python thread: large writes, those that complete a segment, WAL maintenance, and everything if the kernel has no
   asynchronous fdatasync.
 
-The loop and the thread never use the log at the same time: the loop writes only while the thread has no job. After a
-failure, which is reported once, nothing more is flushed.
+The loop and the thread never use the WAL concurrently: the loop writes only while the thread has no job. After a
+failure, which is reported once, nothing more is written.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ Job: TypeAlias = Callable[[], Callable[[], None]]
 
 
 class WalSyncer:
-    """`kick()` on the loop; `on_flushed` or `on_failed` comes back on the loop, later."""
+    """Call `kick()` on the event loop; `on_synced` or `on_failed` is called there later."""
 
     __slots__ = (
         "_jobs",
         "_kernel",
         "_loop",
         "_on_failed",
-        "_on_flushed",
+        "_on_synced",
         "_reports",
         "_stopped",
         "_syncing",
@@ -58,27 +58,27 @@ class WalSyncer:
         self,
         loop: asyncio.AbstractEventLoop,
         wal: Wal,
-        on_flushed: Callable[[SyncResult], None],
+        on_synced: Callable[[SyncResult], None],
         on_failed: Callable[[Exception], None],
         kernel: KernelSync | None,
     ) -> None:
         """`kernel`: None where the kernel has no asynchronous fdatasync."""
         self._loop = loop
         self._wal = wal
-        self._on_flushed = on_flushed
+        self._on_synced = on_synced
         self._on_failed = on_failed
         self._kernel = kernel
         if kernel is not None:
-            loop.add_reader(kernel.fileno(), self._on_synced)
+            loop.add_reader(kernel.fileno(), self._on_kernel_done)
         self.busy = False
-        """A flush is under way. Set by `kick`, cleared before `on_flushed`; stays set after a failure."""
+        """A sync is in flight. Set by `kick`, cleared before `on_synced`; stays set after a failure."""
         self.failed = False
-        """A flush has failed. What is on disk is unknown until it is read again."""
+        """A sync has failed. The state on disk is unknown until it is read again."""
         self._stopped = False
         self._syncing: tuple[int, float] | None = None
-        """(descriptor, start time) of a sync under way outside the thread."""
+        """(descriptor, start time) of a sync in progress outside the thread."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        """For the thread; None ends it. At most two: a step of housekeeping and the flush that came meanwhile."""
+        """For the thread; None stops it. At most two: a maintenance step and the sync that was requested meanwhile."""
         self._reports: SimpleQueue[Callable[[], None]] = SimpleQueue()
         """What the thread's jobs returned, for the loop to call."""
         self._thread_jobs = 0
@@ -87,8 +87,8 @@ class WalSyncer:
         self._thread.start()
 
     def kick(self) -> None:
-        """Flush everything staged so far."""
-        assert not self.busy, "one flush at a time"
+        """Write and fsync everything staged so far."""
+        assert not self.busy, "one sync at a time"
         self.busy = True
         if self._kernel is not None and not self._thread_jobs:
             try:
@@ -100,17 +100,17 @@ class WalSyncer:
                 self._syncing = (descriptor, perf_counter())
                 self._sync(descriptor)
                 return
-        self._submit(self._flush)
+        self._submit(self._write_and_sync)
 
     def stop(self) -> bool:
-        """Finish the flush under way, then end the thread. Blocks. Afterwards only a failure is reported.
+        """Finish the sync in flight, then stop the thread. Blocks. Afterwards only a failure is reported.
 
-        False: a flush has failed, now or earlier, and nothing may be written to this log.
+        Returns False if a sync has failed, now or earlier: nothing more may be written to this WAL.
         """
         self._stopped = True
         # The result has to be collected: after a sync that failed, another one would succeed and prove nothing.
         if self._syncing is not None and self._kernel is not None:
-            self._on_synced()
+            self._on_kernel_done()
         self._jobs.put(None)
         self._thread.join()
         while not self._reports.empty():
@@ -129,7 +129,7 @@ class WalSyncer:
         except OSError as error:
             self._fall_back_to_thread(error)
 
-    def _on_synced(self) -> None:
+    def _on_kernel_done(self) -> None:
         assert self._kernel is not None
         assert self._syncing is not None
         try:
@@ -153,7 +153,7 @@ class WalSyncer:
         self._report(result)
 
     def _fall_back_to_thread(self, reason: OSError) -> None:
-        """This file system, or a sandbox, does not allow it: sync this flush and all later ones in the thread."""
+        """The file system or a sandbox does not support it: run this sync and all later ones in the thread."""
         assert self._kernel is not None
         _log.info("kernel async fdatasync unavailable, using a thread", extra={"kv": {"reason": str(reason)}})
         self._loop.remove_reader(self._kernel.fileno())
@@ -187,7 +187,7 @@ class WalSyncer:
             except RuntimeError:  # the loop is closed, because the member has stopped
                 return
 
-    def _flush(self) -> Callable[[], None]:
+    def _write_and_sync(self) -> Callable[[], None]:
         return partial(self._report, self._wal.sync())
 
     def _maintain(self) -> Callable[[], None]:
@@ -204,15 +204,15 @@ class WalSyncer:
         self.failed = True
         self._on_failed(failure)
 
-    # --- after every flush --------------------------------------------------------------------------------------------
+    # --- after every sync ---------------------------------------------------------------------------------------------
 
     def _report(self, result: SyncResult) -> None:
         self.busy = False
         if not self._stopped:
-            self._on_flushed(result)
+            self._on_synced(result)
             self.maintain_log()
 
     def maintain_log(self) -> None:
-        """Start one short step of housekeeping if no flush is under way. The next flush waits for it."""
+        """Start one short step of WAL maintenance if no sync is in flight. The next sync waits for it."""
         if not (self.busy or self._thread_jobs or self._stopped) and self._wal.maintenance_due:
             self._submit(self._maintain)

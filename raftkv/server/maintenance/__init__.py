@@ -1,1 +1,1 @@
-"""Work beside the requests: checkpoints, compaction, leases, free space, and the memory of large answers."""
+"""Background work: checkpoints, compaction, lease expiry, disk space, and the memory budget for large responses."""

@@ -41,7 +41,7 @@ class Plan(Protocol):
         """Record the current revision; returns what may be compacted now, 0 or less for nothing."""
 
     def on_compacted(self) -> None:
-        """The revision that `sample` named last is compacted."""
+        """The revision that `sample` returned last has been compacted."""
 
 
 class Periodic:
@@ -112,12 +112,12 @@ class AutoCompactor:
         self._next_sample_s: float | None = None
         """None before the first tick."""
         self._in_flight = False
-        """A compaction is proposed and not answered yet."""
+        """A compaction was proposed and has no result yet."""
         self._compacted = 0
         """The last compacted revision; it is not proposed again while nothing is written."""
 
     def on_tick(self, now: float) -> None:
-        """Call it more often than samples are due; `now` in seconds of any clock that does not go back."""
+        """Call it more often than samples are due; `now` in seconds of a monotonic clock."""
         if self._next_sample_s is None:
             self._next_sample_s = now + self._plan.first_sample_s
         if now >= self._next_sample_s:
@@ -141,6 +141,6 @@ class AutoCompactor:
             self._plan.on_compacted()
             _log.info("completed automatic compaction", extra={"kv": fields})
         else:
-            # Still due: the next sample asks again.
+            # Still due: the next sample retries.
             fields |= {"error": str(result) or type(result).__name__, "retry_s": self._plan.interval_s}
             _log.warning("automatic compaction failed", extra={"kv": fields})

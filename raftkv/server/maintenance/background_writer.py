@@ -1,4 +1,4 @@
-"""What the compactor and the converter share: they write to the store between apply batches, and can be paused."""
+"""The base of the compactor and the converter, which write to the store between apply batches and can be paused."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend, WriteTxn
 
 HELD_RETRY_S: Final = 0.01
-"""How often to try again while a long entry is applied: nothing else may be written then."""
+"""How often to retry while a long entry is applied: nothing else may be written then."""
 
 
 class BackgroundWriter:

@@ -1,8 +1,8 @@
-"""Decides when to make a durable checkpoint of the store, and removes the log before it.
+"""Decides when to take a durable checkpoint of the store, and releases the WAL before it.
 
 Every few seconds, or sooner when much was written, a snapshot is pinned on the loop and synced in a thread, and the
 older pin is released. Then the WAL only needs to reach back to that checkpoint. A page is synced once per checkpoint,
-however often it changed, so a longer interval means less disk work and more log to replay after a crash.
+however often it changed, so a longer interval means less disk work and more WAL to replay after a crash.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 5.0
-"""After a crash, the next start replays everything since the last checkpoint from the log."""
+"""After a crash, the next start replays everything since the last checkpoint from the WAL."""
 APPLIED_S: Final = 0.5
-"""A checkpoint is due earlier after so much time spent applying: replaying takes about as long."""
+"""A checkpoint is due earlier after this much time spent applying: replaying takes about as long."""
 LOG_BYTES: Final = 64 << 20
-"""A checkpoint is due earlier after this much log, one segment. Large values fill it in less than five seconds."""
+"""A checkpoint is due earlier after this much WAL, one segment. Large values fill it in less than five seconds."""
 
 
 class Checkpoints:
@@ -66,7 +66,7 @@ class Checkpoints:
         self._wal = wal
         self._applied = applied
         self._applied_s = applied.total
-        """`applied.total` when the last checkpoint began."""
+        """`applied.total` when the last checkpoint started."""
         self._log_floor = log_floor
         self._on_failed = on_failed
         self._threads = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
@@ -76,10 +76,10 @@ class Checkpoints:
         self._paused = False
         self._last_s = loop.time()
         self.durable_s = self._last_s
-        """When the last durable checkpoint began, or when there was last nothing to sync (loop time)."""
+        """When the last durable checkpoint started, or when there was last nothing to sync (loop time)."""
         self.durations = new_histogram("raftkv_checkpoint_duration_seconds")
         self.log_bytes = 0
-        """Log flushed since the last checkpoint began; counted from outside."""
+        """WAL bytes written since the last checkpoint started; updated by the node."""
 
     def on_tick(self, now: float) -> None:
         if self._paused or self._checkpoint is not None or self._backend.is_partially_applied:
@@ -128,13 +128,13 @@ class Checkpoints:
         while self._checkpoint is not None:
             assert self._syncing is not None
             await asyncio.wait((self._syncing,))
-            await asyncio.sleep(0)  # `_on_synced` is called in the turn after the future is done
+            await asyncio.sleep(0)  # `_on_synced` is called in the loop iteration after the future is done
 
     def resume(self) -> None:
         self._paused = False
 
     async def stop(self) -> None:
-        """Wait for the sync under way, so that the backend can be closed."""
+        """Wait for the sync in progress, so that the backend can be closed."""
         self.pause()
         await self.settled()
         self._threads.shutdown()

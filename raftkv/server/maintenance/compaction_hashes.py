@@ -1,6 +1,6 @@
-"""Keeps HashKV of the last compacted revisions, computed before the compaction deleted anything (MT-21).
+"""Keeps HashKV of the last compacted revisions, computed before the compaction deleted anything.
 
-A compaction removes data from which HashKV of its revision is computed. A tool that asks one member before it and
+A compaction removes data from which HashKV of its revision is computed. A tool that queries one member before it and
 another one after it would see a difference where there is none. So each member hashes that revision first, and keeps
 the hashes of the last KEPT compactions until a restart, as etcd does.
 """
@@ -22,7 +22,7 @@ MAX_SUPERSEDED: Final = 3
 
 
 class _Superseded(Exception):
-    """A newer compaction, or another store, has made the hash obsolete."""
+    """A newer compaction, or an installed snapshot, has made the hash obsolete."""
 
 
 class CompactionHashes:
@@ -44,7 +44,7 @@ class CompactionHashes:
         return unhashed is not None and unhashed[1] == revision
 
     def steps(self) -> Steps[None]:
-        """When they end, the hash is known or was skipped, and old revisions may be deleted."""
+        """When these finish, the hash is known or was skipped, and old revisions may be deleted."""
         for _ in range(MAX_SUPERSEDED + 1):
             unhashed = self._store.compaction.unhashed
             if unhashed is None:

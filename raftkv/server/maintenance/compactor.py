@@ -1,8 +1,8 @@
 """Deletes compacted revisions in the background.
 
-A compaction makes old revisions unreadable at once; this part deletes them in slices between apply batches. Each slice
-is part of the open transaction. After a crash it continues where it was. Before it deletes, the revision is hashed
-(`compaction_hashes`). The store knows what to delete and how far that has come.
+A compaction makes old revisions unreadable immediately; this module deletes them in steps between apply batches. Each
+step is part of the open transaction. After a crash it resumes where it was. The revision is hashed before anything is
+deleted (`compaction_hashes`). The store tracks what to delete and the progress so far.
 """
 
 from __future__ import annotations
@@ -41,19 +41,19 @@ class Compactor(BackgroundWriter):
         self._waiting: list[Callable[[], None]] = []
         """Called when nothing is left to delete. Bounded by the open Compact requests."""
         self.last_s = 0
-        """Unix time at which the last one began; 0: none yet."""
+        """Unix time at which the last compaction started; 0: none yet."""
         self.steps_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
         self.totals_ms = new_histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds")
 
     def wake(self) -> None:
-        """Called after each apply batch, and after the start. Begins to delete if there is something."""
+        """Called after each apply batch, and at startup. Starts deleting if a compaction is pending."""
         if self._store.compaction.pending and not self._working:
             self._working = True
             self.last_s = int(time.time())
             self._scheduler.add(self._compact())
 
     def when_finished(self, callback: Callable[[], None]) -> None:
-        """Call back when nothing is left to delete, perhaps at once."""
+        """Call back when nothing is left to delete, possibly synchronously."""
         self.wake()
         if self._working:
             self._waiting.append(callback)
@@ -64,7 +64,7 @@ class Compactor(BackgroundWriter):
         started_s = time.perf_counter()
         while True:
             yield from self._wait_for_store()
-            for _ in self.hashes.steps():  # in each round, because a newer compaction may have come
+            for _ in self.hashes.steps():  # in each round, because a newer compaction may have arrived
                 yield 0.0 if self._waiting else self._pause_s
                 yield from self._wait_for_store()
             try:

@@ -1,4 +1,4 @@
-"""Converts a store of an earlier format to the current one in the background, in slices between apply batches."""
+"""Converts a store of an earlier format to the current one in the background, in steps between apply batches."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 PAUSE_S: Final = 0.005
-"""Between slices, so that clients have most of the loop."""
+"""Between steps, so that clients have most of the loop."""
 RETRY_S: Final = 5.0
 """After the disk was full."""
 PAGES_PER_STEP: Final = 1500
@@ -24,7 +24,7 @@ PAGES_PER_STEP: Final = 1500
 
 
 class Converter(BackgroundWriter):
-    """`wake` starts it, after the start of the member and after its store was replaced."""
+    """`wake` starts it: at member startup, and after a snapshot was installed."""
 
     __slots__ = ("_scheduler", "_store", "_working")
 

@@ -1,8 +1,8 @@
 """Defragmentation: rewrites the store without its free pages, while reads continue.
 
-Writers are paused, not refused: proposals gather in their bounded queue and are applied afterwards. The order is:
-pause, wait for the checkpoint under way, copy in a thread, swap on the loop, hand out the new table handles, resume. A
-crash at any point leaves either the old store or the new one; the backend ensures that.
+Writers are paused, not rejected: proposals accumulate in their bounded queue and are applied afterwards. The order is:
+pause, wait for the checkpoint in progress, copy in a thread, swap on the loop, hand out the new table handles, resume.
+A crash at any point leaves either the old store or the new one; the backend ensures that.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 WAIT_FOR_READERS_S: Final = 5.0
-"""How long the swap waits for long reads to end, with writers paused, before it gives up."""
+"""How long the swap waits for long reads to finish, with writers paused, before it gives up."""
 RETRY_S: Final = 0.02
 
 
 class Pausable(Protocol):
-    """A part that commits to the store or holds one of its snapshots."""
+    """A part that commits to the store or holds a read transaction on it."""
 
     def pause(self) -> None: ...
 
     async def settled(self) -> None:
-        """Returns when none of its work is under way."""
+        """Returns when it has no work in progress."""
 
     def resume(self) -> None: ...
 
@@ -43,7 +43,7 @@ class Rebindable(Protocol):
 
 
 class DefragmentRejected(NodeError):
-    """A defragmentation is under way already, long reads kept the old store open, or the member stops."""
+    """A defragmentation is in progress already, long reads kept the old store open, or the member is stopping."""
 
 
 class Defragmenter:
@@ -55,7 +55,8 @@ class Defragmenter:
         on_failed: Callable[[Exception], None],
         swap_lock: asyncio.Lock,
     ) -> None:
-        """`swap_lock`: held while the open store is replaced. Two replacements at once would end each other's pause."""
+        """`swap_lock`: held while the open store is replaced. Two concurrent swaps would resume each other's
+        writers."""
         self._backend = backend
         self._swap_lock = swap_lock
         self._on_failed = on_failed
@@ -100,13 +101,13 @@ class Defragmenter:
         )
 
     def halt(self) -> None:
-        """The member stops, or has failed: whatever is paused stays paused, and the store stays as it is."""
+        """The member is stopping, or has failed: whatever is paused stays paused, and the store stays as it is."""
         self._halted = True
         if self._job is not None:
             self._job.cancel()
 
     async def settled(self) -> None:
-        """Returns when none is under way. Its thread reads the store."""
+        """Returns when no defragmentation is in progress. Its thread reads the store."""
         while self._running:
             await asyncio.sleep(RETRY_S)
 
@@ -136,7 +137,7 @@ class Defragmenter:
             raise DefragmentRejected("this member is stopping")
 
     async def _wait_for_readers(self) -> None:
-        """Wait until no read uses the old store. Copies of it go on without."""
+        """Wait until no read uses the old store. Snapshot transfers continue without it."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + WAIT_FOR_READERS_S
         while self._backend.blocking_pin_count and not self._halted:

@@ -1,7 +1,7 @@
-"""Gives free memory back to the system.
+"""Returns free memory to the operating system.
 
-glibc does so by itself only at the end of the heap. After a list of 100 MB, the heap has holes of nearly that size
-between what is still in use, and the process would keep them for ever.
+glibc does so by itself only at the top of the heap. After a list of 100 MB, the heap has holes of nearly that size
+between live allocations, and the process would keep them forever.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from raftkv.state.mvcc.range_cache import RangeCache
 
 INTERVAL_S: Final = 10.0
-"""The event loop waits meanwhile: about 7 ms for 100 MB."""
+"""Trimming blocks the event loop: about 7 ms for 100 MB."""
 
 
 _trim: Final = find_function("malloc_trim")

@@ -1,10 +1,10 @@
-"""Which members have a full disk, and whether the others are a majority without them.
+"""Tracks which members have a full disk, and whether the others form a quorum without them.
 
-A member whose disk is full tells the leader once a second. As long as a majority of the voters has space, the cluster
-continues: the full member lags behind, and a full leader hands the leadership over. Without such a majority the cluster
-can accept no writes, and `space_watch` raises the alarm NOSPACE.
+A member whose disk is full reports that to the leader once a second. As long as a quorum of voters has space, the
+cluster continues: the full member lags behind, and a full leader transfers leadership. Without such a quorum the
+cluster cannot accept writes, and `space_watch` raises the NOSPACE alarm.
 
-Only the leader knows this, in memory, and it is a few seconds old at most. Nothing that is applied depends on it.
+Only the leader has this state. It is in memory and at most a few seconds old. Nothing that is applied depends on it.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _log = logging.getLogger(__name__)
 
 REPORT_TIMEOUT_S: Final = 1.0
 REPORT_TTL_S: Final = 5.0
-"""A member that has not reported for so long has space again, or is gone."""
+"""A member that has not reported for this long has space again, or is gone."""
 UNREACHABLE_S: Final = 10.0
-"""The alarm of a member that cannot be reached for so long is ended."""
+"""The alarm of a member that has been unreachable for this long is disarmed."""
 COLLECT_REPORTS_S: Final = 2.0
-"""By then a new leader has the reports of all members."""
+"""A new leader has received the reports of all members within this time."""
 TRANSFER_INTERVAL_S: Final = 1.0
 TRANSFER_TIMEOUT_S: Final = 10.0
-"""If no other member has taken the leadership of a full leader by then, the cluster counts as full."""
+"""If a leader with a full disk has not transferred leadership within this time, the cluster counts as full."""
 
 
 class FullMembers:
@@ -74,14 +74,14 @@ class FullMembers:
         self._schedule = schedule
         self._clock = clock
         self._reported_s: dict[int, float] = {}
-        """As leader: member -> when it last said that its disk is full. Bounded by the members."""
+        """As leader: member -> when it last reported that its disk is full. Bounded by the members."""
         self._unreachable_since_s: dict[int, float] = {}
-        """As leader: member with an alarm -> since when it could not be reached."""
+        """As leader: member with an alarm -> when it became unreachable."""
         self._leader_since_s: float | None = None
         self._full_since_s: float | None = None
-        """Since when this member leads with a full disk."""
+        """Since when this member has been leader with a full disk."""
         self._tries = 0
-        """Attempts to hand over since then."""
+        """Transfer attempts since then."""
         self._reporting = False
 
     @property
@@ -130,7 +130,7 @@ class FullMembers:
         return member_id not in self._reported_s and self._connected_since(member_id) is not None
 
     def _transfer_leadership(self, successors: Sequence[int], now: float) -> bool:
-        """False: no member has taken the leadership in time."""
+        """Returns False if no member has taken over in time."""
         assert self._leader_since_s is not None
         if now - self._leader_since_s < COLLECT_REPORTS_S:
             return True
@@ -146,7 +146,7 @@ class FullMembers:
         return full_s < TRANSFER_TIMEOUT_S
 
     def _report_to_leader(self) -> None:
-        """While there is no leader, nothing is reported: the disk may have room again when there is one."""
+        """While there is no leader, nothing is reported: the disk may have space again when there is one."""
         if not self._reporting and self._rawnode.lead != NOBODY:
             self._reporting = True
             body = peer_pb2.MemberRecord(ID=self._own_id).SerializeToString()
@@ -154,7 +154,7 @@ class FullMembers:
             self._call_leader(peer_pb2.ForwardRequest.DISK_FULL, body, self._on_reported, None, until_s)
 
     def _on_reported(self, _context: None, _response: bytes | Exception) -> None:
-        """The result does not matter: the report is repeated. A leader of an older version refuses it."""
+        """The result does not matter: the report is repeated. A leader of an older version rejects it."""
         self._reporting = False
 
     def is_dispensable(self, member_id: int) -> bool:
@@ -165,7 +165,7 @@ class FullMembers:
         if member_id in self._reported_s or self._members.was_removed(member_id):
             return True
         if self._members.get(member_id) is None:
-            return False  # an alarm for an unknown member was raised by hand
+            return False  # an alarm for an unknown member was raised manually
         if self._connected_since(member_id) is not None:
             self._unreachable_since_s.pop(member_id, None)
             return False

@@ -1,4 +1,4 @@
-"""As leader, revokes leases that have expired, and saves remaining times for the next leader.
+"""As leader, revokes leases that have expired, and saves remaining TTLs for the next leader.
 
 An expired lease is revoked through the log, as a client would do it; no member drops a lease by its own clock. This
 part limits how many are revoked at a time; the lessor knows the deadlines.
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 SCAN_INTERVAL_S: Final = 0.5
 MAX_IN_FLIGHT: Final = 500
 """Revokes that are proposed and not applied yet. With two scans a second this limits expiry to 1000 leases a second, as
-in etcd (L-51). etcd has at most 16 on the way because each needs a log entry; here they share one."""
+in etcd. etcd has at most 16 in flight because each needs a log entry; here they share one."""
 
 Renewed: TypeAlias = Callable[[Context, int | Exception], None]
 """Gets the TTL in seconds."""
@@ -66,7 +66,7 @@ class LeaseKeeper:
         self._propose = propose
         self._term = term
         self._leader_term = 0
-        """The term in which this member became leader. Proposals name it, and are refused in a later one. By the time
+        """The term in which this member became leader. Proposals carry it, and are rejected in a later one. By the time
         of a proposal, the current term may already be that of the next leader."""
         self._extend_s = election_timeout_s
         self._late_s = late_s
@@ -78,7 +78,7 @@ class LeaseKeeper:
         self._in_flight = 0
         self._saves = 0
         self._saving: dict[int, int] = {}
-        """Leases whose remaining times are on their way to the log -> number of the last save."""
+        """Leases whose checkpoints are in flight -> number of the last save."""
         self.expired = 0
         """etcd_debugging_server_lease_expired_total"""
 
@@ -89,7 +89,7 @@ class LeaseKeeper:
 
     def promote(self, now: float) -> None:
         self._leader_term = self._term()
-        self._saving.clear()  # what an earlier term has proposed is refused in this one
+        self._saving.clear()  # what an earlier term has proposed is rejected in this one
         self._last_tick_s = now
         self._suspended_s = math.inf
         self._lessor.promote(now, self._extend_s)
@@ -108,7 +108,7 @@ class LeaseKeeper:
         for lease_id in self._lessor.expired(now, capacity) if capacity else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
             message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._leader_term).SerializeToString()
-            if self._has_space_for(Kind.LEASE_EXPIRE, message):  # else the lessor names it again later
+            if self._has_space_for(Kind.LEASE_EXPIRE, message):  # otherwise the lessor returns it again later
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
         if self._checkpoints:
@@ -118,7 +118,7 @@ class LeaseKeeper:
 
     def _note_suspension(self, now: float) -> None:
         """After a suspension, read what waits in the sockets before the next scan. Not twice in a row: otherwise a
-        process that is always late would never end a lease."""
+        process that is always late would never expire a lease."""
         if now - self._last_tick_s > self._late_s and self._suspended_s == math.inf:
             self._suspended_s = self._last_tick_s
             self._last_scan_s = now
@@ -130,10 +130,10 @@ class LeaseKeeper:
         return lease_id
 
     def renew(self, lease_id: int, now: float, finish: Renewed[Context], context: Context) -> None:
-        """Raises as `Lessor.renew`. `finish(context, ttl_s)` is called, perhaps at once, when every later leader will
-        give the lease its whole time too; or with an error if that is not certain.
+        """Raises like `Lessor.renew`. Calls `finish(context, ttl_s)`, possibly synchronously, once every later leader
+        will also grant the full TTL; or with an error if that is not certain.
 
-        A remaining time that was saved, or is being saved, is from before the renewal. So it is reset.
+        A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset.
         """
         self._note_suspension(now)
         ttl_s = self._lessor.renew(lease_id, now, self._suspended_s)
@@ -152,7 +152,7 @@ class LeaseKeeper:
         finish(context, ttl_s)
 
     def _checkpoint(self, leases: Sequence[tuple[int, int]]) -> None:
-        """Save remaining times. If this is lost, the next leader gives these leases more."""
+        """Checkpoint remaining TTLs. If this is lost, the next leader gives these leases more time."""
         self._saves += 1
         ids = [lease_id for lease_id, _ in leases]
         self._saving.update(dict.fromkeys(ids, self._saves))

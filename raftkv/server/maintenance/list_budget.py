@@ -1,11 +1,11 @@
-"""Limits how many bytes of large replies are in memory at a time (docs/reference/limits.md).
+"""Limits how many bytes of large responses are in memory at a time (docs/reference/limits.md).
 
-Each large reply takes a share of the budget before it is read, and releases it when its last byte is with the kernel
-or the client is gone. Its size is an estimate while it is read: the share grows with it and is corrected at the
-end. Replies that find no room wait in one queue of at most MAX_WAITING. The oldest share may always grow, so one
-reply can always be finished, whatever its size, and then the others: the limit is exceeded by one reply at most.
+Each large response takes a share of the budget before it is read, and releases it when its last byte is handed to the
+kernel or the client is gone. Its size is an estimate while it is read: the share grows with it and is corrected at the
+end. Responses that do not fit wait in one queue of at most MAX_WAITING. The oldest share may always grow, so one
+response can always be finished, whatever its size, and then the others: the limit is exceeded by one response at most.
 
-Knows nothing of replies, streams or clocks: it is told sizes and the time.
+This module only does the accounting: callers pass in sizes and the time.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from typing import Final
 from raftkv.server.errors import TooManyRequests
 
 LARGE_BYTES: Final = 64 << 10
-"""A reply up to this size needs no share and never waits."""
+"""A response up to this size needs no share and never waits."""
 MIN_TXN_BYTES: Final = 32 << 20
 """The responses of transactions and writes may have this size, however small or full the budget is."""
 MAX_REPLY_BYTES: Final = 2**31 - 1
 """What a gRPC message can hold."""
 MAX_WAITING: Final = 1000
-"""Replies in the queue. More are refused with TooManyRequests, which clients see as RESOURCE_EXHAUSTED."""
+"""Responses in the queue. More are rejected with TooManyRequests, which clients see as RESOURCE_EXHAUSTED."""
 STALLED_S: Final = 10.0
 MIN_PROGRESS_BYTES: Final = 640 << 10
-"""A client that takes less than this in STALLED_S, while other replies wait for room, is disconnected."""
+"""A client that reads less than this in STALLED_S, while other responses are waiting, is disconnected."""
 CHECK_INTERVAL_S: Final = 1.0
 """How often the progress of clients is checked."""
 
@@ -34,35 +34,36 @@ def _do_nothing() -> None: ...
 
 
 class BudgetShare:
-    """What one reply holds of the budget. End it with `close`, or by releasing the size given to `start_sending`. Doing both
-    does no harm."""
+    """One response's share of the budget. Free it with `close`, or by releasing the size given to `start_sending`.
+    Doing both is harmless."""
 
     __slots__ = ("_budget", "cut_off", "granted", "held_bytes", "mark_bytes", "marked_s", "on_granted", "wanted_bytes")
 
     def __init__(self, budget: ListBudget, size_bytes: int) -> None:
         self._budget = budget
         self.held_bytes = size_bytes
-        """While it waits in the queue, the size that it asks for."""
+        """While it waits in the queue, the size that it requests."""
         self.granted = False
         self.wanted_bytes = 0
         """How much it waits to grow by."""
         self.on_granted: Callable[[], None] = _do_nothing
-        """Called when the room that it waits for is granted. This happens in the middle of sending another reply, so it
+        """Called when the requested bytes are granted. This happens in the middle of sending another response, so it
         may only schedule work."""
         self.cut_off: Callable[[], None] | None = None
-        """Disconnects the client. None while the reply is still being made."""
+        """Disconnects the client. None while the response is still being built."""
         self.marked_s = float("-inf")
-        """When the client had last taken MIN_PROGRESS_BYTES; `mark_bytes` was held then."""
+        """When the client last finished reading MIN_PROGRESS_BYTES; `mark_bytes` was held then."""
         self.mark_bytes = 0
 
     def grow_to(self, size_bytes: int) -> bool:
-        """Hold at least this much, while the reply is being made. False: `on_granted` is called when there is room."""
+        """Hold at least this much while the response is being built. If it returns False, `on_granted` is called
+        later."""
         assert self.granted, "a share in the queue cannot grow"
-        assert self.held_bytes, "an empty share would not be found when there is room"
+        assert self.held_bytes, "an empty share would not be found when bytes are released"
         return size_bytes <= self.held_bytes or self._budget.grow(self, size_bytes - self.held_bytes)
 
     def start_sending(self, size_bytes: int, cut_off: Callable[[], None]) -> None:
-        """The reply is complete and has this size. From now on the share only shrinks."""
+        """The response is complete and has this size. From now on the share only shrinks."""
         self._budget.settle(self, size_bytes)
         self.cut_off = cut_off
         self.on_granted = _do_nothing
@@ -72,7 +73,7 @@ class BudgetShare:
         self._budget.release_bytes(self, size_bytes)
 
     def close(self) -> None:
-        """The reply is sent, or its client is gone."""
+        """The response is sent, or its client is gone."""
         self._budget.release_bytes(self, self.held_bytes)
         self.on_granted = _do_nothing  # do not keep its object in memory
 
@@ -95,20 +96,20 @@ class ListBudget:
         self.limit_bytes = limit_bytes
         self.in_flight_bytes = 0
         self.rejected = 0
-        """Replies that found the queue full."""
+        """Responses that found the queue full."""
         self.aborted = 0
-        """Replies that ended because their client did not read them."""
+        """Responses that were aborted because their client did not read them."""
         self._shares: dict[BudgetShare, None] = {}
         """Granted shares that hold something, the oldest first. Bounded by the limit, and by open calls."""
         self._waiting: dict[BudgetShare, None] = {}
-        """In the order in which they came. At most MAX_WAITING."""
+        """In arrival order. At most MAX_WAITING."""
         self._growing = 0
         """How many granted shares wait to grow."""
         self._checked_s = float("-inf")
 
     @property
     def waiting(self) -> int:
-        """Replies that wait for room, to begin or to continue."""
+        """Responses that are waiting for budget, to start or to continue."""
         return len(self._waiting) + self._growing
 
     def max_txn_bytes(self, *, can_wait: bool) -> int:
@@ -120,9 +121,9 @@ class ListBudget:
         return min(max(free_bytes // 2, MIN_TXN_BYTES), MAX_REPLY_BYTES)
 
     def acquire(self, size_bytes: int) -> BudgetShare:
-        """A share for a reply that may become this large. Raises TooManyRequests.
+        """A share for a response that may become this large. Raises TooManyRequests.
 
-        Unless it is `granted` at once, its `on_granted` will be called.
+        Unless it is `granted` immediately, its `on_granted` will be called.
         """
         share = BudgetShare(self, size_bytes)
         if not self.waiting and self._has_capacity(size_bytes):
@@ -135,7 +136,7 @@ class ListBudget:
         return share
 
     def count(self, size_bytes: int) -> BudgetShare:
-        """A share for a reply that is in memory already; it is granted at once."""
+        """A share for a response that is in memory already; it is granted immediately."""
         share = BudgetShare(self, size_bytes)
         self._grant(share)
         return share
@@ -155,7 +156,7 @@ class ListBudget:
                 share.cut_off()
                 share.marked_s, share.mark_bytes = now_s, share.held_bytes
 
-    # --- what shares call
+    # --- called by shares ---------------------------------------------------------------------------------------------
 
     def grow(self, share: BudgetShare, more_bytes: int) -> bool:
         if self._may_grow(share, more_bytes):
@@ -182,7 +183,7 @@ class ListBudget:
                 self._growing -= 1
         self._admit()
 
-    # --- within
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     def _has_capacity(self, size_bytes: int) -> bool:
         return not self.limit_bytes or not self._shares or self.in_flight_bytes + size_bytes <= self.limit_bytes
@@ -204,7 +205,7 @@ class ListBudget:
         share.held_bytes = size_bytes
 
     def _admit(self) -> None:
-        """Grant what there is room for: first to replies that have begun, the oldest first, then to the queue."""
+        """Grant whatever fits: first to responses in progress, oldest first, then to the queue."""
         if self._growing:
             for share in self._shares:
                 if not share.wanted_bytes:

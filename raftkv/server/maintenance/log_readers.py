@@ -1,7 +1,7 @@
-"""How much of the log this member keeps in memory for backups that read it.
+"""Decides how much of the Raft log stays in memory for backups that read it.
 
-Without backups a lone member keeps no applied entries, and one in a cluster a number of them. A backup that is away for
-a moment may miss many more. So while there is one the log is limited only in bytes (ReplicaLog).
+Without backups, a single-node cluster keeps no applied entries, and a member of a larger one a fixed number. A backup
+that disconnects briefly may miss many more. So while there is a backup, the log is limited only in bytes (ReplicaLog).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 GRACE_S: Final = 600.0
-"""How long a backup may be away."""
+"""How long a backup may be disconnected."""
 NO_LIMIT: Final = 1 << 62
 
 
@@ -19,7 +19,7 @@ class LogReaders:
     def __init__(self) -> None:
         self._count = 0
         self._until_s = 0.0
-        """Loop time until which the last backup may return."""
+        """Loop time until which the last backup may reconnect."""
 
     def enter(self) -> None:
         self._count += 1

@@ -1,7 +1,7 @@
-"""How much more may be written: the quota, and whether the disk has blocks for it.
+"""Tracks how much more may be written: the quota, and whether the disk has blocks for it.
 
-`allows` answers this for each request with one comparison. It only decides what this member proposes; the whole cluster
-refuses writes once a NOSPACE alarm is applied.
+`allows` checks each request with one comparison. It only decides what this member proposes; the whole cluster
+rejects writes once a NOSPACE alarm is applied.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ still be applied."""
 NEAR_BYTES: Final = 64 << 20
 """While the file is further below the quota than this, its free pages need not be counted."""
 DISARM_QUOTA_DIVISOR: Final = 10
-"""A tenth of the quota must be free before the alarm ends, or the next writes would raise it again."""
+"""A tenth of the quota must be free before the alarm is disarmed, or the next writes would raise it again."""
 
 DISARM_FREE_BYTES: Final = 3 * AHEAD_BYTES
-"""A full disk counts as full until it has room for two further reservations of the store and the next segment of the
-log. With less it would be full again at once."""
+"""A full disk counts as full until it has space for two more store reservations and the next WAL segment. With less it
+would fill up again immediately."""
 
 
 class Quota:
@@ -45,11 +45,11 @@ class Quota:
         self._wal_is_full = False
         self._rejects_on_full_disk = True
         self._rejected_bytes = 0
-        """Cost of the last request that was refused."""
+        """Cost of the last request that was rejected."""
         self.disk_is_full = False
-        """The last try to reserve blocks failed. Tried again by `retry`."""
+        """The last attempt to reserve blocks failed. `retry` makes another."""
         self.is_tight = True
-        """The disk may not have what a large deletion needs: count its keys before it is applied."""
+        """The disk may be too full for a large deletion: count its keys before it is applied."""
         self.headroom_bytes = 0
         """A request that costs less is certainly within the quota."""
         self.update()
@@ -74,10 +74,10 @@ class Quota:
 
     @property
     def has_enough_headroom(self) -> bool:
-        """There is room for more than the next few requests, as of the last `update`."""
+        """There is space for more than the next few requests, as of the last `update`."""
         if self._limit_bytes is None:
             return self.headroom_bytes > 0
-        # One request that never fits must not keep the alarm for ever.
+        # One request that never fits must not keep the alarm raised forever.
         rejected_bytes = min(2 * self._rejected_bytes, self._limit_bytes // 2)
         return self.headroom_bytes > max(self._limit_bytes // DISARM_QUOTA_DIVISOR, rejected_bytes)
 
@@ -93,14 +93,14 @@ class Quota:
             self.headroom_bytes = max(0, self._limit_bytes - self._used_bytes() - self._backend.open_bytes)
 
     def _used_bytes(self) -> int:
-        """Free pages are used again before the file grows, so they do not count."""
+        """Free pages are reused before the file grows, so they do not count."""
         assert self._limit_bytes is not None
         is_near = self._backend.size_bytes + self._backend.open_bytes + NEAR_BYTES > self._limit_bytes
         return self._backend.in_use_bytes if is_near else self._backend.size_bytes
 
     def retry(self, *, wal_is_full: bool) -> None:
         """Called once a second: check whether the disk has space again. That lets this member accept writes; the alarm
-        is ended elsewhere."""
+        is disarmed elsewhere."""
         self._wal_is_full = wal_is_full
         free_bytes = self._backend.disk_free_bytes
         if self.disk_is_full and free_bytes >= DISARM_FREE_BYTES:
@@ -109,7 +109,7 @@ class Quota:
         self.update()
 
     def reject_on_full_disk(self, rejects: bool) -> None:
-        """Whether requests are refused because this disk is full. They are not while a majority of members has
+        """Whether requests are rejected because this disk is full. They are not while a majority of members has
         space."""
         if rejects != self._rejects_on_full_disk:
             self._rejects_on_full_disk = rejects
@@ -117,7 +117,7 @@ class Quota:
 
     @property
     def has_full_disk(self) -> bool:
-        """The disk has no blocks to reserve for the store or the log. What was reserved before can still be used."""
+        """The disk has no blocks to reserve for the store or the WAL. What was reserved before can still be used."""
         return self.disk_is_full or self._wal_is_full
 
     def _reserve(self) -> None:

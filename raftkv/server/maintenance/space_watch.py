@@ -1,8 +1,8 @@
-"""Checks the free disk space, and raises or ends this member's NOSPACE alarm.
+"""Checks the free disk space, and raises or disarms this member's NOSPACE alarm.
 
 Space is checked once a second, and before writes are applied. The alarm goes through the log, so that all members
-refuse the same requests. A full disk only raises it if the other members are no majority without this one
-(`full_members`); otherwise this member lags behind and refuses the writes of its own clients. Which requests fit is
+reject the same requests. A full disk only raises it if the other members have no quorum without this one
+(`full_members`); otherwise this member lags behind and rejects the writes of its own clients. Which requests fit is
 decided in `quota`.
 """
 
@@ -35,7 +35,7 @@ NEAR_BYTES: Final = 64 << 20
 
 class LogIsFull(Protocol):
     def __call__(self, *, space_was_freed: bool) -> bool:
-        """As of the last try; with `space_was_freed`, what the file system says now."""
+        """The result of the last attempt; with `space_was_freed`, the current state of the file system."""
 
 
 class SpaceWatch:
@@ -52,8 +52,8 @@ class SpaceWatch:
         *,
         auto_disarm: bool,
     ) -> None:
-        """`lags`: whether this member does not keep up because its disk is full. `auto_disarm`: end the alarm once
-        there is space, without `etcdctl alarm disarm`."""
+        """`lags`: whether this member is lagging because its disk is full. `auto_disarm`: disarm the alarm once
+        there is space, without `raftkv alarm disarm`."""
         self._member_id = member_id
         self._backend = backend
         self._quota = quota
@@ -63,10 +63,10 @@ class SpaceWatch:
         self._others = others
         self._lags = lags
         self._others_have_quorum = False
-        """As of the last check: the others are a majority with space, even if this disk is full."""
+        """As of the last check: the others form a quorum with space, even if this disk is full."""
         self._auto_disarm = auto_disarm
         self._proposed = False
-        """Raising or ending the alarm is proposed and not applied yet."""
+        """Raising or disarming the alarm is proposed and not applied yet."""
         self._raised = self._is_active()
         """The alarm was raised, and `after_apply` has not seen it disarmed yet."""
         self._last_s = 0.0
@@ -91,7 +91,7 @@ class SpaceWatch:
             self._disarm_alarms()
 
     def _disarm_alarms(self) -> None:
-        """End this member's alarm; as leader also those of members that the majority does not need."""
+        """Disarm this member's alarm; as leader also those of members that the quorum does not need."""
         ending = [
             member_id
             for member_id, _ in self._alarms.active(NOSPACE)
@@ -113,8 +113,8 @@ class SpaceWatch:
             self.raise_alarm()
 
     def after_apply(self) -> None:
-        """After the alarm was disarmed there is probably space, so check at once. Otherwise the first write would be
-        refused and raise the alarm again."""
+        """After the alarm was disarmed there is probably space, so check immediately. Otherwise the first write would
+        be rejected and raise the alarm again."""
         if self._raised and not self._is_active():
             self._raised = False
             self.check(space_was_freed=True)
@@ -126,7 +126,7 @@ class SpaceWatch:
         return (self._member_id, NOSPACE) in self._alarms.active()
 
     def raise_alarm(self) -> None:
-        """Tell all members, once, that this one has no space."""
+        """Propose the NOSPACE alarm for this member, unless it is already raised."""
         if self._is_raised_or_proposed() or (self._others_have_quorum and self._quota.has_full_disk):
             return
         _log.warning(

@@ -56,7 +56,7 @@ class StoreSpace:
 
     def fits_request(self, kind: int, message: bytes) -> bool:
         """For a request that may delete many keys, which needs blocks for copies of pages. If it does not fit, it must
-        be rejected before it is in the log: everything behind it would wait for disk space."""
+        be rejected before it is in the log: everything after it would wait for disk space."""
         if kind in (Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE) and not self._quota.is_tight:
             return True  # counting the keys of a lease may take long
         try:
@@ -64,5 +64,5 @@ class StoreSpace:
         except NoSpaceError:
             return False
         except OSError:
-            return True  # the disk has failed. Writing the WAL stops this member, and says why
+            return True  # the disk has failed: the next WAL write stops this member with the reason
         return True

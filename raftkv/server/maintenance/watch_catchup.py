@@ -1,4 +1,4 @@
-"""Gives new events to watchers, and serves those that are behind from the store, in steps between other work."""
+"""Delivers new events to watchers, and serves unsynced watchers from the store in steps between other work."""
 
 from __future__ import annotations
 

@@ -44,15 +44,15 @@ _log = logging.getLogger(__name__)
 THREADS: Final = 2
 """Passwords that are checked at a time, so that calls with a token are not delayed."""
 MAX_WAITING: Final = 256
-"""Passwords that wait for a thread: about ten seconds' work with the default cost. More are refused."""
+"""Passwords that wait for a thread: about ten seconds' work with the default cost. More are rejected."""
 MAX_PASSWORD_BYTES: Final = 72
 """bcrypt ignores the rest."""
 MAX_CLIENT_HASH_COST: Final = 16
-"""The highest cost of a hash that a client made: about four seconds' work. A cost of 31 would occupy a thread for days,
-and nothing can stop the thread, not even the end of the process."""
+"""The highest cost of a hash supplied by a client: about four seconds' work. A cost of 31 would occupy a thread for
+days, and nothing can stop the thread, not even process exit."""
 MAX_HELD_TOKENS: Final = 1024
-"""Calls that wait because their token may be created by an entry that is not applied here yet. More are refused:
-clients can make up such tokens."""
+"""Calls that wait because their token may be created by an entry that is not applied here yet. More are rejected:
+clients can forge such tokens."""
 NONCE_LETTERS: Final = 16
 """As in etcd's tokens."""
 EXPIRE_EVERY_S: Final = 1.0
@@ -62,7 +62,7 @@ _BCRYPT: Final = re.compile(rb"\$2[abxy]\$([0-9]{2})\$[./A-Za-z0-9]{53}")
 """Checked first, because some versions of the library crash on shorter hashes."""
 
 Found: TypeAlias = Callable[[Any, "Identity | Exception"], None]
-"""found(context, identity) or found(context, why not)."""
+"""found(context, identity) or found(context, error)."""
 
 T = TypeVar("T")
 
@@ -125,8 +125,8 @@ class Authenticator:
     # --- tokens -------------------------------------------------------------------------------------------------------
 
     def identify(self, token: str, found: Found, context: Any) -> None:
-        """Find the user of a token, perhaps at once: `found` gets the Identity, or InvalidAuthToken, or TooManyRequests
-        if too many tokens wait already."""
+        """Find the user of a token, possibly synchronously: `found` gets the Identity, or InvalidAuthToken, or
+        TooManyRequests if too many tokens wait already."""
         if self._signed is not None:
             found(context, self._verified(token))
             return
@@ -199,7 +199,7 @@ class Authenticator:
 
     async def authenticate(self, name: str, password: str, call: Any = None) -> tuple[int, str]:
         """Returns the store revision for the header, and a new token. Raises AuthError or NodeError. `call`: the
-        client's, so that the login ends with it.
+        client's, so that the login is abandoned if it is cancelled.
 
         A member that can only verify signed tokens raises jwt_tokens.VerifyOnly.
         """
@@ -211,7 +211,7 @@ class Authenticator:
             try:
                 revision, token = await self._make_token(name, checked_revision)
             except AuthOldRevision:
-                # Users or rights have changed meanwhile, perhaps this password: check it again.
+                # Users or permissions have changed meanwhile, perhaps this password: check it again.
                 if self._loop.time() >= until_s:
                     raise RequestTimedOut from None
             else:
@@ -230,7 +230,7 @@ class Authenticator:
             raise AuthFailed
 
     def _can_compare(self, name: str, hashed: bytes) -> bool:
-        """False if there is no hash, or it is not one of bcrypt, or its cost is too high. Then no password is
+        """False if there is no hash, or it is not a bcrypt hash, or its cost is too high. Then no password is
         accepted."""
         match = _BCRYPT.fullmatch(hashed)
         if match is None:

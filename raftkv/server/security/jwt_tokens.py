@@ -1,7 +1,7 @@
 """Signed tokens (JWT): a user name, an authRevision and an expiry time, signed with a key.
 
 Every member with the key accepts them, even one that has just started, and no member keeps a list. A member that only
-has the public key accepts tokens but cannot issue any. Knows nothing of users.
+has the public key accepts tokens but cannot issue any. This module does not look up users.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 DEFAULT_TTL: Final = "5m"
 MIN_RSA_BITS: Final = 2048
-"""Shorter keys can be broken, and newer libraries refuse them."""
+"""Shorter keys can be broken, and newer libraries reject them."""
 MAX_CACHED_TOKENS: Final = 4096
 """Verified tokens that are kept in memory. When full, all are dropped."""
 _MAX_REVISION: Final = 2**64 - 1
@@ -48,7 +48,7 @@ class VerifyOnly(NodeError):
 
 
 class JwtTokens:
-    """Made by `load_jwt`."""
+    """Created by `load_jwt`."""
 
     def __init__(self, method: str, ttl_s: float, signing_key: Any, verifying_key: Any) -> None:
         """`signing_key`: None for a member that only verifies."""
@@ -115,7 +115,7 @@ def _make_jws(method: str) -> PyJWS:
 
 
 class _Secret(HMACAlgorithm):
-    """Accepts any bytes as secret. The library would refuse those that look like a key file, and warn about short ones
+    """Accepts any bytes as secret. The library would reject those that look like a key file, and warn about short ones
     in every call; `load_jwt` warns once."""
 
     def prepare_key(self, key: str | bytes) -> bytes:
@@ -220,7 +220,7 @@ def _parse_public(raw: bytes) -> Any:
 
 
 def _key_problem(key: Any, method: str) -> str:
-    """Completes "the key …"; empty when the method can use it."""
+    """Completes the sentence "the key …"; empty if the method can use the key."""
     if method[:2] in ("RS", "PS"):
         if not isinstance(key, rsa.RSAPrivateKey | rsa.RSAPublicKey):
             return f"is not an RSA key, which {method} needs"

@@ -153,7 +153,7 @@ FIXTURES: Final = "fixtures"
 
 
 def _own_pair(config: Config, files: TlsFiles, side: str, urls: Sequence[Url]) -> tuple[str, str]:
-    """The configured files. With --auto-tls, the self-signed ones, which are made if there are none."""
+    """The configured files. With --auto-tls, the self-signed ones, which are generated if there are none."""
     if files.cert_file or not files.auto_tls:
         return files.cert_file, files.key_file
     from raftkv.server.security.self_signed import keep_self_signed

@@ -1,7 +1,8 @@
 """The URLs at which another member may listen, and which of them to try next.
 
-`etcdctl member update` may change the URLs in the member list long before the member moves. So its earlier URLs are
-tried too, until it answers at one of the new ones, and so are the URLs that it names when it connects to this member.
+`raftkv member update` may change the URLs in the member list long before the member moves. So its earlier URLs are
+tried too, until it responds at one of the new ones, and so are the URLs that it advertises when it connects to this
+member.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class Addresses:
         return self.all[self._position % len(self.all)]
 
     def try_next(self, failed: str) -> None:
-        """The member does not answer at this URL. Ignored if the list has changed since: then its first URL is next."""
+        """The member does not respond at this URL. Ignored if the list has changed since: then its first URL is
+        next."""
         if self.current == failed:
             self._position += 1
 
@@ -53,7 +55,7 @@ class Addresses:
         self._others = tuple(new[:MAX_OTHERS])
 
     def found(self, url: str) -> None:
-        """The member answers at this URL. If that is a listed one, the others are not needed any more."""
+        """The member responds at this URL. If that is a listed one, the others are not needed any more."""
         if url in self.listed:
             self._position = self.listed.index(url)
             self._others = ()

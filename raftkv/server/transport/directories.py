@@ -1,11 +1,12 @@
-"""Remembers which data directory each other member has.
+"""Remembers the data directory ID of each peer.
 
-A member publishes the id of its data directory through the log. But a member that was cut off before it applied that
-entry has not heard of it. If the other one loses its disk meanwhile, these two are a majority of three, and could elect
-a leader that lacks committed entries. So a member also notes the id that it meets first, before it takes any message.
+A member publishes the ID of its data directory through the log, but a peer that was partitioned before applying that
+entry does not know it. If the first member loses its disk meanwhile, these two are a quorum of three, and could elect a
+leader that lacks committed entries. So a member also records the first ID that it sees from a peer, before it accepts
+any message.
 
-Each note is an empty file, and its name says everything: so it is there completely or not at all. The next start
-removes it when the store has the published id.
+Each marker is an empty file with all information in its name, so creating it is atomic. The next start removes it once
+the store has the published ID.
 """
 
 from __future__ import annotations
@@ -31,11 +32,12 @@ _MARKER: Final = re.compile("met-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
 
 class KnownDirectories:
     def __init__(self, directory: Path, members: Members) -> None:
-        """`directory`: for the notes. `members`: as they were loaded from the store at this start. Raises OSError."""
+        """`directory`: for the marker files. `members`: as they were loaded from the store at this start. Raises
+        OSError."""
         self._directory = directory
         self._members = members
         self._first_seen: dict[int, int] = {}
-        """Member -> the id that it had at the first meeting. Only members that had not published theirs are in here."""
+        """Member -> the data ID that it had on first contact. Only for members that had not published theirs."""
         for name in sorted(os.listdir(directory)):
             marker = _MARKER.fullmatch(name)
             if marker is not None:
@@ -45,14 +47,14 @@ class KnownDirectories:
         # A member that is not listed may come back when the log is replayed.
         member = self._members.get(member_id)
         if self._members.was_removed(member_id) or (member is not None and member.data_id):
-            with suppress(OSError):  # it does no harm
+            with suppress(OSError):  # a leftover marker is harmless
                 os.unlink(self._directory / name)
         else:
             self._first_seen[member_id] = data_id
 
     def recognises(self, member_id: int, data_id: int) -> bool:
-        """False if the member had another data directory before. A member that is met for the first time is noted, and
-        this returns when the note is on disk."""
+        """Returns False if the member had a different data directory before. On first contact its ID is recorded, and
+        this returns once the marker is on disk."""
         if self._members.get(member_id) is None:
             return True
         known = self.known(member_id)
@@ -62,7 +64,7 @@ class KnownDirectories:
         return data_id in (known, 0)
 
     def known(self, member_id: int) -> int | None:
-        """The id of its data directory. None: the member has neither published it nor been met."""
+        """The ID of the member's data directory; None if it has neither published it nor connected."""
         member = self._members.get(member_id)
         return (0 if member is None else member.data_id) or self._first_seen.get(member_id)
 

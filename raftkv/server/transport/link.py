@@ -1,7 +1,7 @@
-"""The connection to one other member: a stream of Raft messages, and unary calls beside it.
+"""The connection to one peer: a stream of Raft messages, plus unary calls.
 
-It connects, closes a connection that no longer answers, and connects again, as long as the member belongs to the
-cluster. Messages that are sent while there is no connection are lost, and the sender is told. Measures round trips.
+A link connects, closes a connection that no longer responds, and reconnects, as long as the peer is a member. Messages
+sent while there is no connection are dropped, and the sender is notified. It also measures round-trip times.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ BACKOFF_FIRST_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5
 PROBE_INTERVAL_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 3.0
-"""After this long without an answer the connection is replaced. TCP would wait for its next retransmission, up to two
+"""After this long without a response the connection is replaced. TCP would wait for its next retransmission, up to two
 minutes after a network outage."""
 RTT_SAMPLES: Final = 16
 REPORT_EVERY_S: Final = 30.0
 """How often a peer that cannot be reached is logged."""
 REJECTED_RETRY_S: Final = 1.0
-"""After a refusal: the other member may not know this one yet."""
+"""After a rejection: the other member may not know this one yet."""
 RTT_WEIGHT: Final = 0.125
 """Weight of the newest round trip in the mean, as in TCP (RFC 6298)."""
 
@@ -87,7 +87,7 @@ def _system_tls() -> Tls:
 
 
 class LinkOwner(Protocol):
-    """What a link reports to. All calls come on the event loop."""
+    """Receives the events of a link. All calls are made on the event loop."""
 
     def accepts(self, peer_id: int, data_id: int) -> bool:
         """Whether the peer still has the data directory with which it joined. It has just sent the directory's id."""
@@ -98,11 +98,11 @@ class LinkOwner(Protocol):
         """Messages may have been lost."""
 
     def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
-        """The other member refuses this one."""
+        """The peer has rejected this member."""
 
 
 class Link:
-    """See the module. Call `on_tick` several times a second, and at last `close`."""
+    """Call `on_tick` several times a second, and finally `close`."""
 
     def __init__(
         self,
@@ -125,12 +125,12 @@ class Link:
         self.round_trips = new_histogram("etcd_network_peer_round_trip_time_seconds")
         self._recent_rtt_s: deque[float] = deque(maxlen=RTT_SAMPLES)
         self.version = ""
-        """The peer's version, as it says."""
+        """The version that the peer reports."""
         self.cluster_version: str | None = None
-        """The highest cluster version that the peer supports; None until it has answered once, and while it is
-        away: it may come back as an earlier release."""
+        """The highest cluster version that the peer supports; None until it has responded once, and while it is
+        disconnected: it may come back as an earlier release."""
         self.clock_ahead_s: float | None = None
-        """By how much the peer's clock is ahead of this member's. None until it has answered once, and for a peer that
+        """By how much the peer's clock is ahead of this member's. None until it has responded once, and for a peer that
         does not store when revisions were written."""
         self.sent_bytes = 0
         self.lost = 0
@@ -144,7 +144,7 @@ class Link:
         self._url_in_use = ""
         """The URL of `_channel`."""
         self._data_id = 0
-        """Of the peer's data directory, as it said when it accepted the stream."""
+        """The peer's data directory ID, as sent in its handshake."""
         self._stream: StreamCall | None = None
         self._closed = False
         self._probing = False
@@ -159,7 +159,7 @@ class Link:
 
     @property
     def min_rtt_s(self) -> float:
-        """The shortest of the last round trips: the distance of the peer without its load. 0 before the first."""
+        """The shortest of the last round trips: the network latency without the peer's load. 0 before the first."""
         return min(self._recent_rtt_s, default=0.0)
 
     @property
@@ -186,14 +186,14 @@ class Link:
             self._channel.flush()
 
     def call(self, path: bytes, request: bytes, on_done: OnDone, ctx: Any, timeout_s: float) -> None:
-        """A unary call beside the stream; `on_done(ctx, code, text, response)` is called once, later."""
+        """Make a unary call on the same connection; `on_done(ctx, code, text, response)` is called once, later."""
         if self._channel is None:
             self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, "there is no connection available", b"")
         else:
             self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
 
     async def request(self, path: bytes, message: bytes, timeout_s: float) -> bytes:
-        """The same as a coroutine. Raises PeerCallError."""
+        """Like `call`, as a coroutine. Raises PeerCallError."""
         future: asyncio.Future[bytes] = self._loop.create_future()
         self.call(path, message, _settle, future, timeout_s)
         return await future
@@ -211,8 +211,8 @@ class Link:
             self._probe()
 
     def connect_now(self) -> None:
-        """The member is known to run, so connect now instead of waiting for the next attempt. Messages are lost until
-        then, and one may be a vote for a member that has just started."""
+        """The member is known to be running, so connect now instead of waiting for the next attempt. Messages are lost
+        until then, and one may be a vote for a member that has just started."""
         if self._closed or self._stream is not None:
             return
         if self._channel is not None and self._channel.state is ChannelState.BACKING_OFF:
@@ -226,12 +226,12 @@ class Link:
             self._drop_connection()
 
     def try_also(self, urls: Sequence[str]) -> None:
-        """The member has just connected to this one, and says that it listens at these URLs."""
+        """The member has just connected to this one, and advertises these URLs."""
         if not self.up:
             self._addresses.add(urls)
 
     def check(self) -> None:
-        """The member list has changed, and may say that the peer has lost its data."""
+        """The member list has changed, and may show that the peer has lost its data."""
         if self.up and not self._owner.accepts(self.peer_id, self._data_id):
             self._reject()
 
@@ -276,12 +276,12 @@ class Link:
         channel, self._channel = self._channel, None
         self._url_in_use = ""
         if channel is not None:
-            channel.close()  # ends the stream: `on_closed`
+            channel.close()  # closes the stream: `on_closed`
 
     # --- events of the stream -----------------------------------------------------------------------------------------
 
     def on_message(self, handshake: bytes) -> None:
-        """The other member accepts messages. It sends nothing else on this stream."""
+        """The handshake: the peer accepts messages. It sends nothing else on this stream."""
         if self.up_since_s is None:
             if len(handshake) != HANDSHAKE.size:
                 self._reject()
@@ -292,7 +292,7 @@ class Link:
                 return
             self.up_since_s = self._loop.time()
             self._addresses.found(self.url)
-            # etcd's words: start scripts wait for them.
+            # etcd's wording: startup scripts wait for it.
             _log.info(
                 "established TCP streaming connection with remote peer", extra={"kv": {"peer": f"{self.peer_id:x}"}}
             )
@@ -328,7 +328,7 @@ class Link:
     def _probe(self) -> None:
         self._probing = True
         request = peer_pb2.ProbeRequest().SerializeToString()
-        # The loop's own clock stands still during a turn, and may only count whole milliseconds.
+        # The loop's own clock does not advance within an iteration, and may only count whole milliseconds.
         self.call(PROBE, request, self._on_probed, perf_counter(), PROBE_TIMEOUT_S)
 
     def _on_probed(self, sent_s: float, code: Code, text: str, response: bytes) -> None:

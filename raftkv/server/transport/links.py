@@ -1,7 +1,7 @@
 """The links to all other members. This is the transport of the Ready loop.
 
 There is one link for each member in the member list. Messages to one member are sent in order, without waiting, and may
-be lost. The core is told of lost messages if it matters.
+be lost. The core is notified of lost appends and snapshot offers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class LinksOwner(LinkOwner, Protocol):
         """An append or a snapshot message was dropped."""
 
     def on_snapshot_offered(self, member_id: int) -> None:
-        """A snapshot message was sent, so that member may now fetch a copy of the store."""
+        """A snapshot message was sent, so that member may now fetch the snapshot."""
 
 
 class Links:
@@ -85,7 +85,7 @@ class Links:
 
     def add_unlisted(self, member_id: int, urls: Sequence[str]) -> None:
         """A member of this cluster that is not in the member list yet sends messages. It may be the leader, added while
-        this member was away, and it can only send the missing entries if it gets answers (thesis §4.1). So it has a
+        this member was down, and it can only send the missing entries if it gets responses (thesis §4.1). So it has a
         link until `drop_unlisted`."""
         if member_id not in self._links and urls:
             self._unlisted.add(member_id)
@@ -121,12 +121,12 @@ class Links:
             link.on_tick(now)
 
     def connected_since(self, member_id: int) -> float | None:
-        """Since when that member could be reached without interruption (loop time); None if it cannot be reached."""
+        """Loop time since which that member has been continuously reachable; None if it is unreachable."""
         link = self._links.get(member_id)
         return None if link is None or member_id in self._leaving else link.up_since_s
 
     def reaches(self, member_id: int) -> bool:
-        """Whether what is sent to that member now has a chance to arrive."""
+        """Whether a message to that member can currently be delivered."""
         return self.connected_since(member_id) is not None
 
     def quorum_rtt_s(self, voters: Collection[int]) -> float:

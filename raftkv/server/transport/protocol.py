@@ -1,16 +1,16 @@
-"""The protocol between members: method names, the caller's identity, the form of a Raft message, texts of refusals.
+"""The protocol between members: method names, the caller's identity, Raft message framing, rejection texts.
 
 Members use gRPC on the peer URLs. The messages are in protos/peer.proto, those of Raft in `raftkv.raft.codec`. Every
 call carries the caller's identity as metadata, which costs nothing because the client caches its headers:
 
-    raftkv-cluster   cluster id, hex                 members of other clusters are refused
-    raftkv-from      member id of the caller, hex    removed members are refused
-    raftkv-to        id of the called member, hex    the call is refused if another member listens there now
-    raftkv-data      id of the data directory, hex   a member that lost its data is refused
-    raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still answer it
-    raftkv-protocol  version of this protocol        other versions are refused
+    raftkv-cluster   cluster id, hex                 members of other clusters are rejected
+    raftkv-from      member id of the caller, hex    removed members are rejected
+    raftkv-to        id of the called member, hex    the call is rejected if another member listens there now
+    raftkv-data      id of the data directory, hex   a member that lost its data is rejected
+    raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still respond to it
+    raftkv-protocol  version of this protocol        other versions are rejected
 
-A Raft message on a stream is preceded by its CRC-32C: TCP's own checksum is weak, and a damaged entry in the log could
+A Raft message on a stream is preceded by its CRC-32C: TCP's own checksum is weak, and a corrupt entry in the log could
 not be repaired.
 """
 
@@ -65,12 +65,12 @@ _CRC: Final = Struct(">I")
 
 
 class Identity(NamedTuple):
-    """Of this member, sent as metadata with every call."""
+    """This member's identity, sent as metadata with every call."""
 
     cluster_id: int
     member_id: int
     data_id: int
-    """Random, made with the data directory; 0 if an early version made it."""
+    """Random, generated with the data directory; 0 if an early version created it."""
 
     def metadata(self, to: int, urls: Sequence[str] = ()) -> Metadata:
         """`urls`: where the caller listens for other members, if it does."""
@@ -85,7 +85,7 @@ class Identity(NamedTuple):
 
 
 class PeerCallError(Exception):
-    """A call to another member failed: it could not be reached, or it answered with an error."""
+    """A call to another member failed: it could not be reached, or it responded with an error."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text or code.name)
@@ -94,7 +94,7 @@ class PeerCallError(Exception):
 
 
 class Rejected(PeerCallError):
-    """Another member refuses this one. Subclasses are the reasons that need a reaction."""
+    """A peer has rejected this member. Subclasses are the reasons that need special handling."""
 
 
 class RejectedByCluster(Rejected):
@@ -132,7 +132,7 @@ def seal(message: Message) -> bytes:
 
 
 def unseal(data: bytes) -> Message:
-    """Inverse of `seal`. Raises WireError for damaged bytes."""
+    """Inverse of `seal`. Raises WireError for corrupt bytes."""
     body = data[_CRC.size :]
     if len(data) < _CRC.size or google_crc32c.value(body) != _CRC.unpack_from(data)[0]:
         raise WireError(f"checksum mismatch in a message of {len(data)} bytes")

@@ -1,6 +1,6 @@
 """The gRPC service on the peer URLs.
 
-It checks the identity of every caller, and passes messages and requests to the inbox. A malformed message ends its
+It checks the identity of every caller, and passes messages and requests to the inbox. A malformed message closes its
 stream and changes nothing.
 """
 
@@ -39,7 +39,7 @@ FROM_UNKNOWN_MEMBERS: Final = frozenset(
     }
 )
 """Messages accepted from a member of this cluster that is not in the member list yet: it may be the leader, or become
-it, in a configuration that this member has not applied yet (thesis §4.1). Its proposals and answers are dropped."""
+it, in a configuration that this member has not applied yet (thesis §4.1). Its proposals and responses are dropped."""
 
 
 class Host(Protocol):
@@ -52,7 +52,7 @@ class Host(Protocol):
         """Whether the member still has the data directory with which it joined."""
 
     def on_member_connected(self, member_id: int, urls: Sequence[str]) -> None:
-        """Another member has connected. It says that it listens at `urls`."""
+        """A peer has connected, and advertises `urls`."""
 
     def on_unknown_member(self, member_id: int, urls: Sequence[str]) -> None:
         """A member of this cluster that is not in the member list yet has connected."""
@@ -64,7 +64,7 @@ class Host(Protocol):
 
 
 class Inbox(Protocol):
-    """Takes what accepted members send."""
+    """Receives the messages and requests of accepted peers."""
 
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage if it contradicts itself."""
@@ -72,7 +72,7 @@ class Inbox(Protocol):
     def probed(self) -> peer_pb2.ProbeResponse: ...
 
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
-        """Answer as leader. A failure carries the status for the client."""
+        """Respond as leader. A failure carries the status for the client."""
 
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse: ...
 
@@ -92,7 +92,7 @@ class PeerService:
         """Member -> malformed messages; bounded likewise."""
 
     def service(self, inspect: Callable[[Call, peer_pb2.InspectRequest], None]) -> Service:
-        """`inspect` responds to what an operator asks of this member through another one."""
+        """`inspect` serves operator queries that another member relays to this one."""
         snapshots = self._snapshots
         open_copy = peer_pb2.OpenCopyRequest.FromString
         return (
@@ -117,7 +117,7 @@ class PeerService:
             stream.end()
 
     def drop(self, member_id: int) -> None:
-        """Close the streams of a removed member, and make room for the counters of the next one."""
+        """Close the streams of a removed member, and free its counters."""
         for stream in list(self._streams):
             if stream.sender == member_id:
                 stream.reject(protocol.TEXT_REMOVED)
@@ -125,14 +125,14 @@ class PeerService:
         self.malformed_from.pop(member_id, None)
 
     def check_streams(self) -> None:
-        """The member list has changed, and may say that a connected member has lost its data."""
+        """The member list has changed, and may show that a connected member has lost its data."""
         for stream in list(self._streams):
             stream.check()
 
     # --- the caller's identity ----------------------------------------------------------------------------------------
 
     def rejection(self, call: Call) -> str | None:
-        """Why this caller is refused, or None."""
+        """Why this caller is rejected, or None."""
         identity, members = self._host.identity, self._host.members
         if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION:
             return protocol.TEXT_PROTOCOL
@@ -199,7 +199,7 @@ class PeerService:
         if (
             message.type in FROM_UNKNOWN_MEMBERS
             or members.get(sender) is not None
-            # A leader hands over before it is removed, and passes on what others still send it.
+            # A leader transfers leadership before it is removed, and forwards the proposals that it still receives.
             or (message.type is MessageType.PROP and members.was_removed(sender))
         ):
             self._inbox.on_peer_message(message)
@@ -208,7 +208,7 @@ class PeerService:
         call.reply(self._inbox.probed().SerializeToString())
 
     def _members(self, call: Call, _message: bytes) -> None:
-        """Without a check of the caller: a member that joins does not know the cluster's id yet."""
+        """The caller is not checked: a joining member does not know the cluster ID yet."""
         call.reply(self._host.known_members().SerializeToString())
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
@@ -234,13 +234,13 @@ class MessageReceiver:
             self._service.deliver(self.sender, data)
         except (WireError, BadMessage) as error:
             _add(self._service.malformed_from, self.sender, 1)
-            # The rest of the stream may be damaged too. A new stream begins between two messages.
+            # The rest of the stream may be corrupt too. A new stream starts at a message boundary.
             fields = {"peer": f"{self.sender:x}", "error": str(error)}
             _log.warning("closed peer stream after malformed message", extra={"kv": fields})
             self._call.fail(Code.INVALID_ARGUMENT, str(error))
 
     def check(self) -> None:
-        """A removed member is refused later, when it has heard of its removal."""
+        """A removed member is rejected later, when it has learned of its removal."""
         if self._service.rejection(self._call) == protocol.TEXT_OTHER_DATA:
             self.reject(protocol.TEXT_OTHER_DATA)
 

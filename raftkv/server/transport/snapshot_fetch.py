@@ -1,8 +1,8 @@
-"""Fetches a copy of another member's store. The serving side is `snapshots`.
+"""Fetches a snapshot from a peer. The serving side is `snapshot_server`.
 
-The copy is requested piece by piece, with a few requests on the way at a time. Each piece is checked and passed to a
-receiver that writes it. After a broken connection the transfer continues where it was. Used by a running follower and
-by `raftkv rebuild`.
+The snapshot is requested in chunks, with a few requests in flight at a time. Each chunk is verified and passed to a
+receiver that writes it. After a broken connection the transfer resumes where it was. Used by a running follower and by
+`raftkv rebuild`.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ CHUNKS_IN_FLIGHT: Final = 8
 CALL_TIMEOUT_S: Final = 10.0
 CLOSE_TIMEOUT_S: Final = 1.0
 STALL_TIMEOUT_S: Final = 30.0
-"""The transfer fails after this long without a piece."""
+"""The transfer fails after this long without a chunk."""
 RETRY_S: Final = 0.2
 
 
 class SnapshotInfo(NamedTuple):
-    """What the serving member says about its copy."""
+    """The snapshot's metadata, as reported by the serving member."""
 
     size_bytes: int
     applied: int
@@ -50,16 +50,16 @@ class SnapshotInfo(NamedTuple):
 
 
 class Receiver(Protocol):
-    """Writes the pieces."""
+    """Writes the chunks."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """Called in a thread. The same piece may come again. Raises OSError."""
+        """Called in a thread. The same chunk may come again. Raises OSError."""
 
 
 Begin = Callable[[SnapshotInfo], Receiver]
 """Called in a thread, because it may have to free disk space."""
 Progress = Callable[[int, int], None]
-"""progress(bytes written, bytes in all)"""
+"""progress(bytes written, bytes in total)"""
 
 
 async def fetch_snapshot(
@@ -73,13 +73,15 @@ async def fetch_snapshot(
     *,
     retry_for_s: float = 0.0,
 ) -> SnapshotInfo:
-    """Fetch a whole copy from the member at `url` (`tls`: if it is https); returns once the last piece was written.
+    """Fetch a whole snapshot from the member at `url` (`tls`: for https), and return once the last chunk is written.
 
-    `retry_for_s`: how long a member that cannot be reached, or cannot give a copy now, is asked again. The other member
-    keeps its copy open until `fetch_snapshot` returns, and is told whether all of it arrived. Raises PeerCallError if the
-    transfer fails, and whatever `begin` and `write` raise.
+    `retry_for_s`: how long to retry if the peer is unreachable or cannot serve a snapshot now. The peer keeps the
+    snapshot open until this returns, and is told whether all of it arrived. Raises PeerCallError if the transfer fails,
+    and whatever `begin` and `write` raise.
     """
-    connect = partial(peer_channel, asyncio.get_running_loop(), url, tls=tls)  # so that heartbeats do not wait
+    connect = partial(
+        peer_channel, asyncio.get_running_loop(), url, tls=tls
+    )  # its own connection, to not delay heartbeats
     try:
         fetch = _Fetch(connect, identity.metadata(peer_id), progress)
     except ValueError as unknown:
@@ -101,7 +103,7 @@ class _Fetch:
         self._written_bytes = 0
         self._size_bytes = 0
         self._progress_s = self._loop.time()
-        """When the last piece arrived."""
+        """When the last chunk arrived."""
 
     async def run(self, min_index: int, begin: Begin, retry_for_s: float) -> SnapshotInfo:
         opened = await self._open(min_index, self._loop.time() + retry_for_s)
@@ -110,7 +112,7 @@ class _Fetch:
         receiver = await self._loop.run_in_executor(None, begin, info)
         self._progress_s = self._loop.time()
         offsets = iter(range(0, info.size_bytes, CHUNK_BYTES))
-        # Each worker takes the next offset after it has written its piece, so this disk sets the pace.
+        # Each worker takes the next offset after it has written its chunk, so this disk sets the pace.
         workers = [asyncio.ensure_future(self._work(offsets, receiver)) for _ in range(CHUNKS_IN_FLIGHT)]
         try:
             await asyncio.gather(*workers)
@@ -139,7 +141,7 @@ class _Fetch:
                 self._progress(self._written_bytes, self._size_bytes)
 
     async def _fetch_chunk(self, offset: int, size: int) -> bytes:
-        """Request a piece until it arrives, or no piece has arrived for STALL_TIMEOUT_S."""
+        """Request a chunk until it arrives, or no chunk has arrived for STALL_TIMEOUT_S."""
         request = peer_pb2.ReadCopyRequest(copy_id=self._copy_id, offset=offset, size_bytes=size).SerializeToString()
         while True:
             try:
@@ -160,7 +162,7 @@ class _Fetch:
         except RpcError as failure:
             if failure.code is Code.DEADLINE_EXCEEDED and channel is self._channel:
                 # Perhaps the connection is dead: after a network outage TCP may not notice for minutes. The other calls
-                # on it end too, and are repeated.
+                # on it fail too, and are retried.
                 self._channel = self._connect()
                 channel.close()
             raise error_of(failure.code, failure.text) from None
@@ -178,7 +180,7 @@ class _Fetch:
             try:
                 await self._call(CLOSE_COPY, request, CLOSE_TIMEOUT_S)
             except PeerCallError:
-                return  # the other member closes a copy that is not read any more
+                return  # the peer closes an idle snapshot by itself
 
 
 def _parsed(kind: type[Response], response: bytes) -> Response:

@@ -1,8 +1,8 @@
-"""Serves copies of this member's store to members that lag too far behind for log entries.
+"""Serves snapshots to peers that lag too far behind to catch up from the log.
 
-A copy is one snapshot of the store, kept open while another member reads it. The reader requests one piece after the
-other at its own pace, and repeats requests that failed, so a broken connection costs only the piece under way. Copies
-that are not read any more are closed. Reading happens in a thread. The receiving side is `fetch`.
+A snapshot is a consistent view of the store, kept open while a peer reads it. The reader requests chunks at its own
+pace and retries failed requests, so a broken connection costs only the chunks in flight. Idle snapshots are closed.
+Reads run in a thread. The receiving side is `snapshot_fetch`. The peer protocol calls a snapshot a "copy".
 """
 
 from __future__ import annotations
@@ -28,36 +28,36 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 MAX_SNAPSHOTS: Final = 16
-"""Open at a time. Further members are told to try again: RESOURCE_EXHAUSTED."""
+"""Limit on open snapshots. Further requests fail with RESOURCE_EXHAUSTED, and are retried."""
 MAX_CHUNK_BYTES: Final = 1 << 20
 IDLE_S: Final = 30.0
-"""A copy that was not read for so long is closed."""
+"""A snapshot that was not read for this long is closed."""
 RESUME_TIMEOUT_S: Final = 2.0
-"""A member that connects again while it has a copy, or was told to fetch one, reads within this time. Otherwise it was
-restarted, or needs none."""
+"""A peer that reconnects while it has a snapshot open, or was offered one, must read within this time. Otherwise it was
+restarted, or does not need it."""
 TOO_OLD_S: Final = 300.0
-"""A member that cannot read the format of this store gets another offer after so long, or once it was restarted."""
+"""A member that cannot read the format of this store gets another offer after this long, or once it was restarted."""
 KEEP_LOG_S: Final = 30.0
-"""After a copy was received, the log entries since it are kept for this long: the receiver needs them next."""
+"""After a snapshot was received, the log entries after it are kept for this long: the receiver needs them next."""
 
 
 class _OpenSnapshot:
-    __slots__ = ("copy", "ended", "reader", "reading", "received", "started_s", "used_s")
+    __slots__ = ("ended", "reader", "reading", "received", "snapshot", "started_s", "used_s")
 
-    def __init__(self, copy: SnapshotReader, reader: int, now: float) -> None:
-        self.copy = copy
+    def __init__(self, snapshot: SnapshotReader, reader: int, now: float) -> None:
+        self.snapshot = snapshot
         self.reader = reader
         self.started_s = self.used_s = now
         self.reading = 0
-        """Reads under way in threads. Until they end, the copy must stay open."""
+        """Reads in progress in threads. The snapshot must stay open until they finish."""
         self.ended = False
-        """The reader has finished. The copy is closed after the last read has returned."""
+        """The reader has finished. The snapshot is closed after the last read has returned."""
         self.received: bool | None = None
-        """Whether the reader has all of it. None: the reader has opened another copy instead."""
+        """Whether the reader has all of it. None: the reader has opened another snapshot instead."""
 
 
 class SnapshotServer:
-    """`on_ended(member_id, received)` is called when a member has received its copy, or failed to."""
+    """`on_ended(member_id, received)` is called when a member has received its snapshot, or failed to."""
 
     def __init__(
         self,
@@ -75,14 +75,14 @@ class SnapshotServer:
         self._durations = durations
         self._open: dict[int, _OpenSnapshot] = {}
         self._expected: dict[int, float] = {}
-        """Members that were told to fetch a copy, or may have forgotten theirs -> when they should have read from one
-        (loop time)."""
+        """Members that were offered a snapshot, or may have abandoned theirs -> deadline for their next read (loop
+        time)."""
         self._too_old: set[int] = set()
         """Members of `_expected` that cannot read the format of this store."""
         self._kept: list[tuple[float, int]] = []
-        """(until when, index): the log from this index on is kept for a member that has received a copy."""
+        """(expiry, index): the log from this index on is kept for a member that has received a snapshot."""
         self.sent = 0
-        """Copies that were received completely."""
+        """Snapshots that were received completely."""
         self.failed = 0
         self.transfers = TransferTable("etcd_network_snapshot_send_total_duration_seconds")
 
@@ -91,19 +91,20 @@ class SnapshotServer:
 
     @property
     def oldest_index(self) -> int | None:
-        """Members that read or have received a copy still need the log from this index on. None if there are none."""
-        indexes = [each.copy.consistent_index for each in self._open.values()] + [index for _, index in self._kept]
+        """Members that are reading or have received a snapshot still need the log from this index on. None if there are
+        none."""
+        indexes = [each.snapshot.consistent_index for each in self._open.values()] + [index for _, index in self._kept]
         return min(indexes, default=None)
 
     def expect(self, member_id: int) -> None:
-        """That member has been told to fetch a copy. If it does not begin in time, `on_ended` is called."""
+        """That member was offered a snapshot. If it does not start fetching in time, `on_ended` is called."""
         self._expected[member_id] = self._loop.time() + IDLE_S
         self._too_old.discard(member_id)
 
     def on_member_connected(self, member_id: int) -> None:
-        """That member has connected, perhaps after a restart. If it was too old for a copy, it may have been upgraded:
-        offer one again. If it was reading a copy, see whether it goes on. If it was told to fetch one, its answer that
-        it needs none may have been lost with the last connection."""
+        """That member has connected, perhaps after a restart. If it was too old for a snapshot, it may have been
+        upgraded, so offer one again. If it was reading a snapshot, check that it resumes. If it was offered one, its
+        response that it needs none may have been lost with the previous connection."""
         if member_id in self._too_old:
             self._give_up_waiting(member_id)
         elif member_id in self._expected or any(each.reader == member_id for each in self._open.values()):
@@ -111,7 +112,7 @@ class SnapshotServer:
             self._expected[member_id] = min(self._expected.get(member_id, soon_s), soon_s)
 
     def on_member_lost(self, member_id: int) -> None:
-        """The connection to that member has broken, perhaps with the offer of a copy. Do not wait for an answer."""
+        """The connection to that member has broken, and the snapshot offer may be lost. Do not wait for a response."""
         if member_id in self._expected and member_id not in self._too_old:
             self._give_up_waiting(member_id)
 
@@ -128,33 +129,35 @@ class SnapshotServer:
             call.fail(Code.RESOURCE_EXHAUSTED, "too many snapshot transfers in progress; retry later")
             return
         try:
-            copy = self._backend.begin_snapshot()
+            snapshot = self._backend.begin_snapshot()
         except (BackendError, OSError) as failure:
             call.fail(Code.UNAVAILABLE, f"cannot create a snapshot: {failure}")
             return
-        if copy.consistent_index < request.min_index:
-            behind = f"this member has applied entry {copy.consistent_index}, but entry {request.min_index} is required"
-            copy.close()
+        if snapshot.consistent_index < request.min_index:
+            behind = (
+                f"this member has applied entry {snapshot.consistent_index}, but entry {request.min_index} is required"
+            )
+            snapshot.close()
             call.fail(Code.OUT_OF_RANGE, behind)
             return
         self._expected.pop(reader, None)
         self._too_old.discard(reader)
         copy_id = secrets.randbits(64) or 1
-        self._open[copy_id] = _OpenSnapshot(copy, reader, self._loop.time())
+        self._open[copy_id] = _OpenSnapshot(snapshot, reader, self._loop.time())
         self.transfers.of(reader).in_flight += 1
-        fields = {"for": f"{reader:x}", "size_bytes": copy.size_bytes, "index": copy.consistent_index}
+        fields = {"for": f"{reader:x}", "size_bytes": snapshot.size_bytes, "index": snapshot.consistent_index}
         _log.info("sending snapshot to peer", extra={"kv": fields})
         response = peer_pb2.OpenCopyResponse(
             copy_id=copy_id,
-            size_bytes=copy.size_bytes,
-            index=copy.consistent_index,
-            term=copy.term,
+            size_bytes=snapshot.size_bytes,
+            index=snapshot.consistent_index,
+            term=snapshot.term,
             conf_state=self._conf_state(),
         )
         call.reply(response.SerializeToString())
 
     def _reject_too_old(self, call: Call, reader: int, reads: int) -> None:
-        """Refuse before the transfer, because the member could not read the store afterwards."""
+        """Reject before the transfer, because the member could not read the store afterwards."""
         if reader in self._expected:
             self._expected[reader] = self._loop.time() + TOO_OLD_S
             self._too_old.add(reader)
@@ -180,7 +183,7 @@ class SnapshotServer:
         opened.used_s = self._loop.time()
         opened.reading += 1
         size = min(request.size_bytes, MAX_CHUNK_BYTES)
-        reading = self._loop.run_in_executor(None, _read_chunk, opened.copy, request.offset, size)
+        reading = self._loop.run_in_executor(None, _read_chunk, opened.snapshot, request.offset, size)
         reading.add_done_callback(lambda done: self._on_read(call, request.copy_id, done))
 
     def _on_read(self, call: Call, copy_id: int, reading: asyncio.Future[tuple[bytes, int]]) -> None:
@@ -196,20 +199,20 @@ class SnapshotServer:
         call.reply(peer_pb2.ReadCopyResponse(data=data, crc32c=crc).SerializeToString())
 
     def close(self, call: Call, request: peer_pb2.CloseCopyRequest) -> None:
-        """A copy that is closed already is no error: the answer to the first request may have been lost."""
+        """Closing twice is not an error: the response to the first request may have been lost."""
         if request.copy_id in self._open:
             self._end_when_read(request.copy_id, received=request.received)
         call.reply(peer_pb2.CloseCopyResponse().SerializeToString())
 
     def _end_when_read(self, copy_id: int, received: bool | None) -> None:
-        """Close the copy after the reads under way, which use its file in threads."""
+        """Close the snapshot after the reads in progress, which use its file in threads."""
         opened = self._open[copy_id]
         if not opened.ended:
             opened.ended, opened.received = True, received
             if not opened.reading:
                 self._end(copy_id, received=received)
 
-    # --- the end of a copy --------------------------------------------------------------------------------------------
+    # --- closing snapshots --------------------------------------------------------------------------------------------
 
     def on_tick(self, now: float) -> None:
         for copy_id, opened in list(self._open.items()):
@@ -226,7 +229,7 @@ class SnapshotServer:
         self._on_ended(member_id, False)
 
     def _end(self, copy_id: int, received: bool | None) -> None:
-        """`received` None: the reader has opened another copy, so the transfer goes on."""
+        """`received` None: the reader has opened another snapshot, so the transfer continues."""
         opened = self._open.pop(copy_id)
         transfers = self.transfers.of(opened.reader)
         transfers.in_flight -= 1
@@ -236,27 +239,27 @@ class SnapshotServer:
             transfers.durations.observe(self._loop.time() - opened.started_s)
             if self._durations is not None:
                 self._durations.observe(self._loop.time() - opened.started_s)
-            self._kept.append((self._loop.time() + KEEP_LOG_S, opened.copy.consistent_index))
+            self._kept.append((self._loop.time() + KEEP_LOG_S, opened.snapshot.consistent_index))
         else:
             self.failed += 1
             transfers.failed += 1
-        opened.copy.close()
+        opened.snapshot.close()
         if received is not None:
             self._on_ended(opened.reader, received)
 
     async def stop(self) -> None:
-        """Wait for the reads under way, then close all copies."""
+        """Wait for the reads in progress, then close all snapshots."""
         while any(each.reading for each in self._open.values()):
             await asyncio.sleep(0.01)
         for opened in self._open.values():
-            opened.copy.close()
+            opened.snapshot.close()
         self._open.clear()
 
 
-def _read_chunk(copy: SnapshotReader, offset: int, size: int) -> tuple[bytes, int]:
-    """In a thread. One read may return less than requested. A piece is only shorter at the end of the copy."""
+def _read_chunk(snapshot: SnapshotReader, offset: int, size: int) -> tuple[bytes, int]:
+    """In a thread. One read may return less than requested. A chunk is only shorter at the end of the snapshot."""
     parts = []
-    while size and (part := copy.read(offset, size)):
+    while size and (part := snapshot.read(offset, size)):
         parts.append(part)
         offset += len(part)
         size -= len(part)

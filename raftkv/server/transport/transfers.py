@@ -1,4 +1,4 @@
-"""Counts transfers of stores to or from other members, for the metrics."""
+"""Counts snapshot transfers to and from peers, for the metrics."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MAX_MEMBERS: Final = 64
 
 
 class Transfers:
-    """Of one member."""
+    """The counters for one member."""
 
     __slots__ = ("durations", "failed", "in_flight", "succeeded")
 
@@ -20,7 +20,7 @@ class Transfers:
         self.failed = 0
         self.in_flight = 0
         self.durations = new_histogram(family)
-        """Seconds, of those that succeeded."""
+        """Durations of successful transfers, in seconds."""
 
 
 class TransferTable:
