@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.client import AsyncClient
     from raftkv.tools.backup.catalog import Generation
-    from raftkv.tools.backup.replay import Moment
+    from raftkv.tools.backup.replay import RestorePoint
 
 _CLIENT_FLAGS: Final = ("endpoints", "user", "cacert", "cert", "key", "insecure-skip-tls-verify", "command-timeout")
 _STDOUT: Final = "-"
@@ -154,7 +154,7 @@ def _run(arguments: argparse.Namespace) -> int:
     from raftkv.observability.logging import setup
     from raftkv.tools.backup.drill import run_drills
     from raftkv.tools.backup.health import Health, serve_health
-    from raftkv.tools.backup.scratch import remove_when_ended
+    from raftkv.tools.backup.scratch import remove_on_signal
     from raftkv.tools.backup.service import Schedule, Service
     from raftkv.tools.backup.targets import open_target
 
@@ -175,7 +175,7 @@ def _run(arguments: argparse.Namespace) -> int:
     handlers = setup.setup(LogConfig(level="info", format="auto", outputs=("stderr",), rotation=None))
     server = serve_health(health, arguments.listen_metrics) if arguments.listen_metrics else None
 
-    remove_when_ended()
+    remove_on_signal()
 
     async def work() -> None:
         async with _client(arguments) as client:
@@ -266,7 +266,7 @@ def _time(seconds: int) -> str:
 def _list(arguments: argparse.Namespace) -> int:
     target, generations = _catalog(arguments)
     for generation in generations:
-        for damage in (*(each.why for each in generation.damaged), generation.lost_later):
+        for damage in (*(each.error for each in generation.corrupt), generation.lost_later):
             if damage is not None:
                 sys.stderr.write(f"raftkv: {damage.text}\n")
         if generation.has_gap:
@@ -301,7 +301,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    from raftkv.tools.backup.scratch import remove_when_ended
+    from raftkv.tools.backup.scratch import remove_on_signal
     from raftkv.tools.backup.verify import verify
 
     if arguments.identity and not arguments.full:
@@ -311,7 +311,7 @@ def _verify(arguments: argparse.Namespace) -> int:
     if not generations:
         raise StartError(f"{target} has no complete backup", "Start one: raftkv backup run")
     age_s = time.time() - generations[-1].complete_s  # before the work: a large backup takes longer than --max-age
-    remove_when_ended()
+    remove_on_signal()
     with explained(f"cannot restore from {target} in scratch space"), progress_bar("verifying") as progress:
         verified = verify(
             target, generations, progress, full=arguments.full, work_dir=arguments.work_dir, identities=identities
@@ -334,22 +334,22 @@ def _verify(arguments: argparse.Namespace) -> int:
 # --- restore ----------------------------------------------------------------------------------------------------------
 
 
-def _moment(text: str | None) -> Moment:
-    from raftkv.tools.backup.replay import Moment
+def _moment(text: str | None) -> RestorePoint:
+    from raftkv.tools.backup.replay import RestorePoint
 
     if text is None:
-        return Moment()
+        return RestorePoint()
     try:
         if text.isascii() and text.isdigit():
-            return Moment(revision=int(text))
-        return Moment(time_s=int(moment(text, datetime.now(UTC)).timestamp()))
+            return RestorePoint(revision=int(text))
+        return RestorePoint(time_s=int(moment(text, datetime.now(UTC)).timestamp()))
     except ValueError as why:
         raise UsageError(f"--to: {why}") from None
 
 
 def _restore(arguments: argparse.Namespace) -> int:
     from raftkv.tools.backup.replay import make_snapshot
-    from raftkv.tools.backup.scratch import remove_when_ended, scratch_directory
+    from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 
     wanted = _moment(arguments.to)
     # A wrong flag is found before the work.
@@ -367,7 +367,7 @@ def _restore(arguments: argparse.Namespace) -> int:
         _warn_of_member_flags(arguments)
     target, generations = _catalog(arguments)
     chosen = _chosen(generations, arguments.history)
-    remove_when_ended()
+    remove_on_signal()
     file = None if member is not None or is_piped else Path(arguments.snapshot)
     # Inside a data directory that exists: it may be a volume, and the only place with disk space or write access.
     beside = file if member is None else member.data_dir / "member"
@@ -436,7 +436,7 @@ def _may_grow(arguments: argparse.Namespace) -> StartError:
     )
 
 
-def _again(wanted: Moment) -> str:
+def _again(wanted: RestorePoint) -> str:
     """For --to: the same moment, whenever it is given. The revision that a time had may have more users and leases."""
     if wanted.time_s is None:
         return str(wanted.revision)

@@ -16,8 +16,8 @@ from raftkv.cli.output.import_progress import display_for, show
 from raftkv.cli.output.stream import Format
 from raftkv.client import AsyncClient
 from raftkv.tools.migrate import summary
-from raftkv.tools.migrate.errors import GOES_ON, first_of
-from raftkv.tools.migrate.migration import Conductor, Options
+from raftkv.tools.migrate.errors import RESUME_HINT, first_of
+from raftkv.tools.migrate.migration import Migration, Options
 from raftkv.tools.migrate.progress import Progress
 from raftkv.tools.migrate.side import Side
 
@@ -38,16 +38,16 @@ def import_cluster(session: Session) -> int:
     new_prefix = new_prefix_of(session)
     options = Options(
         replaces=session.flag("replace"),
-        ends_when_synced=session.flag("until-synced"),
-        carries_users=session.flag("users"),
+        until_synced=session.flag("until-synced"),
+        copies_users=session.flag("users"),
         max_operations=session.flag("max-txn-ops"),
-        takes_enter=sys.stdin.isatty(),
+        is_interactive=sys.stdin.isatty(),
     )
     verify = not session.flag("from-insecure-skip-tls-verify")
     password = _from_password(session)
     from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
     to_arguments = client_arguments(session.args, session.endpoints, _login(session))
-    with read_to_the_end(GOES_ON):
+    with read_to_the_end(RESUME_HINT):
         return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
 
 
@@ -77,19 +77,19 @@ async def _run(
         raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     progress = Progress()
     display = display_for(session.out)
-    conductor = Conductor(source, target, options, progress, display.say)
-    work = asyncio.create_task(conductor.run())
+    migration = Migration(source, target, options, progress, display.say)
+    work = asyncio.create_task(migration.run())
     shown = asyncio.create_task(show(display, progress, (source, target)))
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, work.cancel)
-    if options.takes_enter:
-        loop.add_reader(sys.stdin, _on_line, conductor)
+    if options.is_interactive:
+        loop.add_reader(sys.stdin, _on_line, migration)
     try:
         result = await work
     except asyncio.CancelledError:
         display.close()
-        sys.stderr.write("raftkv: stopped. The target keeps what was copied, and the same command goes on from there\n")
+        sys.stderr.write("raftkv: stopped. The target keeps what was copied, and the same command resumes from there\n")
         return EXIT_INTERRUPTED
     except BaseExceptionGroup as failures:
         raise first_of(failures) from None
@@ -102,10 +102,10 @@ async def _run(
     return summary.exit_code(result)
 
 
-def _on_line(conductor: Conductor) -> None:
+def _on_line(migration: Migration) -> None:
     """Enter was pressed."""
     sys.stdin.readline()
-    conductor.must_end.set()
+    migration.should_finish.set()
 
 
 def _print(session: Session, result: Result, source: Side, target: Side) -> None:

@@ -1,4 +1,4 @@
-"""Copies of the store, from which a restore begins."""
+"""Base snapshots, from which a restore starts."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 async def take_store(client: AsyncClient, path: Path) -> None:
-    """Write a member's snapshot, in raftkv's own format, to a file that may have no name to rename it to.
+    """Write a member's snapshot, in raftkv's own format, to a file that may be unnamed and so cannot be renamed.
 
     Raises EtcdError, CorruptionError, OSError."""
     with path.open("wb") as file:
@@ -37,9 +37,9 @@ async def take_store(client: AsyncClient, path: Path) -> None:
 
 
 def describe(path: Path, generation: str, taken_s: int) -> Base:
-    """What a snapshot contains. Raises CorruptionError, SchemaError, OSError."""
-    facts = store_info(path)
-    if facts.cluster_id is None:
+    """The manifest of a snapshot. Raises CorruptionError, SchemaError, OSError."""
+    info = store_info(path)
+    if info.cluster_id is None:
         raise CorruptionError(path, "it does not name its cluster", "take it again")
     with SavedStore(path) as saved:
         store = Store(saved.tables)
@@ -49,15 +49,15 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
         state_hash = unpack_u64(saved.txn.get(Meta.STATE_HASH, bytes(8), saved.tables.meta))
     return Base(
         format=FORMAT,
-        cluster_id=f"{facts.cluster_id:x}",
-        last_index=facts.consistent_index,
-        term=facts.term,
+        cluster_id=f"{info.cluster_id:x}",
+        last_index=info.consistent_index,
+        term=info.term,
         revision=revision,
         time=0 if span is None else span[1],
         taken=taken_s,
         size_bytes=path.stat().st_size,
         sha256=_sha256(path),
-        name=f"{generation}/base-{facts.consistent_index:020}-{secrets.token_hex(4)}.db",
+        name=f"{generation}/base-{info.consistent_index:020}-{secrets.token_hex(4)}.db",
         state_hash=state_hash,
     )
 
@@ -71,28 +71,28 @@ def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients)
 
 
 def fetch(target: Target, base: Base, path: Path, hint: str = "", identities: Identities = NO_IDENTITIES) -> None:
-    """Copy a store from the backup to `path`, decrypted. `hint`: what to do if it is damaged.
+    """Download a base snapshot to `path`, decrypted. `hint`: what to do if it is corrupt.
 
-    Raises CorruptBackup, TargetError, EncryptionError, and OSError if there is no room."""
+    Raises CorruptBackup, TargetError, EncryptionError, and OSError if the disk is full."""
     with path.open("wb") as file:
         if not base.recipients:
-            file.writelines(pieces(target, base, hint))
+            file.writelines(chunks(target, base, hint))
             return
         identities.require(base.recipients, base.name)
         try:
-            identities.decrypt(pieces(target, base, hint), file.write, base.name)
-        except (CorruptCiphertext, EncryptionError) as damage:  # the key is right, so a mismatch is a corrupt header
-            raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from damage
+            identities.decrypt(chunks(target, base, hint), file.write, base.name)
+        except (CorruptCiphertext, EncryptionError) as error:  # the key is right, so a mismatch is a corrupt header
+            raise CorruptBackup(f"{base.name} is corrupt: it cannot be decrypted with its key", hint) from error
 
 
-def pieces(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
-    """A store in the backup. Raises CorruptBackup behind the last piece, and TargetError."""
+def chunks(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
+    """The content of a base snapshot. Raises TargetError, and CorruptBackup after the last chunk."""
     digest = sha256()
-    for piece in target.pieces(base.name):
-        digest.update(piece)
-        yield piece
+    for chunk in target.chunks(base.name):
+        digest.update(chunk)
+        yield chunk
     if digest.hexdigest() != base.sha256:
-        raise CorruptBackup(f"{base.name} is damaged: its SHA-256 does not match", hint)
+        raise CorruptBackup(f"{base.name} is corrupt: its SHA-256 does not match", hint)
 
 
 def _sha256(path: Path) -> str:

@@ -1,15 +1,15 @@
-"""What a target holds, and which part of it restores a moment.
+"""The files in a target, and which of them restore a given point in time.
 
     20261221T160000Z-1f2e3d4c/                        a generation: one history, as a log without gaps
-        base-<index>-<random>.db                      a copy of the store that contains the log up to <index>
-        base-<index>-<random>.json                    what it is; written last, so a base without it is incomplete
-        log-<first index>-<last index>                entries of the log
+        base-<index>-<random>.db                      a base snapshot that includes the entries up to <index>
+        base-<index>-<random>.json                    its manifest; written last, so a base without it is incomplete
+        log-<first index>-<last index>                Raft log entries
         status.json                                   up to when the backup is known to be complete
 
-A new generation begins unless the cluster proves that its log continues the old one (position.py). So two generations
-may be of different histories, with the same revisions; users see each one as a history of its own. A moment is restored
-from a base before it and the entries behind that base. Files may overlap: two services may write to one target, and
-small files are joined to larger ones.
+A new generation starts unless the cluster proves that its log continues the old one (position.py). So two generations
+may hold different data at the same revisions; the command line calls each one a history. A point in time is restored
+from an earlier base and the entries after it. Files may overlap: two services may write to one target, and small files
+are merged into larger ones.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _STATUS: Final = re.compile(GENERATION + r"/status\.json")
 
 
 class Base(NamedTuple):
-    """A copy of the store. The fields are those of its JSON file."""
+    """The manifest of a base snapshot, with the fields of its JSON file."""
 
     format: int
     cluster_id: str
@@ -45,17 +45,17 @@ class Base(NamedTuple):
     term: int
     revision: int
     time: int
-    """When its newest revision was written, in seconds since 1970; 0: not known."""
+    """When its newest revision was written, as Unix time; 0: unknown."""
     taken: int
-    """When it was made, by the clock of the service."""
+    """When it was taken, by the clock of the service."""
     size_bytes: int
     sha256: str
     name: str
-    """Of the file with the store."""
+    """The name of the snapshot file."""
     state_hash: int = 0
-    """After entry `last_index`. 0: not known, in format 1."""
+    """After entry `last_index`. 0: unknown, in format 1."""
     origin: int = 0
-    """The state hash at which its generation began. 0: not known, in format 1."""
+    """The state hash at which its generation started. 0: unknown, in format 1."""
     encrypted_to: str = ""
     """Public keys, separated by spaces. Size and SHA-256 are then those of the encrypted file."""
 
@@ -69,7 +69,7 @@ class Base(NamedTuple):
 
     @property
     def made_s(self) -> int:
-        """When it was made. The clock of the service may have been behind."""
+        """When it was taken. The clock of the service may have been behind."""
         return max(self.taken, self.time)
 
 
@@ -81,30 +81,31 @@ class LogName(NamedTuple):
 
 class Status(NamedTuple):
     confirmed: int = 0
-    """Until then everything is in the backup, in seconds since 1970."""
+    """The backup is complete up to this Unix time."""
     last_index: int = 0
     revision: int = 0
     verified: int = 0
-    """When the service's last successful restore drill began."""
+    """When the service's last successful restore drill started."""
 
 
 class Span(NamedTuple):
-    """A part of a generation of which every moment can be restored. A generation has several if files are missing."""
+    """A part of a generation in which every point in time can be restored. A generation has several if files are
+    missing."""
 
     bases: list[Base]
     revision: int
-    """The newest one."""
+    """The newest revision."""
     complete_s: int
-    """Until then it has everything."""
+    """It is complete up to this time."""
 
 
 class CorruptBase(NamedTuple):
-    """A copy of the store whose JSON file cannot be read, so that it cannot be used."""
+    """A base snapshot that is unusable because its manifest cannot be read."""
 
     last_index: int
     name: str
-    """Of the JSON file."""
-    why: CorruptBackup
+    """The name of the manifest."""
+    error: CorruptBackup
 
 
 @dataclass
@@ -115,15 +116,15 @@ class Generation:
     logs: list[LogName] = field(default_factory=list)
     status: Status = field(default_factory=lambda: Status())
     stores: list[tuple[int, str]] = field(default_factory=list)
-    """(index, name) of all files with stores, also of incomplete bases."""
+    """(index, name) of all snapshot files, including those without a manifest."""
     ends: list[Status] = field(default_factory=list)
-    """What the last log file of each span says. The status is written less often. Set by `read_restorable`."""
-    damaged: list[CorruptBase] = field(default_factory=list)
+    """From the last log file of each span, which may be newer than `status`. Set by `read_restorable`."""
+    corrupt: list[CorruptBase] = field(default_factory=list)
     lost_later: CorruptBackup | None = None
-    """A later generation cannot be restored because of this. So the newest moment of this one is not the newest."""
+    """Why a later generation cannot be restored. If set, the end of this generation is not the newest state."""
 
     def chain(self, index: int) -> list[LogName]:
-        """The files that have the entries behind `index`, in order, up to the first gap."""
+        """The files that have the entries after `index`, in order, up to the first gap."""
         found: list[LogName] = []
         furthest: LogName | None = None
         for each in sorted(self.logs):
@@ -142,7 +143,7 @@ class Generation:
         return chain[-1].last if chain else index
 
     def can_restore(self, index: int) -> bool:
-        """Everything is listed that leads to this entry."""
+        """Whether all files that lead to this entry are present."""
         stores = {name for _, name in self.stores}
         return any(base.name in stores and self.reach(base.last_index) >= index for base in self.bases)
 
@@ -167,37 +168,37 @@ class Generation:
 
     @property
     def revision(self) -> int:
-        """The newest one that was written, also if a file before it is missing now. There must be a base."""
+        """The newest revision that was written, even if an earlier file is missing now. There must be a base."""
         return max(self.bases[-1].revision, *(each.revision for each in (self.status, *self.ends)))
 
     @property
     def complete_s(self) -> int:
-        """The same as a time."""
+        """Like `revision`, but as a time."""
         return max(self.bases[-1].made_s, *(each.confirmed for each in (self.status, *self.ends)))
 
     def includes(self, revision: int | None, time_s: int | None) -> bool:
-        """Whether this revision or this time is between its beginning and its end."""
+        """Whether this revision or this time lies within the generation."""
         if revision is not None:
             return self.bases[0].revision <= revision <= self.revision
         return time_s is not None and self.bases[0].made_s <= time_s <= self.complete_s
 
     @property
     def last_index(self) -> int:
-        """Of the last entry that was written, also if a file before it is missing now."""
-        read = [each.last for each in self.logs] + [each.last_index for each in self.damaged]
+        """The index of the last entry that was written, even if an earlier file is missing now."""
+        read = [each.last for each in self.logs] + [each.last_index for each in self.corrupt]
         return max([self.status.last_index, *read])
 
     @property
     def has_gap(self) -> bool:
-        """Files of the log are missing, so some moments cannot be restored. There must be a base."""
+        """Whether log files are missing, so that some points in time cannot be restored. There must be a base."""
         return self.last_index > self.reach(self.bases[0].last_index)
 
     def has_time(self, time_s: int | None) -> bool:
         return time_s is not None and (self.bases[0].time or self.bases[0].taken) <= time_s <= self.complete_s
 
     def outlasts(self, later: Generation) -> bool:
-        """It went on beside the one that began later, and has more of the log. If it had ended before, the cluster went
-        back to an earlier entry, and the later one has what counts."""
+        """Whether it continued in parallel with a generation that started later, and has more of the log. If it had
+        stopped before, the cluster was rolled back, and the later generation is the valid one."""
         end, later_end = (max(each.last_index, each.bases[-1].last_index) for each in (self, later))
         return end > later_end and self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
 
@@ -211,10 +212,10 @@ def read_catalog(target: Target) -> list[Generation]:
     statuses: dict[str, Status] = {}
     names = target.names()
     for name in filter(_STATUS.fullmatch, names):
-        with suppress(CorruptBackup, _Deleted):  # nothing is lost with it, and the service writes it anew
+        with suppress(CorruptBackup, _Deleted):  # nothing is lost with it, and the service rewrites it
             statuses[name] = Status(**_numbers(_json_of(target, name), Status._fields))
-    # A list is not of one moment. If the service joins files meanwhile, it may have neither the small ones nor the
-    # large one. Then the small ones are in the first list.
+    # A listing is not atomic. If the service merges files meanwhile, it may have neither the small files nor the
+    # merged one. Then the small files are in the first listing.
     for name in sorted({*names, *target.names()}):
         match = _LOG.fullmatch(name) or _BASE.fullmatch(name) or _STATUS.fullmatch(name)
         if match is None:
@@ -231,8 +232,8 @@ def read_catalog(target: Target) -> list[Generation]:
     for generation, index, name in manifests:
         try:
             generation.bases.append(_base_of(_json_of(target, name), name))
-        except CorruptBackup as damage:  # the log may lead there from an earlier copy
-            generation.damaged.append(CorruptBase(index, name, damage))
+        except CorruptBackup as error:  # the log may lead there from an earlier base
+            generation.corrupt.append(CorruptBase(index, name, error))
         except _Deleted:
             continue
     for generation in generations.values():
@@ -241,21 +242,21 @@ def read_catalog(target: Target) -> list[Generation]:
 
 
 def read_restorable(target: Target) -> list[Generation]:
-    """As `restorable`. Raises TargetError, BackupError, and CorruptBackup if nothing can be restored because of it."""
+    """See `restorable`. Raises TargetError, BackupError, and CorruptBackup if corruption leaves nothing to restore."""
     generations = read_catalog(target)
     for generation in generations:
         generation.ends = [_end_of(target, generation, span.bases[0]) for span in generation.spans()]
     found = restorable(generations)
-    damaged = [each for generation in generations if not generation.bases for each in generation.damaged]
-    if damaged and not found:
-        raise damaged[-1].why
-    if damaged and damaged[-1].name > found[-1].name:
-        found[-1].lost_later = damaged[-1].why
+    corrupt = [each for generation in generations if not generation.bases for each in generation.corrupt]
+    if corrupt and not found:
+        raise corrupt[-1].error
+    if corrupt and corrupt[-1].name > found[-1].name:
+        found[-1].lost_later = corrupt[-1].error
     return found
 
 
 def _end_of(target: Target, generation: Generation, base: Base) -> Status:
-    """The newest revision in the log files behind this base. Raises TargetError."""
+    """The newest revision in the log files after this base. Raises TargetError."""
     for log in reversed(generation.chain(base.last_index)):
         if log.last == generation.status.last_index:
             return generation.status
@@ -266,15 +267,15 @@ def _end_of(target: Target, generation: Generation, base: Base) -> Status:
         except TargetError:
             if log.name in target.names():
                 raise
-            continue  # a running service has joined it to a larger file, and is further by now anyway
+            continue  # a running service has merged it into a larger file, and has moved on anyway
         if summary.revision:
             return Status(summary.time, log.last, summary.revision)
     return Status()
 
 
 def restorable(generations: Iterable[Generation]) -> list[Generation]:
-    """Those that have a complete base; last the one with the newest moment. Two services may have begun one each, so
-    that is not always the one that began last."""
+    """The generations that have a complete base, ordered so that the last has the newest state. Two services may have
+    started one each, so that is not always the one that started last."""
     found: list[Generation] = []
     for generation in generations:
         if generation.bases:
@@ -296,10 +297,10 @@ def _json_of(target: Target, name: str) -> dict[str, Any]:
         if name in target.names():
             raise
         raise _Deleted from None
-    except ValueError as damage:
-        raise CorruptBackup(f"{name} is damaged: it is not JSON") from damage
+    except ValueError as error:
+        raise CorruptBackup(f"{name} is corrupt: it is not JSON") from error
     if not isinstance(found, dict):
-        raise CorruptBackup(f"{name} is damaged: it is not a JSON object")
+        raise CorruptBackup(f"{name} is corrupt: it is not a JSON object")
     return found
 
 
@@ -315,7 +316,7 @@ def _base_of(found: dict[str, Any], name: str) -> Base:
     fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
     for each in Base._fields:
         if type(fields.get(each)) is not expected.get(each, int):
-            raise CorruptBackup(f"{name} is damaged: it has no {each}")
+            raise CorruptBackup(f"{name} is corrupt: it has no {each}")
     return Base(**{each: fields[each] for each in Base._fields})
 
 
@@ -326,18 +327,18 @@ class Plan(NamedTuple):
     generation: Generation
     base: Base
     gap_before: Base | None
-    """The next base. If the log ends before the moment, the entries up to this one are missing. None: there is none."""
+    """The next base. If the log ends before the restore point, the entries up to this base are missing."""
 
 
 def plan(generations: Sequence[Generation], *, revision: int | None = None, time_s: int | None = None) -> Plan | None:
-    """For this revision or this time; without both, for the newest moment. `generations`: in the order of `restorable`.
-    None: the backup begins later."""
+    """For this revision or this time; without either, for the newest state. `generations`: as from `restorable`.
+    None if the backup starts later."""
     later: Base | None = None
     for at, generation in reversed(list(enumerate(generations))):
         is_earlier = time_s is not None and time_s < generation.bases[0].taken
         went_back = any(each.revision > generation.bases[0].revision for each in generations[:at])
         if is_earlier and (went_back or any(each.has_time(time_s) for each in generations[:at])):
-            # This one lacks what was written until then if the cluster went back in between.
+            # If the cluster was rolled back in between, this generation lacks the writes up to that time.
             later = generation.bases[0]
             continue
         for base in reversed(generation.bases):
@@ -355,8 +356,8 @@ def plan(generations: Sequence[Generation], *, revision: int | None = None, time
 
 
 def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
-    """Files that no moment since `before_s` needs. Bases come after their JSON files, so none looks complete when a
-    part of this is deleted."""
+    """The files that no restore since `before_s` needs. Manifests come before their snapshots, so no base looks
+    complete if the deletion is interrupted."""
     stores = {name for generation in generations for _, name in generation.stores}
     old = {
         generation.name: [base for base in generation.bases if base.made_s <= before_s and base.name in stores]
@@ -367,14 +368,14 @@ def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
     newest_s, newest = max((base.made_s, name) for name, bases in old.items() for base in bases)
     names: list[str] = []
     for generation in generations:
-        # An earlier one may go on: two services may have begun one each.
+        # An earlier generation may still be active: two services may have started one each.
         ended = generation.complete_s < newest_s if generation.bases else generation.name < newest
         is_over = ended and generation.name != newest
-        # The base from which the kept moments are restored. In an idle cluster several have the same index.
+        # The base at which the retention period starts. In an idle cluster several have the same index.
         oldest, oldest_s = max(((base.last_index, base.made_s) for base in old[generation.name]), default=(-1, 0))
         gone = [base for base in generation.bases if is_over or (base.last_index, base.made_s) < (oldest, oldest_s)]
         names += [f"{base.name.removesuffix('.db')}.json" for base in gone]
-        names += [each.name for each in generation.damaged if is_over or each.last_index < oldest]
+        names += [each.name for each in generation.corrupt if is_over or each.last_index < oldest]
         unused = {base.name for base in gone}
         names += [name for index, name in generation.stores if is_over or index < oldest or name in unused]
         names += [each.name for each in generation.logs if is_over or each.last <= oldest]

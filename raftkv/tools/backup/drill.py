@@ -29,42 +29,42 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 RETRY_S: Final = 3600.0
-"""A drill that failed is repeated after this time at the latest."""
+"""A drill that failed is retried after this time at the latest."""
 _NICENESS: Final = 10
 
 
-async def run_drills(place: str, health: Health, work_dir: Path | None, identity_files: Sequence[str] = ()) -> None:
-    """For ever, every `health.verify_every_s`. `place`: the target, as `open_target` takes it."""
+async def run_drills(location: str, health: Health, work_dir: Path | None, identity_files: Sequence[str] = ()) -> None:
+    """Run a drill every `health.verify_every_s`. `location`: the target, as `open_target` takes it."""
     every_s = health.verify_every_s
     pause_s = health.verified_s + every_s - time.time()
     while True:
         await asyncio.sleep(min(pause_s, every_s))  # longer if the clock was set back
-        began_s = time.time()
+        started_s = time.time()
         try:
-            await _drill(place, work_dir, identity_files)
+            await _drill(location, work_dir, identity_files)
         except (BackendError, OSError) as failure:
             health.verify_failed, pause_s = True, RETRY_S
-            _log.error("the restore drill failed", extra={"kv": {"reason": str(failure)}})
+            _log.error("restore drill failed", extra={"kv": {"reason": str(failure)}})
         else:
-            health.verify_failed, health.verified_s, pause_s = False, int(began_s), began_s + every_s - time.time()
-            _log.info("the restore drill succeeded", extra={"kv": {"took_s": round(time.time() - began_s)}})
+            health.verify_failed, health.verified_s, pause_s = False, int(started_s), started_s + every_s - time.time()
+            _log.info("restore drill succeeded", extra={"kv": {"took_s": round(time.time() - started_s)}})
 
 
-async def _drill(place: str, work_dir: Path | None, identity_files: Sequence[str]) -> None:
-    # The directory is this process's, which removes it however the child ends.
+async def _drill(location: str, work_dir: Path | None, identity_files: Sequence[str]) -> None:
+    # The parent owns the directory, so it is removed however the child exits.
     with scratch_directory("drill", work_dir) as scratch:
-        child = start_child(verify_fully, place, str(scratch), *identity_files)
+        child = start_child(verify_fully, location, str(scratch), *identity_files)
         try:
             await asyncio.to_thread(wait_for_child, "the restore drill", child)
         finally:
             child.kill()
 
 
-def verify_fully(place: str, work_dir: str, *identity_files: str) -> None:
+def verify_fully(location: str, work_dir: str, *identity_files: str) -> None:
     """Runs in the child. Raises BackendError and OSError, which reach the parent."""
     os.nice(_NICENESS)
     try:
-        target, identities = open_target(place), Identities(identity_files)
+        target, identities = open_target(location), Identities(identity_files)
         verified = verify(target, read_restorable(target), full=True, work_dir=Path(work_dir), identities=identities)
         if not verified.restored:
             raise BackupError(f"{target} has no complete backup")

@@ -1,4 +1,4 @@
-"""What can go wrong with a backup."""
+"""The errors of the backup tools."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from raftkv.errors import StartError
 
 
 class BackupError(StartError):
-    """The backup cannot do what was asked. `text` says why, `hint` what to do."""
+    """A backup operation failed."""
 
 
 class TargetError(BackupError):
-    """The target did not store or return something. Another try may help."""
+    """A read from or write to the target failed. A retry may succeed."""
 
 
 class TargetFull(TargetError):
-    """It has no room. Another try helps when something was deleted."""
+    """The target has no space left. A retry may succeed after files are deleted."""
 
 
 class CorruptBackup(BackupError):

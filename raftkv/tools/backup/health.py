@@ -1,4 +1,4 @@
-"""How a backup service does, for Prometheus: `GET /metrics`, and `GET /health` for probes."""
+"""The state of a backup service: `GET /metrics` for Prometheus, and `GET /health` for probes."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from raftkv.observability.metrics.family import counter, gauge
 from raftkv.tools.backup.errors import BackupError
 
 HEALTHY_S: Final = 120.0
-"""The backup may be behind for so long, beside the time between two files, before /health says so."""
+"""/health fails if the backup lags by more than this, plus the write interval."""
 
 
 _FAMILIES: Final = (
-    gauge("raftkv_backup_confirmed_timestamp_seconds", "Until then everything is in the backup."),
-    gauge("raftkv_backup_behind_seconds", "Age of the newest moment that is in the backup."),
+    gauge("raftkv_backup_confirmed_timestamp_seconds", "The backup is complete up to this time."),
+    gauge("raftkv_backup_behind_seconds", "Age of the newest point in time that can be restored."),
     gauge("raftkv_backup_revision", "Newest revision in the backup."),
-    gauge("raftkv_backup_base_timestamp_seconds", "When the last copy of the store was made."),
+    gauge("raftkv_backup_base_timestamp_seconds", "When the last base snapshot was taken."),
     gauge("raftkv_backup_waiting_bytes", "Log entries that are not in the target yet."),
     counter("raftkv_backup_written_bytes_total", "Bytes written to the target."),
     counter("raftkv_backup_failures_total", "Failed attempts to read the cluster or to write the target."),
     gauge("raftkv_backup_verify_interval_seconds", "Time between two restore drills; 0 if none are scheduled."),
-    gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill began; 0 if none did."),
+    gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill started; 0 if none did."),
     gauge("raftkv_backup_verify_failed", "1 if the last restore drill failed."),
 )
 
@@ -48,28 +48,28 @@ class Health:
         }
         self._exposition: Final = Exposition(_FAMILIES, readers)
         self.confirmed_s = 0
-        """Until then everything is in the backup, by the clock of a member."""
-        self.heard_s = time.monotonic()
-        """When the member said so, or the start. The clocks of members may differ and jump."""
+        """The backup is complete up to this time, by the clock of a member."""
+        self.heartbeat_s = time.monotonic()
+        """When that was confirmed, or the start time. Monotonic, because the members' clocks may differ and jump."""
         self.every_s = 0.0
-        """How often something is written."""
+        """The write interval."""
         self.revision = 0
         self.base_s = 0
-        """When the last copy of the store was made."""
+        """When the last base snapshot was taken."""
         self.written_bytes = 0
         self.waiting_bytes = 0
         self.failures = 0
         self.verify_every_s = 0.0
         self.verified_s = 0
-        """When the last successful restore drill began."""
+        """When the last successful restore drill started."""
         self.verify_failed = False
 
     @property
     def behind_s(self) -> float:
-        return time.monotonic() - self.heard_s
+        return time.monotonic() - self.heartbeat_s
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         return self.behind_s < HEALTHY_S + self.every_s
 
     def metrics(self) -> str:
@@ -84,13 +84,13 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
 
         def do_GET(self) -> None:
             if self.path == "/metrics":
-                self._answer(200, health.metrics())
+                self._respond(200, health.metrics())
             elif self.path == "/health":
-                self._answer(200 if health.is_well else 503, f"the backup is {health.behind_s:.0f} s behind\n")
+                self._respond(200 if health.is_healthy else 503, f"the backup is {health.behind_s:.0f} s behind\n")
             else:
-                self._answer(404, "there are /metrics and /health\n")
+                self._respond(404, "not found; try /metrics or /health\n")
 
-        def _answer(self, status: int, text: str) -> None:
+        def _respond(self, status: int, text: str) -> None:
             body = text.encode()
             self.send_response(status)
             self.send_header("Content-Type", CONTENT_TYPE)
@@ -99,7 +99,7 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
             self.wfile.write(body)
 
         def log_message(self, *_arguments: object) -> None:
-            """Scrapes are not worth a line."""
+            """Scrapes are not logged."""
 
     host, colon, port = address.rpartition(":")
     if not colon or not (port.isascii() and port.isdigit() and len(port) <= 5) or int(port) > 65535:

@@ -1,8 +1,8 @@
-"""A file with entries of the log.
+"""A backup file with Raft log entries.
 
     "raftkv backup log 2\\n" | SHA-256 of the rest, 32 bytes | Summary | a raftkvpb.LogFile, compressed with zstd
 
-Only a restore reads behind the summary. Format 1 has none. In an encrypted backup, what follows the summary is an age
+Only a restore reads past the summary. Format 1 has none. In an encrypted backup, what follows the summary is an age
 file.
 """
 
@@ -28,28 +28,28 @@ _SUMMARY: Final = Struct(">Q4Q4Qqq")
 _DIGEST_BYTES: Final = 32
 _HEAD_BYTES: Final = len(_MAGIC) + _DIGEST_BYTES
 MAX_BYTES: Final = 1 << 30
-"""Most bytes of an uncompressed file. The service writes far smaller ones."""
+"""The limit for an uncompressed file. The service writes far smaller ones."""
 
 
 class Summary(NamedTuple):
-    """Where some entries belong, without their contents."""
+    """The place of some entries in the history, without their contents."""
 
     origin: int
-    """The state hash at which their generation began. 0: not known, in format 1."""
+    """The state hash at which their generation started. 0: unknown, in format 1."""
     before: Position
     after: Position
     revision: int = 0
     """The newest one that these entries are known to reach. 0: none, because the service was catching up."""
     time: int = 0
-    """When the member was at that revision, in seconds since 1970."""
+    """When the member was at that revision, as Unix time."""
 
     def followed_by(self, later: Summary) -> Summary:
         newest = later if later.revision else self
         return Summary(self.origin, self.before, later.after, newest.revision, newest.time)
 
 
-def encode(summary: Summary, pieces: Iterable[backup_pb2.LogPiece], recipients: Recipients = ()) -> bytes:
-    body = zstandard.compress(backup_pb2.LogFile(pieces=pieces).SerializeToString(), 3)
+def encode(summary: Summary, chunks: Iterable[backup_pb2.LogPiece], recipients: Recipients = ()) -> bytes:
+    body = zstandard.compress(backup_pb2.LogFile(pieces=chunks).SerializeToString(), 3)
     if recipients:
         parts: list[bytes] = []
         encrypt([body], parts.append, recipients)
@@ -66,12 +66,12 @@ def summary_of(data: bytes, name: str) -> Summary:
     summary, _ = _split(data, name)
     if summary is not None:
         return summary
-    pieces = decode(data, name)
+    chunks = decode(data, name)
     try:
-        before, after = Position(pieces[0].index, pieces[0].term), position_after(pieces[-1])
-    except (WireError, IndexError) as damage:
-        raise CorruptBackup(f"{name} cannot be read: {damage}") from damage
-    revision, time_s = next(((each.revision, each.time) for each in reversed(pieces) if each.revision), (0, 0))
+        before, after = Position(chunks[0].index, chunks[0].term), position_after(chunks[-1])
+    except (WireError, IndexError) as error:
+        raise CorruptBackup(f"{name} cannot be read: {error}") from error
+    revision, time_s = next(((each.revision, each.time) for each in reversed(chunks) if each.revision), (0, 0))
     return Summary(0, before, after, revision, time_s)
 
 
@@ -79,15 +79,15 @@ def _split(data: bytes, name: str) -> tuple[Summary | None, bytes]:
     """(summary, compressed entries)"""
     magic, rest = data[: len(_MAGIC)], data[_HEAD_BYTES:]
     if magic not in (_MAGIC, _MAGIC_1):
-        raise CorruptBackup(f"{name} is not a log file of a backup, or of a newer raftkv")
+        raise CorruptBackup(f"{name} is not a backup log file, or was written by a newer raftkv")
     if sha256(rest).digest() != data[len(_MAGIC) : _HEAD_BYTES]:
-        raise CorruptBackup(f"{name} is damaged: its SHA-256 does not match")
+        raise CorruptBackup(f"{name} is corrupt: its SHA-256 does not match")
     if magic == _MAGIC_1:
         return None, rest
     if len(rest) < _SUMMARY.size:
         raise CorruptBackup(f"{name} cannot be read: it is truncated")
-    origin, *places, revision, time_s = _SUMMARY.unpack_from(rest)
-    return Summary(origin, Position(*places[:4]), Position(*places[4:]), revision, time_s), rest[_SUMMARY.size :]
+    origin, *positions, revision, time_s = _SUMMARY.unpack_from(rest)
+    return Summary(origin, Position(*positions[:4]), Position(*positions[4:]), revision, time_s), rest[_SUMMARY.size :]
 
 
 def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Sequence[backup_pb2.LogPiece]:
@@ -100,9 +100,9 @@ def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Se
             body = b"".join(parts)
         size = zstandard.frame_content_size(body)
         if not 0 <= size <= MAX_BYTES:
-            raise CorruptBackup(f"{name} says that it has {size:,} bytes, which no backup writes")
+            raise CorruptBackup(f"{name} claims to have {size:,} bytes, which no backup writes")
         return backup_pb2.LogFile.FromString(zstandard.decompress(body, MAX_BYTES)).pieces
-    except CorruptCiphertext as damage:
-        raise CorruptBackup(str(damage)) from damage
-    except (zstandard.ZstdError, DecodeError) as damage:
-        raise CorruptBackup(f"{name} cannot be read: {damage}") from damage
+    except CorruptCiphertext as error:
+        raise CorruptBackup(str(error)) from error
+    except (zstandard.ZstdError, DecodeError) as error:
+        raise CorruptBackup(f"{name} cannot be read: {error}") from error

@@ -1,4 +1,4 @@
-"""Places in the history of a cluster, identified by content.
+"""Positions in the history of a cluster, identified by content.
 
 A cluster that is recreated or restored with the same flags has the same cluster id, and in time entries with the same
 indexes and terms. What differs is the state hash, and the number of each batch, which starts at a random value.
@@ -25,63 +25,63 @@ if TYPE_CHECKING:
 
 
 class Position(NamedTuple):
-    """The place after one entry of the log."""
+    """The position after one entry of the log."""
 
     last_index: int = 0
     term: int = 0
     state_hash: int = 0
-    """0: not known. A member remembers only its recent hashes, and forgets them at a restart."""
+    """0: unknown. A member remembers only its recent hashes, and forgets them at a restart."""
     batch: int = 0
-    """The number of the batch in that entry. 0: not known, or it has none."""
+    """The number of the batch in that entry. 0: unknown, or it has none."""
 
     def contradicts(self, other: Position) -> bool:
         """Whether two positions with the same index are in different histories."""
         return any(own and theirs and own != theirs for own, theirs in zip(self, other, strict=True))
 
 
-def position_after(piece: backup_pb2.LogPiece) -> Position:
+def position_after(chunk: backup_pb2.LogPiece) -> Position:
     """Raises WireError."""
-    if not piece.entries:
-        return Position(piece.index, piece.term, piece.state_hash)
-    last = decode_entries(piece.entries)[-1]
-    return Position(last.index, last.term, piece.state_hash, _batch_number(last))
+    if not chunk.entries:
+        return Position(chunk.index, chunk.term, chunk.state_hash)
+    last = decode_entries(chunk.entries)[-1]
+    return Position(last.index, last.term, chunk.state_hash, _batch_number(last))
 
 
 def _batch_number(entry: Entry) -> int:
     if entry.type is EntryType.NORMAL and entry.data:
-        with suppress(MalformedEntry):  # a newer member may write a newer format, which is backed up all the same
+        with suppress(MalformedEntry):  # a newer member may write a newer format, which is still backed up
             return decode_batch(entry.data).number
     return 0
 
 
 def open_log(client: AsyncClient, index: int, term: int) -> aclosing[AsyncGenerator[backup_pb2.LogPiece]]:
-    """The log after this entry, as a context manager that ends the stream."""
+    """The log after this entry, as a context manager that closes the stream."""
     return aclosing(cast("AsyncGenerator[backup_pb2.LogPiece]", client.maintenance.log(index, term)))
 
 
 async def has_state(client: AsyncClient, position: Position) -> bool | None:
     """Whether the cluster had this state hash at this index. None: it no longer knows. Raises EtcdError."""
     try:
-        async with open_log(client, position.last_index, position.term) as pieces:
-            state_hash = (await anext(pieces)).state_hash
+        async with open_log(client, position.last_index, position.term) as chunks:
+            state_hash = (await anext(chunks)).state_hash
     except Refused as rejection:
         return _verdict(rejection)
     return state_hash == position.state_hash if state_hash and position.state_hash else None
 
 
 async def has_entry(client: AsyncClient, position: Position) -> bool | None:
-    """Whether the cluster's log has this batch at this index, which it must have reached. None: that cannot be told.
+    """Whether the cluster's log has this batch at this index, which it must have reached. None if unknown.
     Raises EtcdError, WireError."""
     if not position.batch:
         return None
     try:
         # A term begins with an empty entry, so the entry before a batch has the same term.
-        async with open_log(client, position.last_index - 1, position.term) as pieces:
-            while not (piece := await anext(pieces)).entries:
+        async with open_log(client, position.last_index - 1, position.term) as chunks:
+            while not (chunk := await anext(chunks)).entries:
                 pass
     except Refused as rejection:
         return _verdict(rejection)
-    return _batch_number(decode_entries(piece.entries)[0]) == position.batch
+    return _batch_number(decode_entries(chunk.entries)[0]) == position.batch
 
 
 def _verdict(rejection: Refused) -> bool | None:

@@ -1,7 +1,7 @@
-"""Makes a snapshot of any revision or time: a base, and behind it the entries of the log, applied as members do.
+"""Builds a snapshot at any revision or time, by applying log entries to a base snapshot as a member would.
 
-After each piece of the log the hash of the state must be the one that the member had. So what is restored is what the
-members had, or there is an error.
+After each chunk of the log, the state hash must match the one that the member had. So a restore either reproduces the
+members' state or fails.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
     from raftkv.tools.backup.targets import Target
 
 _MEMBER_ID: Final = 1
-"""Of the store while it is replayed. A restore gives it a new one."""
-LONGEST_AHEAD_S: Final = 3600
-"""A leader may have followed a wrong clock for so long. A restore to a time looks so far ahead whether it did."""
+"""The store's member id during the replay. A restore assigns a new one."""
+MAX_CLOCK_AHEAD_S: Final = 3600
+"""A leader's clock may have been ahead by this much. A restore to a time searches this far for a correction."""
 
 
-class Moment(NamedTuple):
+class RestorePoint(NamedTuple):
     """What to restore: the last state of this revision or this second. Both None: the newest state.
 
-    So it has the changes of users and leases until the next revision, whichever base the restore begins with.
+    So it includes all changes of users and leases before the next revision, whichever base the restore starts from.
     """
 
     revision: int | None = None
@@ -57,12 +57,12 @@ class Moment(NamedTuple):
 class Replayed(NamedTuple):
     revision: int
     time_s: int
-    """When that revision was written; 0: not known."""
+    """When that revision was written; 0: unknown."""
     entries: int
-    """Applied behind the base."""
+    """The number of entries applied after the base."""
     is_final: bool
-    """The backup has something later, so every restore of this moment gives the same. Else it may grow: users, leases
-    and times come without a new revision."""
+    """The backup has later entries, so every restore of this point gives the same result. Otherwise the result may
+    still change, because users, leases and times change without a new revision."""
     history: str = ""
     """The name of the generation."""
 
@@ -76,12 +76,12 @@ class State(NamedTuple):
 
 
 class _Diverged(CorruptBackup):
-    """The log leads to another state than the members had."""
+    """The log leads to a different state than the members had."""
 
     def __init__(self, name: str, good: State) -> None:
         super().__init__(
             f"{name} does not continue the history before it: the state is not the one that the members had",
-            f"Up to revision {good.revision} everything is there: --to={good.revision}",
+            f"The backup is intact up to revision {good.revision}: --to={good.revision}",
         )
         self.good = good
 
@@ -89,39 +89,39 @@ class _Diverged(CorruptBackup):
 def make_snapshot(
     target: Target,
     generations: Sequence[Generation],
-    moment: Moment,
+    point: RestorePoint,
     path: Path,
     progress: Callable[[int, int], None] | None = None,
     identities: Identities = NO_IDENTITIES,
 ) -> Replayed:
-    """Write a snapshot of that moment to `path`. `progress`: (files done, files in all).
+    """Write a snapshot of that point to `path`. `progress`: (files done, total).
 
     Raises BackupError, EncryptionError."""
-    candidates = [each for each in generations if each.includes(moment.revision, moment.time_s)]
+    candidates = [each for each in generations if each.includes(point.revision, point.time_s)]
     if len(candidates) > 1:
-        return _agreed(target, candidates, moment, path, progress, identities)
-    found = plan(candidates or generations, revision=moment.revision, time_s=moment.time_s)
+        return _from_overlapping(target, candidates, point, path, progress, identities)
+    found = plan(candidates or generations, revision=point.revision, time_s=point.time_s)
     if found is None:
         raise _too_early(target, generations)
-    if moment == Moment() and (damage := found.generation.lost_later) is not None:
-        raise CorruptBackup(damage.text, f"To restore what was written before: --to={found.generation.revision}")
+    if point == RestorePoint() and (error := found.generation.lost_later) is not None:
+        raise CorruptBackup(error.text, f"To restore what was written before: --to={found.generation.revision}")
     try:
-        return _replayed(target, found, moment, path, progress, identities)
+        return _replayed(target, found, point, path, progress, identities)
     except _Diverged as diverged:
-        if diverged.good.revision != moment.revision:
+        if diverged.good.revision != point.revision:
             raise
-        return _replayed(target, found, Moment(last_index=diverged.good.last_index), path, progress, identities)
+        return _replayed(target, found, RestorePoint(last_index=diverged.good.last_index), path, progress, identities)
 
 
-def _agreed(
+def _from_overlapping(
     target: Target,
     candidates: Sequence[Generation],
-    moment: Moment,
+    point: RestorePoint,
     path: Path,
     progress: Callable[[int, int], None] | None,
     identities: Identities,
 ) -> Replayed:
-    """Several generations have the moment. They may be parts of one history: the keys decide."""
+    """Several generations include the point. They may be parts of one history, so compare their keys."""
     choices = " or ".join(f"--history={each.name}" for each in candidates)
     hint = f"See `raftkv backup list`, and choose one: {choices}"
     states = set()
@@ -129,12 +129,12 @@ def _agreed(
         snapshot = directory / "snapshot"
         for each in candidates:
             try:
-                made = make_snapshot(target, [each], moment, snapshot, progress, identities)
-            except CorruptBackup as damage:
-                raise CorruptBackup(f"several histories have that moment, and {damage.text}", hint) from damage
+                made = make_snapshot(target, [each], point, snapshot, progress, identities)
+            except CorruptBackup as error:
+                raise CorruptBackup(f"several histories include that point in time, and {error.text}", hint) from error
             states.add((made.revision, snapshot_hash(snapshot).hash))
             if len(states) > 1:
-                raise BackupError("several histories have that moment, with different contents", hint)
+                raise BackupError("several histories include that point in time, with different contents", hint)
         snapshot.replace(path)
     sync_directory(path.parent)
     return made
@@ -143,19 +143,20 @@ def _agreed(
 def _replayed(
     target: Target,
     found: Plan,
-    moment: Moment,
+    point: RestorePoint,
     path: Path,
     progress: Callable[[int, int], None] | None,
     identities: Identities,
 ) -> Replayed:
     with scratch_directory("replay", path.parent) as scratch:
         found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
-        with closing(_open(target, found, moment, scratch, identities)) as replay:
+        with closing(_open(target, found, point, scratch, identities)) as replay:
             _replay_log(target, found, replay, progress, identities)
-            if moment.last_index is None:
+            if point.last_index is None:
                 _check_reached(replay, found)
             if found.generation.is_format_1 and replay.checked.last_index < replay.index:
-                # The last entries may be of another history. Only the next hash tells, which is behind the moment.
+                # The last entries may belong to another history. Only the next hash, after the restore point, shows
+                # that.
                 replay_from(target, found.generation, found.base, None, scratch, proves=replay.index)
             return replay.save(path)._replace(history=found.generation.name)
 
@@ -177,38 +178,38 @@ def replay_from(
     found = Plan(generation, base, None)
     with scratch_directory("replay", work_dir) as scratch:
         bases.fetch(target, base, scratch / "base", identities=identities)
-        with closing(_open(target, found, Moment(last_index=last_index), scratch, identities)) as replay:
+        with closing(_open(target, found, RestorePoint(last_index=last_index), scratch, identities)) as replay:
             first, replay.proves = replay.state, proves
             _replay_log(target, found, replay, None, identities)
             return first, replay.state
 
 
-def _open(target: Target, found: Plan, moment: Moment, directory: Path, identities: Identities) -> _Replay:
+def _open(target: Target, found: Plan, point: RestorePoint, directory: Path, identities: Identities) -> _Replay:
     """The base must be in the directory already."""
     Backend.open(directory / "store").close()
     copy_store(open_snapshot(directory / "base"), directory / "store", _MEMBER_ID)
     (directory / "base").unlink()
-    return _Replay(directory / "store", moment, partial(_taken_back, target, identities, found.generation.name))
+    return _Replay(directory / "store", point, partial(_correction_of, target, identities, found.generation.name))
 
 
 def _fetch_base(target: Target, found: Plan, path: Path, identities: Identities) -> Base:
-    """The base of the plan. If it is damaged or missing, an earlier one from which the log reaches it."""
+    """The base of the plan. If it is corrupt or missing, an earlier one from which the log reaches it."""
     generation, wanted = found.generation, found.base
     failure: CorruptBackup | None = None
     for base in reversed(generation.bases):
         if not base.last_index <= wanted.last_index <= generation.reach(base.last_index):
             continue
         try:
-            bases.fetch(target, base, path, "Restore an earlier moment", identities)
-        except CorruptBackup as damage:
-            failure = failure or damage
+            bases.fetch(target, base, path, "Restore an earlier point in time", identities)
+        except CorruptBackup as error:
+            failure = failure or error
         except EncryptionError:
             if failure is None:  # else the key is only wrong for this substitute
                 raise
         except TargetError:
             if base.name in target.names():
                 raise
-            failure = failure or CorruptBackup(f"{base.name} is missing", "Restore an earlier moment")
+            failure = failure or CorruptBackup(f"{base.name} is missing", "Restore an earlier point in time")
         else:
             return base
     assert failure is not None
@@ -220,14 +221,14 @@ def _too_early(target: Target, generations: Sequence[Generation]) -> BackupError
     if first is None:
         return BackupError(f"{target} has no complete backup", "Start one: raftkv backup run")
     return BackupError(
-        f"the backup begins at revision {first.revision}, which is later", "Restore that one, or a later one"
+        f"the backup starts at revision {first.revision}, which is later", "Restore that one, or a later one"
     )
 
 
 def _replay_log(
     target: Target, found: Plan, replay: _Replay, progress: Callable[[int, int], None] | None, identities: Identities
 ) -> None:
-    """Until the moment or the end of the log. Raises CorruptBackup, TargetError."""
+    """Until the restore point or the end of the log. Raises CorruptBackup, TargetError."""
     logs, done = found.generation.chain(found.base.last_index), 0
     while logs and not replay.is_done:
         if progress is not None:
@@ -236,58 +237,58 @@ def _replay_log(
         try:
             data = target.get(name)
             if found.base.origin and logfile.summary_of(data, name).origin != found.base.origin:
-                raise CorruptBackup(f"{name} is of another history than {found.base.name}")
-            pieces = logfile.decode(data, name, identities)
-        except CorruptBackup as damage:
+                raise CorruptBackup(f"{name} belongs to a different history than {found.base.name}")
+            chunks = logfile.decode(data, name, identities)
+        except CorruptBackup as error:
             if replay.has_revision:
                 return
-            raise CorruptBackup(damage.text, _up_to(replay)) from damage
+            raise CorruptBackup(error.text, _up_to(replay)) from error
         except TargetError:
             if name in target.names():
                 raise
-            logs = _joined(target, found.generation.name, replay.index)
+            logs = _current_chain(target, found.generation.name, replay.index)
             continue
-        replay.apply(pieces, name)
+        replay.apply(chunks, name)
         logs, done = logs[1:], done + 1
 
 
-def _joined(target: Target, generation: str, index: int) -> list[LogName]:
-    """The files behind entry `index` now: a running service has joined small ones to a larger one."""
+def _current_chain(target: Target, generation: str, index: int) -> list[LogName]:
+    """The current files after entry `index`: a running service may have merged small ones into a larger one."""
     return next((each.chain(index) for each in read_catalog(target) if each.name == generation), [])
 
 
-def _taken_back(target: Target, identities: Identities, generation: str, index: int, time_s: int) -> int:
-    """The entry with which a leader took back the time that entry `index` brought, because a clock had been ahead; 0 if
-    none did. Raises TargetError."""
-    for each in _joined(target, generation, index):
+def _correction_of(target: Target, identities: Identities, generation: str, index: int, time_s: int) -> int:
+    """The index of the entry that corrects the timestamp in entry `index`, because a leader's clock was ahead; 0 if
+    there is none. Raises TargetError."""
+    for each in _current_chain(target, generation, index):
         try:
-            pieces = logfile.decode(target.get(each.name), each.name, identities)
+            chunks = logfile.decode(target.get(each.name), each.name, identities)
         except CorruptBackup:
             return 0
         except TargetError:
             if each.name in target.names():
                 raise
-            return _taken_back(target, identities, generation, index, time_s)
-        for entry in (entry for piece in pieces for entry in decode_entries(piece.entries)):
+            return _correction_of(target, identities, generation, index, time_s)
+        for entry in (entry for chunk in chunks for entry in decode_entries(chunk.entries)):
             if entry.index <= index or entry.type is not EntryType.NORMAL or not entry.data:
                 continue
-            for _, mark in _marks(entry):
+            for _, mark in _timestamps(entry):
                 if mark.replaces_later_times and mark.time_s < time_s:
                     return entry.index
-                if mark.time_s > time_s + LONGEST_AHEAD_S:
+                if mark.time_s > time_s + MAX_CLOCK_AHEAD_S:
                     return 0
     return 0
 
 
 def _up_to(replay: _Replay) -> str:
-    return f"Up to revision {replay.revision} everything is there: --to={replay.revision}"
+    return f"The backup is intact up to revision {replay.revision}: --to={replay.revision}"
 
 
 def _check_reached(replay: _Replay, found: Plan) -> None:
-    """Raises BackupError if the log ends before the moment."""
+    """Raises BackupError if the log ends before the restore point."""
     if replay.is_done or replay.has_revision:
         return
-    wanted, revision = replay.moment, replay.revision
+    wanted, revision = replay.point, replay.revision
     spans = [each.complete_s for each in found.generation.spans() if found.base in each.bases]
     complete_s = max(replay.complete_s, found.base.made_s, *spans)
     is_whole = replay.index >= found.generation.reach(found.base.last_index)
@@ -298,7 +299,7 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
     if found.gap_before is not None:
         raise BackupError(
             f"the backup has no log between revision {revision} and revision {found.gap_before.revision}",
-            "Restore one of these two, or another moment",
+            "Restore one of these two, or another point in time",
         )
     if wanted.revision is not None:
         raise BackupError(f"the backup ends at revision {revision}", "Restore that one, or an earlier one")
@@ -310,26 +311,26 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
 
 
 class _Replay:
-    """An open store to which entries are applied, up to a moment."""
+    """An open store to which entries are applied, up to a restore point."""
 
-    def __init__(self, directory: Path, moment: Moment, taken_back: Callable[[int, int], int]) -> None:
-        """`taken_back`: (entry, time that it brings) -> the entry that takes it back, or 0."""
-        self.moment = moment
-        self._taken_back = taken_back
-        self._right_from = 0
+    def __init__(self, directory: Path, point: RestorePoint, correction_of: Callable[[int, int], int]) -> None:
+        """`correction_of`: (entry index, its timestamp) -> the index of the entry that corrects it, or 0."""
+        self.point = point
+        self._correction_of = correction_of
+        self._correct_from = 0
         """The times of entries before this one are wrong."""
         self.proves: int | None = None
         """Stop at the first hash that confirms this entry."""
         self.complete_s = 0
-        """Until then the applied pieces have everything."""
+        """The applied chunks are complete up to this time."""
         self._entries = 0
         self._backend = backend = Backend.open(directory, quota_bytes=None)
         self._store = Store(backend.tables)
         self._applier = load_applier(backend, self._store)
         self.checked = self.state
         """The last state whose hash was compared, or the base."""
-        self.is_done = self.index == moment.last_index
-        """The next request would be too late."""
+        self.is_done = self.index == point.last_index
+        """The next request is after the restore point."""
 
     @property
     def state(self) -> State:
@@ -345,16 +346,16 @@ class _Replay:
 
     @property
     def has_revision(self) -> bool:
-        """The wanted one is there. More of the log would only add users and leases."""
-        return self.revision == self.moment.revision
+        """Whether the requested revision is reached. More of the log would only add users and leases."""
+        return self.revision == self.point.revision
 
-    def apply(self, pieces: Sequence[backup_pb2.LogPiece], name: str) -> None:
+    def apply(self, chunks: Sequence[backup_pb2.LogPiece], name: str) -> None:
         """Raises CorruptBackup."""
-        for piece in pieces:
+        for chunk in chunks:
             try:
-                entries = decode_entries(piece.entries)
-            except WireError as damage:
-                raise CorruptBackup(f"{name} cannot be read: {damage}") from damage
+                entries = decode_entries(chunk.entries)
+            except WireError as error:
+                raise CorruptBackup(f"{name} cannot be read: {error}") from error
             for entry in entries:
                 if entry.index <= self._applier.index or self.is_done:
                     continue
@@ -363,40 +364,42 @@ class _Replay:
                 self._apply_entry(entry)
             if self.is_done:
                 return
-            if piece.state_hash and entries[-1].index == self._applier.index:
-                if piece.state_hash != self._applier.state_hash:
+            if chunk.state_hash and entries[-1].index == self._applier.index:
+                if chunk.state_hash != self._applier.state_hash:
                     raise _Diverged(name, self.checked)
                 self.checked = self.state
                 self.is_done = self.proves is not None and self.index >= self.proves
-            if piece.revision:  # else more entries follow
-                self.complete_s = piece.time
+            if chunk.revision:  # else more entries follow
+                self.complete_s = chunk.time
 
     def _apply_entry(self, entry: Entry) -> None:
-        revision, time_s, last_index = self.moment
+        revision, time_s, last_index = self.point
         if entry.type is EntryType.NORMAL and entry.data:
             if time_s is not None:
                 self._apply_until(entry, time_s)
                 return
             if revision is not None and self.revision + count_requests(entry.data) > revision:
-                self._apply_carefully(entry, revision)
+                self._apply_up_to_revision(entry, revision)
                 return
         self._apply_whole(entry)
         self.is_done = entry.index == last_index
 
     def _apply_until(self, entry: Entry, time_s: int) -> None:
-        """The entry may have a time after which nothing counts."""
+        """Apply the entry up to its first timestamp after `time_s`, if it has one."""
         later = None
-        if entry.index >= self._right_from:
-            later, later_s = next(((at, mark.time_s) for at, mark in _marks(entry) if mark.time_s > time_s), (None, 0))
+        if entry.index >= self._correct_from:
+            later, later_s = next(
+                ((at, mark.time_s) for at, mark in _timestamps(entry) if mark.time_s > time_s), (None, 0)
+            )
             if later is not None:
-                self._right_from = self._taken_back(entry.index, later_s)
-                later = None if self._right_from else later
+                self._correct_from = self._correction_of(entry.index, later_s)
+                later = None if self._correct_from else later
         self.is_done = later is not None
         self._apply_whole(entry if later is None else _first_requests(entry, later))
 
-    def _apply_carefully(self, entry: Entry, revision: int) -> None:
-        """The revision may be between two requests of the entry. Only applying it tells: then it is undone, and the
-        first part applied."""
+    def _apply_up_to_revision(self, entry: Entry, revision: int) -> None:
+        """The revision may be between two requests of the entry. Only applying it shows that. If so, undo it and
+        apply just the first part."""
         self._backend.commit()
         results = self._apply_whole(entry)
         if self.revision > revision:
@@ -427,8 +430,8 @@ def _first_requests(entry: Entry, count: int) -> Entry:
     return Entry(entry.term, entry.index, entry.type, data)
 
 
-def _marks(entry: Entry) -> list[tuple[int, peer_pb2.LeaseCheckpoints]]:
-    """The requests that may bring a time, each with its number."""
+def _timestamps(entry: Entry) -> list[tuple[int, peer_pb2.LeaseCheckpoints]]:
+    """The requests that may carry a timestamp, each with its position in the batch."""
     requests = enumerate(decode_batch(entry.data).requests)
     return [
         (at, peer_pb2.LeaseCheckpoints.FromString(message))

@@ -1,4 +1,4 @@
-"""Temporary directories for copies of the store. They are large and as secret as the data, so none may stay behind."""
+"""Temporary directories for snapshots. They are large and as sensitive as the data, so none may be left behind."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ def scratch_directory(name: str, parent: Path | None) -> Iterator[Path]:
             _made.discard(made)
 
 
-def remove_when_ended() -> None:
-    """SIGTERM and the end of the terminal end this process at once, as before, but not before these directories are
-    gone. Waiting for the work would take too long: a thread may be sending a copy. Call it in the main thread."""
+def remove_on_signal() -> None:
+    """Make SIGTERM and SIGHUP remove these directories before they terminate the process. A graceful shutdown would
+    take too long, because a thread may be uploading a snapshot. Call it in the main thread."""
 
-    def end(number: int, _frame: object) -> None:
+    def terminate(number: int, _frame: object) -> None:
         for directory in _made:
             for _ in range(_REMOVAL_ATTEMPTS):
                 shutil.rmtree(directory, ignore_errors=True)
         signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
-        os._exit(128 + number)  # process 1 of a container: the kernel does not end it by a signal of its own
+        os._exit(128 + number)  # as PID 1 of a container, the process ignores its own signal
 
     for each in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(each) is not signal.SIG_IGN:  # nohup ignores the second one
-            signal.signal(each, end)
+        if signal.getsignal(each) is not signal.SIG_IGN:  # nohup ignores SIGHUP
+            signal.signal(each, terminate)

@@ -1,15 +1,15 @@
-"""Reads the log of a member, and writes it to a target every second. Makes a copy of the store now and then.
+"""Streams the Raft log from a member and writes it to a target every second, with periodic base snapshots.
 
 Three tasks share the state of one Service:
 
-    _read_log     appends what a member sends to `_waiting`, and begins a new generation unless it continues the backup
-    _write_log    writes what waits as one file, and joins small files to larger ones
-    _take_bases   copies the store for each new generation, and then every `base_every_s`; then deletes what is too old
+    _read_log     appends received entries to `_waiting`; starts a new generation if they do not continue the backup
+    _write_log    writes the waiting entries as one file, and merges small files into larger ones
+    _take_bases   takes a snapshot for each new generation and every `base_every_s`, then deletes expired files
 
-A fourth one may run restore drills (drill.py).
+A fourth task may run restore drills (drill.py).
 
-Whatever fails is tried again, for ever. While the target is away, entries wait in memory up to MAX_WAITING_BYTES. Then
-nothing more is read; when the target is back, the log may have a gap, and a new generation fills it.
+Every failure is retried indefinitely. While the target is unavailable, entries wait in memory up to MAX_WAITING_BYTES.
+Then reading stops. When the target is back, the log may have a gap, and a new generation starts.
 """
 
 from __future__ import annotations
@@ -51,17 +51,17 @@ T = TypeVar("T")
 MAX_WAITING_BYTES: Final = 256 << 20
 MAX_FILE_BYTES: Final = 64 << 20
 """Uncompressed."""
-JOINED_BYTES: Final = 8 << 20
-JOINED_FILES: Final = 300
-"""When the small files have reached either, they are joined to one."""
+MERGE_BYTES: Final = 8 << 20
+MERGE_FILES: Final = 300
+"""When the small files have reached either limit, they are merged into one."""
 STATUS_EVERY_S: Final = 30.0
 CHECK_EVERY_S: Final = 300.0
 """How often the service checks that its files are still there, and deletes those that are too old."""
 FIRST_PAUSE_S: Final = 1.0
-LONGEST_PAUSE_S: Final = 30.0
+MAX_PAUSE_S: Final = 30.0
 REPORT_EVERY_S: Final = 60.0
 MAX_FAILURES_ONCE: Final = 5
-_BEGAN: Final = "%Y%m%dT%H%M%SZ"
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _GAP: Final = (Code.OUT_OF_RANGE, Code.FAILED_PRECONDITION)
 
 
@@ -69,18 +69,18 @@ class Schedule(NamedTuple):
     write_every_s: float
     base_every_s: float
     keep_s: float
-    """Every moment can be restored for so long."""
+    """The retention period for point-in-time recovery."""
 
 
-class _Piece(NamedTuple):
+class _Chunk(NamedTuple):
     generation: str
     summary: logfile.Summary
-    piece: backup_pb2.LogPiece
+    chunk: backup_pb2.LogPiece
 
 
 class _Written(NamedTuple):
     name: str
-    pieces: list[_Piece]
+    chunks: list[_Chunk]
 
 
 class Service:
@@ -93,7 +93,7 @@ class Service:
         work_dir: Path | None = None,
         recipients: Recipients = (),
     ) -> None:
-        """`work_dir`: for copies of the store on their way. `recipients`: what is written is encrypted to them."""
+        """`work_dir`: scratch space for snapshots. `recipients`: the public keys to encrypt to."""
         self._client = client
         self._target = target
         self._schedule = schedule
@@ -102,54 +102,54 @@ class Service:
         self._work_dir = work_dir
         self._recipients = recipients
         self._cluster_id = ""
-        """Empty until the first file or piece has told it."""
+        """Empty until a manifest or the log stream provides it."""
         self._generation = ""
-        """The generation to which new entries of the log are added."""
-        self._began_s = 0
-        """When the newest generation began."""
+        """The generation to which new entries are added."""
+        self._started_s = 0
+        """When the newest generation read_index."""
         self._origin = 0
-        """The state hash at which that generation began."""
-        self._begin = 0
+        """The state hash at which that generation read_index."""
+        self._min_base_index = 0
         """The next base must include this entry."""
         self._position = Position()
         """After the last entry that was read."""
         self._streams = 0
-        """How many streams of the log have ended."""
+        """How many log streams have closed."""
         self._progress = asyncio.Event()
-        """Set when entries were read or written, or the stream has ended."""
+        """Set when entries were read or written, or the stream has closed."""
         self._follows = asyncio.Event()
-        """Set while a member sends the log that goes on where this backup ends."""
+        """Set while a member streams a log that continues this backup."""
         self._rejections = 0
-        """So many members one after the other do not have that position."""
-        self._waiting: list[_Piece] = []
+        """How many members in a row did not have that position."""
+        self._waiting: list[_Chunk] = []
         """Not written yet. Bounded by MAX_WAITING_BYTES."""
-        self._has_room = asyncio.Event()
-        self._has_room.set()
-        self._has_much = asyncio.Event()
-        """Enough waits for a whole file."""
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
+        self._has_full_file = asyncio.Event()
+        """Set when enough entries are waiting to fill a file."""
         self._confirmed = Status()
-        """The last thing a member said without new entries. It is in the backup when nothing waits."""
-        self._heard_s = 0.0
-        """When it said that."""
-        self._has_heard = asyncio.Event()
-        """It did so since the start."""
+        """The last heartbeat of the stream (a chunk without entries). It is backed up once `_waiting` is empty."""
+        self._heartbeat_s = 0.0
+        """When that heartbeat arrived."""
+        self._has_heartbeat = asyncio.Event()
+        """Set by the first heartbeat."""
         self._base_index = -1
-        """Of the last copy of the store in `_generation`; -1: none yet."""
+        """The index of the last base in `_generation`; -1 if there is none yet."""
         self._base_due = asyncio.Event()
-        self._copying = asyncio.Lock()
-        """Held while the store is copied."""
+        self._snapshotting = asyncio.Lock()
+        """Held while a base snapshot is taken."""
         self._small: list[_Written] = []
-        """Files of `_generation` that will be joined."""
+        """Files of `_generation` that will be merged."""
         self._is_complete = asyncio.Event()
-        """Everything was in the backup at a moment after the start."""
+        """Set once the backup has caught up."""
         self._max_failures = 0
-        """Then the service gives up; 0: never."""
+        """The service gives up after this many failures; 0: never."""
         self._failing_since: dict[str, float] = {}
-        """What fails at the moment -> when that was last reported."""
+        """Each operation that is currently failing -> when that was last logged."""
 
     async def run(self, *, once: bool = False, drills: Callable[[], Awaitable[None]] | None = None) -> None:
-        """For ever. `once`: until the backup has everything up to a moment after the start. `drills` is called when it
-        has. Raises BackupError if the target cannot be used for this cluster."""
+        """Runs indefinitely, or with `once` until the backup has caught up. `drills` is started when it has caught
+        up. Raises BackupError if the target cannot be used for this cluster."""
         if once:
             self._max_failures = MAX_FAILURES_ONCE
             self._schedule = self._schedule._replace(write_every_s=min(self._schedule.write_every_s, FIRST_PAUSE_S))
@@ -160,7 +160,7 @@ class Service:
                 running = [tasks.create_task(each()) for each in (self._read_log, self._write_log, self._take_bases)]
                 if once:
                     await self._is_complete.wait()
-                    await self._copying.acquire()  # a copy that is due has begun by now
+                    await self._snapshotting.acquire()  # a snapshot that is due has started by now
                     for task in running:
                         task.cancel()
                 elif drills is not None:
@@ -174,7 +174,7 @@ class Service:
             generations = await self._until_done("read the target", lambda: read_catalog(self._target))
             try:
                 await self._resume(generations)
-            except TargetError as failure:  # perhaps another service has joined that file to a larger one
+            except TargetError as failure:  # perhaps another service has merged that file into a larger one
                 self._failed("read the end of the log", failure.text)
                 await asyncio.sleep(FIRST_PAUSE_S)
             else:
@@ -182,9 +182,9 @@ class Service:
                 return
 
     async def _resume(self, generations: list[Generation]) -> None:
-        """Go on where the newest generation ends. Raises TargetError."""
+        """Resume where the newest generation ends. Raises TargetError."""
         if generations:
-            self._began_s = timegm(time.strptime(generations[-1].name.partition("-")[0], _BEGAN))
+            self._started_s = timegm(time.strptime(generations[-1].name.partition("-")[0], _TIME_FORMAT))
             self._health.verified_s = max(each.status.verified for each in generations)
         found = restorable(generations)
         if not found:
@@ -196,23 +196,21 @@ class Service:
             return  # it may mix two histories already
         position = first.position
         if newest.logs:
-            # Also if the copy of the store has more: moments in between need the entries.
+            # Even if the last base is newer: the points in time before it need the entries.
             name = max(newest.logs, key=lambda each: each.last).name
             try:
                 data = await asyncio.to_thread(self._target.get, name)
                 position = logfile.summary_of(data, name).after
-            except CorruptBackup as damage:
-                _log.error(
-                    "the last file of the backup is damaged: beginning anew", extra={"kv": {"error": str(damage)}}
-                )
+            except CorruptBackup as error:
+                _log.error("last backup file is corrupt, starting a new history", extra={"kv": {"error": str(error)}})
                 return
         self._generation, self._position, self._base_index = newest.name, position, base.last_index
         self._origin, self._health.base_s = base.origin, base.taken
         if base.recipients != self._recipients:
-            # A new base at once, so that later moments need only the new key.
+            # Take a new base immediately, so that later restores need only the new key.
             keys = {"before": base.encrypted_to or "unencrypted", "now": " ".join(self._recipients) or "unencrypted"}
-            _log.warning("the encryption of the backup changes", extra={"kv": keys})
-            self._begin, self._base_index = max(position.last_index, base.last_index), -1
+            _log.warning("backup encryption keys changed", extra={"kv": keys})
+            self._min_base_index, self._base_index = max(position.last_index, base.last_index), -1
             await asyncio.sleep(1)  # of two bases with one index a restore takes the later, by whole seconds
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -225,17 +223,17 @@ class Service:
                 await self._follow()
                 continue
             except PermissionDenied as rejection:
-                self._failed("read the log", f"{rejection}. With authentication on, only root may")
+                self._failed("read the log", f"{rejection}. With authentication on, only root may read it")
             except Refused as rejection:
                 if rejection.code is Code.UNIMPLEMENTED:
                     raise BackupError(
-                        "this server is etcd or an earlier raftkv, which cannot be backed up this way"
+                        "this server is etcd or an older raftkv, which cannot be backed up this way"
                     ) from None
                 if rejection.code in _GAP and self._position.last_index:
                     self._rejections += 1
                     if self._rejections < len(self._client.endpoints):
                         continue  # the log of another member may reach back further
-                    _log.warning("a new copy of the store is needed", extra={"kv": {"reason": str(rejection)}})
+                    _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": str(rejection)}})
                     self._begin_generation()
                     continue
                 self._failed("read the log", str(rejection))
@@ -248,26 +246,26 @@ class Service:
             await asyncio.sleep(FIRST_PAUSE_S)
 
     async def _follow(self) -> None:
-        """Read one stream of the log. Returns if it needs a new generation. Raises EtcdError, WireError."""
-        async with open_log(self._client, self._position.last_index, self._position.term) as pieces:
-            first = await anext(pieces)
+        """Read one log stream. Returns if it needs a new generation. Raises EtcdError, WireError."""
+        async with open_log(self._client, self._position.last_index, self._position.term) as chunks:
+            first = await anext(chunks)
             self._check_cluster(first)
             if self._position.last_index and not await self._continues(position_after(first)):
                 reason = (
                     "the cluster was recreated or restored, or can no longer show that its log continues the backup"
                 )
-                _log.warning("a new copy of the store is needed", extra={"kv": {"reason": reason}})
+                _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
                 self._begin_generation()
                 return
             self._recovered("read the log")
             self._rejections = 0
             self._follows.set()
-            await self._take(first)
-            async for piece in pieces:
-                await self._take(piece)
+            await self._receive(first)
+            async for chunk in chunks:
+                await self._receive(chunk)
 
     async def _continues(self, theirs: Position) -> bool:
-        """Whether the member's history is proven to be the backup's. `theirs`: what it has at the backup's end."""
+        """Whether the member's history is proven to be the backup's. `theirs`: its position at the backup's end."""
         if self._position.contradicts(theirs):
             return False
         # The entry is the better proof: the state hash does not cover users and leases.
@@ -275,49 +273,49 @@ class Service:
         return bool(self._position.state_hash and theirs.state_hash) if is_same is None else is_same
 
     def _begin_generation(self) -> None:
-        """Names sort by time, also if the clock was set back."""
-        self._began_s = max(int(time.time()), self._began_s + 1)
-        self._generation = f"{time.strftime(_BEGAN, time.gmtime(self._began_s))}-{secrets.token_hex(4)}"
+        """Names sort by time, even if the clock was set back."""
+        self._started_s = max(int(time.time()), self._started_s + 1)
+        self._generation = f"{time.strftime(_TIME_FORMAT, time.gmtime(self._started_s))}-{secrets.token_hex(4)}"
         self._position, self._base_index, self._rejections = Position(), -1, 0
-        self._confirmed, self._heard_s = Status(), 0.0
+        self._confirmed, self._heartbeat_s = Status(), 0.0
 
-    def _check_cluster(self, piece: backup_pb2.LogPiece) -> None:
-        cluster_id = f"{piece.cluster_id:x}"
+    def _check_cluster(self, chunk: backup_pb2.LogPiece) -> None:
+        cluster_id = f"{chunk.cluster_id:x}"
         if self._cluster_id and cluster_id != self._cluster_id:
             raise BackupError(
-                f"{self._target} has the backup of cluster {self._cluster_id}, and the members are of {cluster_id}",
+                f"{self._target} has the backup of cluster {self._cluster_id}, but the members belong to {cluster_id}",
                 "Give each cluster a directory or a prefix of its own",
             )
         self._cluster_id = cluster_id
 
-    async def _take(self, piece: backup_pb2.LogPiece) -> None:
-        after = position_after(piece)
-        if piece.entries:
-            await self._has_room.wait()
-            summary = logfile.Summary(self._origin, self._position, after, piece.revision, piece.time)
-            self._waiting.append(_Piece(self._generation, summary, piece))
+    async def _receive(self, chunk: backup_pb2.LogPiece) -> None:
+        after = position_after(chunk)
+        if chunk.entries:
+            await self._has_capacity.wait()
+            summary = logfile.Summary(self._origin, self._position, after, chunk.revision, chunk.time)
+            self._waiting.append(_Chunk(self._generation, summary, chunk))
             self._position = after
-            self._count_waiting(len(piece.entries))
+            self._count_waiting(len(chunk.entries))
             return
         if not self._position.last_index:
-            self._position, self._begin, self._origin = after, after.last_index, after.state_hash
+            self._position, self._min_base_index, self._origin = after, after.last_index, after.state_hash
         if self._base_index < 0:
             self._base_due.set()
-        if piece.revision:  # else more entries follow
-            self._confirmed, self._heard_s = Status(piece.time, piece.index, piece.revision), time.monotonic()
-            self._has_heard.set()
+        if chunk.revision:  # else more entries follow
+            self._confirmed, self._heartbeat_s = Status(chunk.time, chunk.index, chunk.revision), time.monotonic()
+            self._has_heartbeat.set()
 
     def _count_waiting(self, more_bytes: int) -> None:
         self._progress.set()
         self._health.waiting_bytes += more_bytes
         if self._health.waiting_bytes < MAX_FILE_BYTES:
-            self._has_much.clear()
+            self._has_full_file.clear()
         else:
-            self._has_much.set()
+            self._has_full_file.set()
         if self._health.waiting_bytes < MAX_WAITING_BYTES:
-            self._has_room.set()
+            self._has_capacity.set()
         else:
-            self._has_room.clear()
+            self._has_capacity.clear()
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
@@ -326,12 +324,17 @@ class Service:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._schedule.write_every_s):
-                    await self._has_much.wait()
-            # What comes meanwhile waits for the next time: each file costs a request.
-            generation, confirmed, heard_s, left = self._generation, self._confirmed, self._heard_s, len(self._waiting)
+                    await self._has_full_file.wait()
+            # Entries that arrive meanwhile wait for the next round, because each file costs a request.
+            generation, confirmed, heartbeat_s, left = (
+                self._generation,
+                self._confirmed,
+                self._heartbeat_s,
+                len(self._waiting),
+            )
             while left > 0:
                 left -= await self._write_next(left)
-            if heard_s > self._health.heard_s and self._base_index >= 0 and generation == self._generation:
+            if heartbeat_s > self._health.heartbeat_s and self._base_index >= 0 and generation == self._generation:
                 if time.monotonic() - status_s >= STATUS_EVERY_S:
                     status_s = time.monotonic()
                     body = json.dumps(confirmed._replace(verified=self._health.verified_s)._asdict()).encode()
@@ -342,63 +345,63 @@ class Service:
                         continue
                     await self._delete_expired()
                 self._health.confirmed_s, self._health.revision = confirmed.confirmed, confirmed.revision
-                self._health.heard_s = heard_s
+                self._health.heartbeat_s = heartbeat_s
                 self._is_complete.set()
 
     async def _misses_files(self, generation: str, index: int) -> bool:
-        """Whether files are gone that lead to this entry. Then a new copy of the store is made."""
+        """Whether files that lead to this entry are missing. If so, schedule a new base snapshot."""
         found: list[Generation] = []
         if not await self._once("read the target", lambda: found.extend(read_catalog(self._target))):
             return False  # not known
         if any(each.name == generation and each.can_restore(index) for each in found):
             return False
         reason = f"files of the backup are missing in {self._target}"
-        _log.warning("a new copy of the store is needed", extra={"kv": {"reason": reason}})
-        self._begin, self._base_index = self._position.last_index, -1
+        _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
+        self._min_base_index, self._base_index = self._position.last_index, -1
         self._base_due.set()
         return True
 
-    async def _write_next(self, most: int) -> int:
-        """Write the first pieces that belong together, at most so many. Returns how many."""
+    async def _write_next(self, limit: int) -> int:
+        """Write up to `limit` waiting chunks of one generation as one file. Returns how many."""
         generation, size_bytes = self._waiting[0].generation, 0
-        pieces: list[_Piece] = []
-        for each in self._waiting[:most]:
-            if each.generation != generation or (pieces and size_bytes + len(each.piece.entries) > MAX_FILE_BYTES):
+        chunks: list[_Chunk] = []
+        for each in self._waiting[:limit]:
+            if each.generation != generation or (chunks and size_bytes + len(each.chunk.entries) > MAX_FILE_BYTES):
                 break
-            pieces.append(each)
-            size_bytes += len(each.piece.entries)
-        written = await self._write_file(pieces)
-        del self._waiting[: len(pieces)]
+            chunks.append(each)
+            size_bytes += len(each.chunk.entries)
+        written = await self._write_file(chunks)
+        del self._waiting[: len(chunks)]
         self._count_waiting(-size_bytes)
         if self._small and not self._small[0].name.startswith(generation):
             self._small.clear()
         self._small.append(written)
-        small_bytes = sum(len(each.piece.entries) for file in self._small for each in file.pieces)
-        if len(self._small) >= JOINED_FILES or small_bytes >= JOINED_BYTES:
-            await self._join()
-        return len(pieces)
+        small_bytes = sum(len(each.chunk.entries) for file in self._small for each in file.chunks)
+        if len(self._small) >= MERGE_FILES or small_bytes >= MERGE_BYTES:
+            await self._merge()
+        return len(chunks)
 
-    async def _write_file(self, pieces: list[_Piece]) -> _Written:
-        summary = reduce(logfile.Summary.followed_by, (each.summary for each in pieces))
-        name = f"{pieces[0].generation}/log-{summary.before.last_index + 1:020}-{summary.after.last_index:020}"
+    async def _write_file(self, chunks: list[_Chunk]) -> _Written:
+        summary = reduce(logfile.Summary.followed_by, (each.summary for each in chunks))
+        name = f"{chunks[0].generation}/log-{summary.before.last_index + 1:020}-{summary.after.last_index:020}"
         await self._put(
-            name, await asyncio.to_thread(logfile.encode, summary, [each.piece for each in pieces], self._recipients)
+            name, await asyncio.to_thread(logfile.encode, summary, [each.chunk for each in chunks], self._recipients)
         )
-        return _Written(name, pieces)
+        return _Written(name, chunks)
 
-    async def _join(self) -> None:
-        """The large file is there before the small ones go. If they cannot be deleted, the log goes on all the same."""
+    async def _merge(self) -> None:
+        """Write the merged file before deleting the small ones. A failed deletion does not stop the backup."""
         small, self._small = self._small, []
         if len(small) > 1:
-            joined = await self._write_file([piece for each in small for piece in each.pieces])
-            names = [each.name for each in small if each.name != joined.name]
-            await self._once("delete joined files", lambda: self._target.delete(names))
+            merged = await self._write_file([chunk for each in small for chunk in each.chunks])
+            names = [each.name for each in small if each.name != merged.name]
+            await self._once("delete merged files", lambda: self._target.delete(names))
 
     async def _put(self, name: str, data: bytes | Path) -> None:
         await self._until_done("write to the target", lambda: self._target.put(name, data))
         self._health.written_bytes += len(data) if isinstance(data, bytes) else data.stat().st_size
 
-    # --- copies of the store ------------------------------------------------------------------------------------------
+    # --- base snapshots -----------------------------------------------------------------------------------------------
 
     async def _take_bases(self) -> None:
         while True:
@@ -410,75 +413,75 @@ class Service:
             except TimeoutError:
                 pass
             if self._position.last_index:
-                async with self._copying:
+                async with self._snapshotting:
                     await self._take_base()
                     self._base_due.clear()
-                    await self._has_heard.wait()  # the clock of the members also says what is old
+                    await self._has_heartbeat.wait()  # expiry also depends on the members' clock
                     await self._delete_expired()
             else:
                 await asyncio.sleep(FIRST_PAUSE_S)
 
     async def _take_base(self) -> None:
-        while (base := await self._copy_store()) is None:
+        while (base := await self._upload_snapshot()) is None:
             await asyncio.sleep(FIRST_PAUSE_S)
         await self._put(f"{base.name.removesuffix('.db')}.json", json.dumps(base._asdict()).encode())
         if base.name.partition("/")[0] == self._generation:
             self._base_index = base.last_index
         self._health.base_s = base.taken
         fields = {"revision": base.revision, "size_bytes": base.size_bytes, "target": str(self._target)}
-        _log.info("saved a copy of the store", extra={"kv": fields})
+        _log.info("saved base snapshot", extra={"kv": fields})
 
-    async def _copy_store(self) -> Base | None:
-        """Bring a copy to the target. None: try again."""
+    async def _upload_snapshot(self) -> Base | None:
+        """Take a snapshot and upload it. None if it must be retried."""
         while not self._follows.is_set():
             await self._follows.wait()
-        generation, stream, began = self._generation, self._streams, self._position.last_index
+        generation, stream, read_index = self._generation, self._streams, self._position.last_index
         taken_s = int(time.time())
         try:
             with unnamed_file(self._work_dir) as path, unnamed_file(self._work_dir) as ciphertext:
                 await take_store(self._client, path)
                 base = await asyncio.to_thread(describe, path, generation, taken_s)
                 base = base._replace(origin=self._origin)
-                reason = await self._objection(base, began) or await self._log_up_to(base, stream)
+                reason = await self._mismatch(base, read_index) or await self._log_up_to(base, stream)
                 if not reason:
-                    self._recovered("copy the store")
+                    self._recovered("take a snapshot")
                     if self._recipients:
                         base = await asyncio.to_thread(encrypted, base, path, ciphertext, self._recipients)
                     await self._put(base.name, ciphertext if self._recipients else path)
                     return base
         except (EtcdError, BackendError, OSError) as failure:
             reason = str(failure)
-        self._failed("copy the store", reason)
+        self._failed("take a snapshot", reason)
         return None
 
-    async def _objection(self, base: Base, began: int) -> str:
-        """Why this snapshot does not belong to the backup; empty if it does. Any member gives its store, also one of a
-        recreated cluster, or without a majority. `began`: the last entry that was read before it was requested."""
+    async def _mismatch(self, base: Base, read_index: int) -> str:
+        """Why this snapshot does not belong to the backup; empty if it does. Any member serves a snapshot, even one of
+        a recreated cluster or without a quorum. `read_index`: the last entry that was read before it was requested."""
         if base.cluster_id != self._cluster_id:
-            return f"the member is of cluster {base.cluster_id}, and not of {self._cluster_id}"
+            return f"the member belongs to cluster {base.cluster_id}, not to {self._cluster_id}"
         if await has_state(self._client, self._position) is False:
             return "the cluster was recreated or restored"
         is_proven = await has_state(self._client, base.position)
         if is_proven is False:
-            return "the member's store is of another history than the log"
+            return "the member's snapshot belongs to a different history than the log"
         # Under load the members forget the hash before a large snapshot has arrived. Then it must at least be current.
-        if base.last_index < max(self._begin, self._base_index, 0 if is_proven else began):
+        if base.last_index < max(self._min_base_index, self._base_index, 0 if is_proven else read_index):
             return "the member is behind"
         return ""
 
     async def _log_up_to(self, base: Base, stream: int) -> str:
-        """Wait until the target has the log up to this base; else the reason why it will not. A base ahead of the log
-        would be of another history if the cluster went back to an entry between the two."""
+        """Wait until the target has the log up to this base. Returns why it never will, or an empty string. A base
+        ahead of the log would belong to another history if the cluster were rolled back to an entry between the two."""
         while stream == self._streams:
             written = self._waiting[0].summary.before if self._waiting else self._position
             is_same = not self._waiting or self._waiting[0].generation == self._generation
             if is_same and written.last_index >= base.last_index:
                 return ""
             if self._waiting:
-                self._has_much.set()
+                self._has_full_file.set()
             self._progress.clear()
             await self._progress.wait()
-        return "the log has ended meanwhile"
+        return "the log stream closed meanwhile"
 
     async def _delete_expired(self) -> None:
         # If one of the two clocks is ahead, the other one keeps the files. Times are whole seconds, rounded down.
@@ -488,7 +491,7 @@ class Service:
     # --- failures -----------------------------------------------------------------------------------------------------
 
     async def _once(self, what: str, action: Callable[[], None]) -> bool:
-        """For what the backup does not depend on. Whether it was done."""
+        """One attempt, for work that the backup does not depend on. Returns whether it succeeded."""
         try:
             await asyncio.to_thread(action)
         except BackupError as failure:
@@ -510,7 +513,7 @@ class Service:
                 self._recovered(what)
                 return result
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, MAX_PAUSE_S)
 
     def _failed(self, what: str, reason: str) -> None:
         self._health.failures += 1
@@ -520,8 +523,8 @@ class Service:
         if now_s - self._failing_since.get(what, -REPORT_EVERY_S) >= REPORT_EVERY_S:
             self._failing_since[what] = now_s
             fields: dict[str, Any] = {"reason": reason, "behind_s": round(self._health.behind_s)}
-            _log.error("the backup fails and tries again", extra={"kv": {"cannot": what} | fields})
+            _log.error("backup failed, retrying", extra={"kv": {"cannot": what} | fields})
 
     def _recovered(self, what: str) -> None:
         if self._failing_since.pop(what, None) is not None:
-            _log.info("the backup goes on", extra={"kv": {"can": what}})
+            _log.info("backup recovered", extra={"kv": {"can": what}})

@@ -1,4 +1,5 @@
-"""Checks a whole backup: the checksum of every file, that the files fit together, and on request that they restore."""
+"""Checks a whole backup: the checksum of every file, that the files form one history, and optionally that they
+restore."""
 
 from __future__ import annotations
 
@@ -20,18 +21,18 @@ if TYPE_CHECKING:
     from raftkv.tools.backup.targets import Target
 
 
-_OTHERS_MAY_BE_GOOD: Final = "Another copy of the store may still be good"
+_OTHERS_MAY_BE_GOOD: Final = "Another base snapshot may still be usable"
 
 
 class Verified(NamedTuple):
     files: int
     size_bytes: int
     restored: int = 0
-    """How many bases were restored, each with the log behind it."""
+    """How many bases were restored, each with the log after it."""
 
 
 class _File(NamedTuple):
-    """What a file with a good checksum says about itself."""
+    """The metadata of a file whose checksum matches."""
 
     size_bytes: int
     origin: int
@@ -47,13 +48,13 @@ def verify(
     work_dir: Path | None = None,
     identities: Identities = NO_IDENTITIES,
 ) -> Verified:
-    """`progress`: (files done, files in all). `full`: also restore everything, below `work_dir`. Generations of format
-    1 always are, since nothing else shows that their files fit together.
+    """`progress`: (files done, total). `full`: also restore everything, below `work_dir`. Generations of format
+    1 always are, since nothing else shows that their files are consistent.
 
     Raises CorruptBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
-        if each.damaged:
-            raise CorruptBackup(each.damaged[0].why.text, _OTHERS_MAY_BE_GOOD)
+        if each.corrupt:
+            raise CorruptBackup(each.corrupt[0].error.text, _OTHERS_MAY_BE_GOOD)
     for file in _files(generations):
         if full and isinstance(file, Base) and file.recipients:
             identities.require(file.recipients, file.name)  # before everything is downloaded
@@ -66,7 +67,7 @@ def verify(
         except TargetError:
             if file.name in target.names():
                 raise
-            # A running service has joined it to a larger file, or it was too old. Then it is no longer listed.
+            # A running service has merged it into a larger file, or it has expired. Then it is no longer listed.
             generations = read_restorable(target)
             files = _files(generations)
             if file in files:
@@ -96,7 +97,7 @@ def _files(generations: Sequence[Generation]) -> list[Base | LogName]:
 
 def _read(target: Target, file: Base | LogName) -> _File:
     if isinstance(file, Base):
-        return _File(sum(map(len, bases.pieces(target, file))), file.origin, (file.position,))
+        return _File(sum(map(len, bases.chunks(target, file))), file.origin, (file.position,))
     data = target.get(file.name)
     summary = logfile.summary_of(data, file.name)
     first, last = summary.before.last_index + 1, summary.after.last_index
@@ -106,20 +107,20 @@ def _read(target: Target, file: Base | LogName) -> _File:
 
 
 def _check_chain(generation: Generation, good: Mapping[str, _File]) -> None:
-    """Each log file begins at the position at which the one before it ends, so they agree on it if they are of one
-    history."""
+    """Each log file starts at the position where the previous one ends, so files of one history agree on it."""
     if generation.has_gap:
         raise CorruptBackup(f"{generation.name} has a gap in its log", _OTHERS_MAY_BE_GOOD)
     first = generation.bases[0]
     seen: dict[int, tuple[Position, str]] = {}
     for file in _files([generation]):
         if good[file.name].origin != first.origin:
-            raise CorruptBackup(f"{file.name} is of another history than {first.name}", _OTHERS_MAY_BE_GOOD)
+            raise CorruptBackup(f"{file.name} belongs to a different history than {first.name}", _OTHERS_MAY_BE_GOOD)
         for position in good[file.name].positions:
             known, other = seen.setdefault(position.last_index, (position, file.name))
             if position.contradicts(known):
                 raise CorruptBackup(
-                    f"{file.name} does not fit {other}: they differ at entry {position.last_index}", _OTHERS_MAY_BE_GOOD
+                    f"{file.name} does not match {other}: they differ at entry {position.last_index}",
+                    _OTHERS_MAY_BE_GOOD,
                 )
 
 
@@ -134,7 +135,7 @@ def _restore(target: Target, generation: Generation, span: Span, work_dir: Path 
             if reached not in (None, first):
                 raise CorruptBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
             if last.last_index < until if until is not None else last.revision < span.revision:
-                raise CorruptBackup(f"the log behind {base.name} ends early, at revision {last.revision}")
+                raise CorruptBackup(f"the log after {base.name} ends early, at revision {last.revision}")
         except (CorruptBackup, TargetError):
             if any(base in each.bases for each in read_catalog(target)):
                 raise

@@ -1,7 +1,7 @@
-"""Measures how fast a directory makes writes durable, and judges its volume.
+"""Measures how fast a directory makes writes durable, and checks its volume.
 
 It writes with a real `Wal` in a temporary directory. The blocks of its segments have been written before, as in a
-member that has been running for a while: a sync of new blocks takes longer. Owns the thresholds; prints nothing.
+member that has been running for a while: a sync of new blocks takes longer.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ MAX_WRITE_BYTES: Final = 4 << 20
 SCRATCH_PREFIX: Final = "raftkv-doctor-"
 
 SLOW_P99_S: Final = 0.010
-"""etcd's recommendation for the fsync of the log."""
+"""etcd's recommendation for WAL fsync latency."""
 IMPLAUSIBLE_P50_S: Final = 0.000_010
 """No drive syncs that fast, not even one with a battery-backed cache: the bus alone takes longer."""
 ELECTION_TIMEOUT_S: Final = 1.0
 """The default of --election-timeout."""
-ROOMY_BYTES: Final = 5 << 30
-"""Twice the default quota of 2 GiB, because defragmenting and rebuilding copy the store; and space for the log."""
+RECOMMENDED_FREE_BYTES: Final = 5 << 30
+"""Twice the default quota of 2 GiB, because defragmenting and rebuilding copy the store; plus space for the WAL."""
 
 _MEMORY: Final = frozenset({"tmpfs", "ramfs", "rootfs"})
 _NETWORK: Final = frozenset(
@@ -62,7 +62,7 @@ class Timing(NamedTuple):
 
 
 def measure(directory: Path, write_bytes: int, duration_s: float, progress: Progress | None = None) -> Timing:
-    """Appends and syncs in a loop for `duration_s`. Removes its files, however it ends.
+    """Appends and syncs in a loop for `duration_s`. Always removes its files.
 
     Raises WalError if the disk fails, and OSError.
     """
@@ -72,12 +72,12 @@ def measure(directory: Path, write_bytes: int, duration_s: float, progress: Prog
         data = os.urandom(write_bytes)
         samples: list[float] = []
         started = now = perf_counter()
-        told = 0.0
+        reported = 0.0
         while now - started < duration_s or not samples:
             samples.append(log.append(data))
             now = perf_counter()
-            if progress is not None and now - told > 0.1:
-                told = now
+            if progress is not None and now - reported > 0.1:
+                reported = now
                 progress(round(1000 * (now - started)), round(1000 * duration_s))
         return Timing(Latencies.of(samples), now - started)
 
@@ -100,7 +100,7 @@ class _Log:
 
 @contextmanager
 def _log_in_use(directory: Path) -> Iterator[_Log]:
-    """A log whose segments have been written to before, as in a member that has been running for a while."""
+    """A WAL whose segments have been written to before, as in a member that has been running for a while."""
     scratch = Path(tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=directory))
     try:
         wal = Wal.create(scratch, b"raftkv doctor", segment_bytes=SEGMENT_BYTES)
@@ -116,12 +116,12 @@ def _log_in_use(directory: Path) -> Iterator[_Log]:
         shutil.rmtree(scratch)
 
 
-# --- judging ----------------------------------------------------------------------------------------------------------
+# --- findings ---------------------------------------------------------------------------------------------------------
 
 
 def findings(volume: Volume, timing: Timing) -> list[Finding]:
     """Problems first. Without a problem the directory is fit for a member."""
-    found = [*_of_filesystem(volume), *_of_speed(volume, timing), *_of_room(volume)]
+    found = [*_of_filesystem(volume), *_of_speed(volume, timing), *_of_space(volume)]
     return sorted(found, key=lambda finding: not finding.problem)
 
 
@@ -137,8 +137,8 @@ def _of_filesystem(volume: Volume) -> Iterator[Finding]:
     elif kind in _NETWORK or kind.startswith(_NETWORK_PREFIX):
         yield Finding(
             True,
-            f"{kind} is not a local file system: it may damage or refuse the memory-mapped store, and every write "
-            "waits for a remote server",
+            f"{kind} is not a local file system: it may corrupt or not support the memory-mapped store, and every "
+            "write waits for a remote server",
             "Use a local drive, or a block device from the network",
         )
     elif kind in _LAYERS:
@@ -148,15 +148,15 @@ def _of_filesystem(volume: Volume) -> Iterator[Finding]:
     elif copies_on_write(volume.mount):
         yield Finding(
             False,
-            f"{kind} is copy-on-write: preparing log segments does not make syncs faster, and the member already "
-            f"refuses writes when {REWRITTEN_BYTES >> 20} MiB or less are free, which the store may need for rewriting",
+            f"{kind} is copy-on-write: preallocating WAL segments does not make syncs faster, and the member already "
+            f"rejects writes when {REWRITTEN_BYTES >> 20} MiB or less are free, which the store may need for rewriting",
             "Leave that much more space free, or use ext4 or XFS, which are usually faster for this too",
         )
     unsafe = sorted(_UNSAFE_OPTIONS.intersection(volume.mount.options))
     if unsafe:
         yield Finding(
             True,
-            f"mounted with {unsafe[0]}: a power cut may lose or damage synced data",
+            f"mounted with {unsafe[0]}: a power cut may lose or corrupt synced data",
             "Mount it without this option",
         )
 
@@ -176,7 +176,7 @@ def _of_speed(volume: Volume, timing: Timing) -> Iterator[Finding]:
             True,
             f"p99 of fsync is {milliseconds(fsync.p99_s)}, but should be less than {milliseconds(SLOW_P99_S)}: every "
             "write waits that long, and a busy leader may lose its leadership",
-            f"{drive}, give the log its own drive (--wal-dir), or raise --heartbeat-interval and --election-timeout",
+            f"{drive}, give the WAL its own drive (--wal-dir), or raise --heartbeat-interval and --election-timeout",
         )
     elif volume.rotational:
         yield Finding(
@@ -196,11 +196,11 @@ def _of_speed(volume: Volume, timing: Timing) -> Iterator[Finding]:
         yield Finding(False, f"{fsync.samples} writes are too few for a p99", "Measure for longer: --duration=30s")
 
 
-def _of_room(volume: Volume) -> Iterator[Finding]:
-    if volume.free_bytes < ROOMY_BYTES:
+def _of_space(volume: Volume) -> Iterator[Finding]:
+    if volume.free_bytes < RECOMMENDED_FREE_BYTES:
         yield Finding(
             False,
             f"{volume.free_bytes / 1e9:.1f} GB are free; a member with the default quota of 2 GiB can need "
-            f"{ROOMY_BYTES / 1e9:.1f} GB",
+            f"{RECOMMENDED_FREE_BYTES / 1e9:.1f} GB",
             "Use a larger volume, or a smaller --quota-backend-bytes",
         )

@@ -1,4 +1,4 @@
-"""Changes of the source, as they happen, for the conductor to apply."""
+"""Watches the source, and buffers its changes until the migration applies them."""
 
 from __future__ import annotations
 
@@ -22,46 +22,46 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.writer import Changes, Writer
 
 PROBE_S: Final = 0.5
-"""How often the source is asked for its newest revision."""
+"""How often the source's current revision is polled."""
 MAX_WAITING_BYTES: Final = 16 << 20
-"""Of changes that are not applied yet. Beyond it the source has to wait."""
+"""The limit for buffered changes. Above it, the watch is not read (backpressure)."""
 MAX_PROBES: Final = 1000
-"""Answers that are kept. Beyond it later ones are left out: the oldest one says how far the import is behind."""
+"""Further probes are not recorded: only the oldest one determines the lag."""
 
 
 class Revision(NamedTuple):
-    """All that changed at one revision."""
+    """All changes of one revision."""
 
     number: int
     changes: Changes
     size: int
 
 
-class Following:
+class ChangeFeed:
     """The changes after `revision`, kept until they are taken."""
 
     def __init__(self, source: Side, revision: int, *, reports_progress: bool) -> None:
-        """`reports_progress`: the source can say reliably up to which revision all changes were sent."""
+        """`reports_progress`: the source's watch progress notifications are reliable."""
         self._source: Final = source
-        self._asks_for_progress: Final = reports_progress and bool(source.prefix)
+        self._requests_progress: Final = reports_progress and bool(source.prefix)
         self._guesses: Final = not reports_progress and bool(source.prefix)
         """Without a prefix neither is needed, because every revision has a change."""
         self._watch: Final = source.client.watch(prefix=source.prefix, revision=revision + 1)
         self._waiting: Final[deque[Revision]] = deque()
         self._waiting_bytes = 0
-        self._come: Final = asyncio.Event()
-        self._room: Final = asyncio.Event()
-        self._room.set()
+        self._has_changes: Final = asyncio.Event()
+        self._has_capacity: Final = asyncio.Event()
+        self._has_capacity.set()
         self._failure: BaseException | None = None
         self.taken = revision
         """All changes up to this revision were taken."""
-        self._come_to = revision
-        """All changes up to this revision have come."""
+        self._received = revision
+        """All changes up to this revision have been received."""
         self._last_change_at = time.monotonic()
         self.newest = revision
-        """Of the source."""
+        """The current revision of the source."""
         self._probes: Final[deque[tuple[float, int]]] = deque()
-        """When the source was asked, and its revision, for those not yet reached."""
+        """(time, source revision) of each probe whose revision has not been reached yet."""
 
     # --- the lag ------------------------------------------------------------------------------------------------------
 
@@ -84,34 +84,34 @@ class Following:
             self._probes.popleft()
         return time.monotonic() - self._probes[0][0] if self._probes else 0.0
 
-    # --- beside the conductor -----------------------------------------------------------------------------------------
+    # --- background task ----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Goes on until it is cancelled. `take` raises what makes it fail."""
+        """Runs until cancelled. If it fails, `take` raises the error."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._probe())
                 group.create_task(self._read())
         except* EtcdError as failures:
             self._failure = first_of(failures)
-            self._come.set()
+            self._has_changes.set()
         finally:
             await self._watch.close()
 
     async def _probe(self) -> None:
         while True:
-            asked_at = time.monotonic()
+            probed_at = time.monotonic()
             self.newest = max(await self._source.newest(), self.newest)
             if self.newest > self.position:
                 if len(self._probes) < MAX_PROBES:
-                    self._probes.append((asked_at, self.newest))
-                if self._asks_for_progress and self.newest > self._come_to:
+                    self._probes.append((probed_at, self.newest))
+                if self._requests_progress and self.newest > self._received:
                     self._watch.request_progress()
             await asyncio.sleep(PROBE_S)
 
     async def _read(self) -> None:
         while True:
-            await self._room.wait()
+            await self._has_capacity.wait()
             try:
                 response = await self._watch.next_answer(PROBE_S)
             except Unavailable:
@@ -122,30 +122,30 @@ class Following:
             for number, events in groupby(response.events, key=lambda event: event.revision):
                 self._add(number, events)
             if not response.events:
-                self._come_to = max(self._come_to, response.revision)
-                self._come.set()
+                self._received = max(self._received, response.revision)
+                self._has_changes.set()
 
     def _add(self, number: int, events: Iterator[Event]) -> None:
         changes = {event.key: _kv(event) for event in events if event.key != self._source.reserved}
         size = sum(size_of(key, kv) for key, kv in changes.items())
         self._waiting.append(Revision(number, changes, size))
         self._waiting_bytes += size
-        self._come_to = number
+        self._received = number
         self._last_change_at = time.monotonic()
-        self._come.set()
+        self._has_changes.set()
         if self._waiting_bytes >= MAX_WAITING_BYTES:
-            self._room.clear()
+            self._has_capacity.clear()
 
-    # --- for the conductor --------------------------------------------------------------------------------------------
+    # --- consumer -----------------------------------------------------------------------------------------------------
 
     async def take(self, writer: Writer, timeout_s: float) -> Changes:
-        """The next changes that fit into one transaction, with at least one whole revision. `taken` says how far
-        they go. Of several changes of one key the last one counts. Raises EtcdError, such as Compacted."""
+        """The next changes that fit into one transaction, with at least one whole revision. `taken` advances to their
+        last revision. The last change of each key wins. Raises EtcdError, such as Compacted."""
         if not self._waiting and self._failure is None:
-            self._come.clear()
+            self._has_changes.clear()
             try:
                 async with asyncio.timeout(timeout_s):
-                    await self._come.wait()
+                    await self._has_changes.wait()
             except TimeoutError:
                 pass
         taken: dict[bytes, kv_pb2.KeyValue | None] = {}
@@ -162,9 +162,9 @@ class Following:
         if not self._waiting:
             if self._failure is not None and not taken:
                 raise self._failure
-            self.taken = max(self.taken, self._come_to)
+            self.taken = max(self.taken, self._received)
         if self._waiting_bytes < MAX_WAITING_BYTES // 2:
-            self._room.set()
+            self._has_capacity.set()
         return taken
 
 

@@ -1,4 +1,4 @@
-"""What must hold before anything is written to the target."""
+"""The preconditions for writing to the target."""
 
 from __future__ import annotations
 
@@ -24,27 +24,25 @@ if TYPE_CHECKING:
 _PROBE_S: Final = 2.0
 
 
-class Facts(NamedTuple):
-    """What a cluster says of itself."""
-
+class ClusterInfo(NamedTuple):
     cluster_id: int
     version: str
-    """Empty if the user may not know."""
+    """Empty if the user lacks permission for Status."""
     used_bytes: int
     quota_bytes: int
-    """0: not known."""
+    """0 if unknown."""
 
     @property
     def reports_progress(self) -> bool:
         return has_reliable_progress(self.version)
 
 
-async def facts(side: Side) -> Facts:
-    """Raises ImportFailed if this is no etcd, or cannot be reached."""
+async def cluster_info(side: Side) -> ClusterInfo:
+    """Raises ImportFailed if the cluster is unreachable or does not serve the etcd v3 API."""
     client = side.client
     request = rpc_pb2.RangeRequest(key=side.reserved, keys_only=True)
     try:
-        answer = await client.call(RANGE.name, request, RANGE.response, repeatable=True)
+        response = await client.call(RANGE.name, request, RANGE.response, repeatable=True)
     except PermissionDenied as rejection:
         raise explained(rejection, side) from rejection
     except EtcdError as failure:
@@ -53,7 +51,7 @@ async def facts(side: Side) -> Facts:
         status = await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.response, repeatable=True)
     except Refused:
         status = rpc_pb2.StatusResponse()
-    return Facts(answer.header.cluster_id, status.version, status.dbSizeInUse, status.dbSizeQuota)
+    return ClusterInfo(response.header.cluster_id, status.version, status.dbSizeInUse, status.dbSizeQuota)
 
 
 async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
@@ -66,8 +64,8 @@ async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
     flag = "--from" if side.name == "source" else "--endpoints"
     if version == "":
         return ImportFailed(
-            f"the {side.name} {address} is a web server, but no etcd 3",
-            f"Name in {flag} the address for clients, usually port 2379",
+            f"the {side.name} {address} is a web server, not etcd 3",
+            f"Pass the client address to {flag}, usually port 2379",
         )
     text = described(failure)
     if "Connect call failed" in text:
@@ -99,9 +97,9 @@ def _version_by_http(address: str) -> str | None:
         return ""
 
 
-async def reject_same_cluster(source: Side, target: Side, of_source: Facts, of_target: Facts) -> None:
-    """The cluster id alone proves nothing: clusters that were started with the same flags have the same one. But then
-    they hold other keys, or have other revisions."""
+async def reject_same_cluster(source: Side, target: Side, of_source: ClusterInfo, of_target: ClusterInfo) -> None:
+    """The cluster id alone proves nothing: clusters that were started with the same flags share it. Such clusters
+    differ in their keys or revisions."""
     if of_source.cluster_id != of_target.cluster_id:
         return
     before, between, after = await source.newest(), await target.newest(), await source.newest()
@@ -120,14 +118,14 @@ async def reject_same_cluster(source: Side, target: Side, of_source: Facts, of_t
 
 
 async def check_target(target: Side, first_key: bytes) -> None:
-    """Raises ImportFailed if it cannot take writes of this user."""
+    """Raises ImportFailed if the target rejects this user's writes."""
     try:
         alarms = (await target.call(GET_ALARMS, rpc_pb2.AlarmRequest())).alarms
-    except Refused:  # the user may not know
+    except Refused:  # the user lacks permission
         alarms = []  # type: ignore[assignment]
     if any(each.alarm == rpc_pb2.NOSPACE for each in alarms):
-        hint = "Make room there or raise --quota-backend-bytes, then `raftkv alarm disarm`"
-        raise ImportFailed("the target has no space left: its alarm NOSPACE is raised", hint)
+        hint = "Free space there or raise --quota-backend-bytes, then run `raftkv alarm disarm`"
+        raise ImportFailed("the target has no space left: its NOSPACE alarm is raised", hint)
     # etcd checks the permissions for both branches of a transaction, also for the one that is not taken.
     never = rpc_pb2.Compare(key=target.reserved, target=rpc_pb2.Compare.VERSION, result=rpc_pb2.Compare.LESS, version=0)
     puts = [rpc_pb2.PutRequest(key=key) for key in {target.reserved, first_key}]
@@ -138,8 +136,8 @@ async def check_target(target: Side, first_key: bytes) -> None:
         raise explained(rejection, target) from rejection
 
 
-def size_warning(of_source: Facts, of_target: Facts) -> str:
-    """Empty if the target has room."""
+def size_warning(of_source: ClusterInfo, of_target: ClusterInfo) -> str:
+    """Empty if the source fits within the target's quota."""
     if not of_target.quota_bytes or of_source.used_bytes <= of_target.quota_bytes:
         return ""
     return (

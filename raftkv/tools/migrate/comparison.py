@@ -1,6 +1,6 @@
-"""What differs between both sides, each as it was at one revision.
+"""Finds the differences between both sides, each at a fixed revision.
 
-Both are read in the order of their keys, page by page. So the size of the store does not matter.
+Both are read page by page in key order, so memory use does not depend on the size of the store.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.tools.migrate.side import ahead
+from raftkv.tools.migrate.side import prefetched
 
 if TYPE_CHECKING:
     from raftkv.pb import kv_pb2
@@ -19,31 +19,36 @@ MAX_EXAMINED: Final = 512
 """Keys whose values are fetched together."""
 
 
-class Moment(NamedTuple):
-    """The same state, in the words of both sides."""
+class RevisionPair(NamedTuple):
+    """The revisions at which source and target should have the same content."""
 
     source: int
-    """Revision."""
     target: int
 
 
-START: Final = Moment(0, 0)
+START: Final = RevisionPair(0, 0)
 
 
 class Difference(NamedTuple):
     key: bytes
-    """As the source calls it."""
+    """With the source's prefix."""
     what: str
     kv: kv_pb2.KeyValue | None
-    """What the source holds. None: nothing."""
+    """The value in the source; None if the key is absent there."""
 
 
 class Comparison:
-    """`since`: both sides were equal at that moment, so only the values of keys that changed after it are read.
-    `start`: keys before this one are left out."""
+    """`since`: both sides were equal at these revisions, so only the values of keys that changed later are read.
+    `start`: keys before this one are skipped."""
 
     def __init__(
-        self, source: Side, target: Side, leases: Leases, now: Moment, since: Moment = START, start: bytes = b""
+        self,
+        source: Side,
+        target: Side,
+        leases: Leases,
+        now: RevisionPair,
+        since: RevisionPair = START,
+        start: bytes = b"",
     ) -> None:
         self._source: Final = source
         self._target: Final = target
@@ -78,7 +83,7 @@ class Comparison:
     async def _pairs(
         self, *, keys_only: bool
     ) -> AsyncIterator[tuple[bytes, kv_pb2.KeyValue | None, kv_pb2.KeyValue | None]]:
-        """Each key with what both sides hold."""
+        """Each key with its value in the source and in the target."""
         start = self.reached
         copied_start = self._target.prefix + start[len(self._source.prefix) :] if start else b""
         kvs = _kvs(self._source, self._now.source, start, keys_only)
@@ -116,15 +121,15 @@ class Comparison:
         if copy is None:
             return Difference(key, "missing in the target", kv)
         if kv.value != copy.value:
-            return Difference(key, "another value", kv)
-        # Without a lease if it has ended: such a key is deleted soon, or was left behind by a damaged store.
-        if copy.lease not in (self._leases.name_of(kv.lease), self._leases.copy_of(kv.lease)):
-            return Difference(key, "another lease", kv)
+            return Difference(key, "different value", kv)
+        # The copy has no lease if that is gone: such a key is about to be deleted, or was orphaned by corruption.
+        if copy.lease not in (self._leases.target_id(kv.lease), self._leases.copy_of(kv.lease)):
+            return Difference(key, "different lease", kv)
         return None
 
 
 async def _kvs(side: Side, revision: int, start: bytes, keys_only: bool) -> AsyncIterator[kv_pb2.KeyValue]:
-    async for page in ahead(side.pages(revision, start, keys_only=keys_only)):
+    async for page in prefetched(side.pages(revision, start, keys_only=keys_only)):
         for kv in page.kvs:
             if kv.key != side.reserved:
                 yield kv

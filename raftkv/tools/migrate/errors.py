@@ -1,4 +1,4 @@
-"""How an import ends early."""
+"""The errors and exit codes of an import."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from raftkv.errors import StartError
 EXIT_STILL_WRITTEN: Final = 6
 """Both sides were equal, but clients still write to the source."""
 EXIT_DIFFERENT: Final = 7
-"""The target holds something else, which the import did not write."""
+"""The target holds data that the import did not write."""
 EXIT_TAKEN_OVER: Final = 8
-"""Another `raftkv import` goes on with this one."""
+"""Another `raftkv import` has taken over."""
 
-GOES_ON: Final = "The target keeps what was copied, and the same command goes on from there"
+RESUME_HINT: Final = "The target keeps what was copied, and the same command resumes from there"
 
 
 class ImportFailed(StartError):
@@ -25,7 +25,7 @@ class ImportFailed(StartError):
 
 
 def first_of(failures: BaseExceptionGroup[BaseException]) -> BaseException:
-    """What ended a group of tasks."""
+    """The exception that made a task group fail."""
     failure: BaseException = failures
     while isinstance(failure, BaseExceptionGroup):
         failure = failure.exceptions[0]

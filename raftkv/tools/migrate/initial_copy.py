@@ -1,11 +1,11 @@
-"""The first copy of all keys."""
+"""The initial copy of all keys."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from raftkv.client import Compacted
-from raftkv.tools.migrate.side import ahead
+from raftkv.tools.migrate.side import prefetched
 from raftkv.tools.migrate.writer import puts
 
 if TYPE_CHECKING:
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
 
 async def copy(source: Side, writer: Writer, journal: Journal, progress: Progress) -> None:
-    """Goes on where the journal says. All pages are of one revision, unless the source compacts it meanwhile: then the
-    others are of a later one. The changes after the first revision lead from there to one state, too."""
+    """Resumes from the journal. All pages are read at one revision. If the source compacts it meanwhile, the rest are
+    read at a later one; replaying the changes after the first revision still leads to a consistent state."""
     start = journal.state.copied_to
     assert start is not None
     revision = journal.state.revision
     while True:
         try:
-            async for page in ahead(source.pages(revision, start)):
+            async for page in prefetched(source.pages(revision, start)):
                 progress.total = max(progress.total, progress.keys + page.count)
                 if not page.kvs:
                     break
-                await writer.write_at_once(puts(page.kvs, source.reserved))
+                await writer.write_concurrently(puts(page.kvs, source.reserved))
                 start = page.kvs[-1].key + b"\0"
                 await journal.save(journal.state._replace(copied_to=start))
                 progress.keys += len(page.kvs)

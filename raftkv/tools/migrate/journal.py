@@ -1,8 +1,8 @@
-"""How far an import is, in a key of the target.
+"""The progress of an import, stored in a key of the target.
 
-The key is written in the transaction whose effect it describes, so that it is never wrong. Every other transaction of
-the import demands that the key is unchanged. So when a second import goes on with the first one's work, nothing of the
-first one arrives any more, however late.
+The key is written in the same transaction as the changes that it describes, so it is always accurate. It is also a
+fence: every transaction of the import requires that the key is unchanged. So once a second import has taken over, no
+delayed write of the first can succeed.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class State(NamedTuple):
     revision: int
     """Every copied key is as the source had it at this revision or later. 0: nothing is copied yet."""
     copied_to: bytes | None
-    """The first copy runs, and has copied all keys of the source before this one. None: it is complete."""
+    """The initial copy has copied all source keys before this one. None once it is complete."""
     leases: tuple[tuple[int, int], ...] = ()
-    """Id in the source and in the target, for leases whose id the target had already given to another one."""
+    """(source id, target id) for leases whose id was already in use in the target."""
     roles: tuple[str, ...] = ()
-    """Those that this import creates, written before the first one. So an interruption leaves none half made."""
+    """The roles that this import creates. They are recorded first, so that a resumed import completes them."""
     users: tuple[str, ...] = ()
 
     def encode(self, number: int, writer: str) -> bytes:
@@ -67,7 +67,7 @@ class State(NamedTuple):
                 int(fields["revision"]),
                 None if fields["copied_to"] is None else b64decode(fields["copied_to"], validate=True),
                 tuple((int(source), int(copy)) for source, copy in fields["leases"]),
-                *(tuple(map(str, fields.get(each, ()))) for each in ("roles", "users")),  # earlier releases wrote none
+                *(tuple(map(str, fields.get(each, ()))) for each in ("roles", "users")),  # older releases wrote neither
             )
         except (KeyError, TypeError, OverflowError, RecursionError) as error:
             raise ValueError(f"{error!r}") from None
@@ -80,11 +80,11 @@ class Journal:
         self._writer: Final = secrets.token_hex(8)
         self._written = 0
         self._key_revision = 0
-        """Revision of the target at which the key was written last. Only then may this import write."""
+        """The key's mod_revision after this import last wrote it. Every write is conditional on it."""
         self.state = State(0, b"", 0, b"")
 
     async def read(self) -> State | None:
-        """What an earlier import left. Raises ValueError if it cannot be understood."""
+        """The state that an earlier import left. Raises ValueError if it cannot be decoded."""
         kv = await self._stored()
         if kv is None:
             return None
@@ -93,17 +93,17 @@ class Journal:
         return self.state
 
     async def begin(self, state: State) -> None:
-        """Become the one that writes."""
+        """Take over as the only writer."""
         if not self._key_revision and (stored := await self._stored()) is not None:
-            self._key_revision = stored[1]  # with --replace, what cannot be understood is replaced too
+            self._key_revision = stored[1]  # with --replace, an undecodable journal is replaced too
         await self.save(state)
 
     async def save(self, state: State) -> None:
         await self.write(rpc_pb2.TxnRequest(), state)
 
     async def write(self, request: rpc_pb2.TxnRequest, state: State | None = None) -> None:
-        """One transaction, with the new state if there is one. Without it, the operations must have the same effect if
-        they are done twice. Raises EtcdError for a refusal."""
+        """One transaction, with the new state if there is one. Without a state, the operations must be idempotent.
+        Raises EtcdError for a rejection."""
         compare = request.compare.add()
         compare.key, compare.mod_revision = self.key, self._key_revision
         compare.target, compare.result = rpc_pb2.Compare.MOD, rpc_pb2.Compare.EQUAL
@@ -117,12 +117,12 @@ class Journal:
             try:
                 response = await self._target.call(TXN, request)
             except OutcomeUnknown as failure:
-                self._target.trouble = failure.text
+                self._target.last_error = failure.text
                 await asyncio.sleep(RETRY_S)
                 continue
             revision = response.header.revision
             if not response.succeeded:
-                # An attempt without an answer may have succeeded. Then the key holds what it wrote.
+                # An attempt whose response was lost may have succeeded. Then the key holds what it wrote.
                 stored = await self._stored()
                 if not value or stored is None or stored[0] != value:
                     raise _taken_over()
@@ -139,7 +139,7 @@ class Journal:
             raise _taken_over()
 
     async def remove(self) -> None:
-        """The import is complete."""
+        """Called when the import is complete."""
         request = rpc_pb2.TxnRequest()
         request.success.add().request_delete_range.key = self.key
         try:
@@ -149,10 +149,10 @@ class Journal:
                 raise
 
     async def _stored(self) -> tuple[bytes, int] | None:
-        """Its value and its revision."""
+        """The key's value and mod_revision."""
         found = (await self._target.call(RANGE, rpc_pb2.RangeRequest(key=self.key))).kvs
         return (found[0].value, found[0].mod_revision) if found else None
 
 
 def _taken_over() -> ImportFailed:
-    return ImportFailed("another `raftkv import` has taken over", "It goes on where this one stopped", EXIT_TAKEN_OVER)
+    return ImportFailed("another `raftkv import` has taken over", "It resumes where this one stopped", EXIT_TAKEN_OVER)

@@ -1,16 +1,16 @@
-"""Leases of the source, and their counterparts in the target.
+"""Mirrors the leases of the source in the target.
 
-A counterpart has the same id, and lives at least as long as the lease in the source. This is how:
+A mirror has the same id as its source lease, and lives at least as long:
 
-- It gets the time that the lease has left, or the full time if the lease is new or was renewed just now.
-- It is renewed when the lease was renewed. The source does not announce that, so each lease is looked at, three times
-  or more in the time that it has left.
-- A counterpart that got less than the full time cannot be renewed to it. `settle` replaces it.
-- It is revoked when the lease has ended in the source *and* all changes up to then were applied, so that no key goes
-  with it that was moved to another lease meanwhile.
+- It is granted the remaining TTL, or the full TTL if the source lease is new or was just renewed.
+- It is renewed when the source lease was. The source does not announce renewals, so each lease is polled at least
+  three times within its remaining TTL.
+- A mirror that was granted less than the full TTL cannot be renewed to it, so `settle` replaces it.
+- It is revoked only when the source lease is gone *and* all changes up to then were applied. Otherwise it could delete
+  a key that was moved to another lease meanwhile.
 
-`adopt` and `tend` only grant and renew, so they may run beside anything. `settle` changes keys, so only the conductor
-calls it, between two batches of changes.
+`adopt` and `maintain` only grant and renew, so they may run concurrently with anything. `settle` changes keys, so the
+migration calls it only between two batches of changes.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
 
 MARGIN_S: Final = 2
-"""How much longer a counterpart lives. Servers round the time that is left down to seconds."""
+"""How much longer a mirror lives. Servers round the remaining TTL down to seconds."""
 LIST_S: Final = 2.0
 """How often the list of leases is read."""
 MAX_PAUSE_S: Final = 60.0
 MIN_PAUSE_S: Final = 0.3
-AT_ONCE: Final = 32
+MAX_CONCURRENT: Final = 32
 _EXISTS: Final = "lease already exists"
 
 
@@ -45,25 +45,25 @@ class Info(NamedTuple):
     left_s: int
     granted_s: int
     keys: frozenset[bytes]
-    """Those that the import is about, if they were asked for."""
+    """The attached keys under the prefix, if they were requested."""
     has_others: bool
 
 
-class Counterpart:
-    def __init__(self, id: int, granted_s: int, ends_at: float) -> None:  # noqa: A002
+class Mirror:
+    def __init__(self, id: int, granted_s: int, expires_at: float) -> None:  # noqa: A002
         self.id: Final = id
         self.granted_s = granted_s
-        self.ends_at = ends_at
+        self.expires_at = expires_at
         """It lives at least until then, by the clock of this process."""
-        self.look_at = 0.0
+        self.poll_at = 0.0
         self.is_short = False
-        """It got less time than the lease in the source has now."""
+        """Its TTL is shorter than the remaining TTL of the source lease."""
 
 
-class Ended(NamedTuple):
+class Gone(NamedTuple):
     id: int
     revision: int
-    """Of the source, after the end of the lease."""
+    """A revision of the source after the lease expired or was revoked."""
 
 
 class Leases:
@@ -73,31 +73,31 @@ class Leases:
         self._carries_all: Final = not source.prefix
         """With a prefix, only the leases of copied keys."""
         self._renamed: dict[int, int] = {}
-        self._known: dict[int, Counterpart] = {}
-        self._ended: list[Ended] = []
-        """Counterparts to revoke."""
+        self._known: dict[int, Mirror] = {}
+        self._gone: list[Gone] = []
+        """Mirrors to revoke."""
         self._lost: set[int] = set()
-        """Leases whose keys are missing in the target, because the counterpart has ended."""
+        """Leases whose keys are missing in the target, because the mirror has expired."""
         self._renewed: set[int] = set()
-        """Seen to be renewed, so that a new counterpart gets the full time."""
+        """Leases that are being renewed, so a new mirror gets the full TTL."""
         self._list_at = 0.0
 
     def __len__(self) -> int:
         return len(self._known)
 
     def copy_of(self, lease: int) -> int:
-        """0 if the lease has ended in the source: then its keys are deleted there, and that change follows."""
+        """The id of the mirror. 0 if the source lease is gone: the deletion of its keys follows in the change feed."""
         known = self._known.get(lease)
         return 0 if known is None else known.id
 
-    def name_of(self, lease: int) -> int:
-        """Which id this lease has in the target, whether it has ended or not."""
+    def target_id(self, lease: int) -> int:
+        """The id that this lease maps to in the target, even if it is gone."""
         return self._renamed.get(lease, lease)
 
-    # --- the beginning ------------------------------------------------------------------------------------------------
+    # --- startup ------------------------------------------------------------------------------------------------------
 
     async def renamed(self) -> tuple[tuple[int, int], ...]:
-        """New ids for the leases whose id the target has given to a lease of its own."""
+        """New ids for the leases whose id is already in use in the target."""
         taken = await _ids(self._source) & await _ids(self._target)
         return tuple((lease, secrets.randbits(62) + 1) for lease in sorted(taken))
 
@@ -105,31 +105,31 @@ class Leases:
         self._renamed = dict(renamed)
 
     async def resume(self, copied_to: bytes | None) -> None:
-        """Counterparts may have expired while no import ran. `settle` brings their keys back."""
+        """Mirrors may have expired while no import ran. `settle` brings their keys back."""
 
-        async def look(lease: int) -> None:
+        async def check(lease: int) -> None:
             info = await _info(self._source, lease, keys=True)
             if info is None or not (self._carries_all or info.keys):
                 return
-            copy = await _info(self._target, self.name_of(lease), keys=True)
+            copy = await _info(self._target, self.target_id(lease), keys=True)
             await self._grant(lease)
             copied = {key for key in info.keys if copied_to is None or key < copied_to}
             cut = len(self._target.prefix)
             if copied - {self._source.prefix + key[cut:] for key in (() if copy is None else copy.keys)}:
                 self._lost.add(lease)
 
-        await _each(await _ids(self._source), look)
+        await _each(await _ids(self._source), check)
 
-    # --- beside anything ----------------------------------------------------------------------------------------------
+    # --- concurrent ---------------------------------------------------------------------------------------------------
 
     async def adopt(self, leases: Iterable[int]) -> None:
-        """Make sure that these have a counterpart."""
+        """Make sure that these have a mirror."""
         new = [lease for lease in leases if lease not in self._known]
         if new:
             await _each(new, self._grant)
 
-    async def tend(self) -> None:
-        """Goes on until it is cancelled."""
+    async def maintain(self) -> None:
+        """Polls and renews until cancelled."""
         while True:
             now = time.monotonic()
             if self._carries_all and now >= self._list_at:
@@ -137,38 +137,38 @@ class Leases:
                 listed = await _ids(self._source)
                 await self.adopt(listed)
                 for lease in self._known.keys() - listed:
-                    self._known[lease].look_at = now  # the list of one member may be old: ask for each
-            await _each([lease for lease, copy in self._known.items() if copy.look_at <= now], self._look)
+                    self._known[lease].poll_at = now  # a member's list may be stale, so check each
+            await _each([lease for lease, copy in self._known.items() if copy.poll_at <= now], self._poll)
             await asyncio.sleep(MIN_PAUSE_S)
 
     async def refresh(self) -> None:
-        """Look at all leases now: at the end, when no import will do it any more."""
-        await _each(list(self._known), self._look)
+        """Poll and renew all leases one last time before the import finishes."""
+        await _each(list(self._known), self._poll)
 
     async def _grant(self, lease: int) -> None:
         info = await _info(self._source, lease)
         if info is not None:
             is_fresh = lease in self._renewed or info.left_s >= info.granted_s - MARGIN_S
             ttl = info.granted_s if is_fresh else info.left_s + MARGIN_S
-            self._known[lease] = await self._counterpart(self.name_of(lease), ttl)
+            self._known[lease] = await self._grant_mirror(self.target_id(lease), ttl)
 
-    async def _counterpart(self, id: int, ttl: int) -> Counterpart:  # noqa: A002
+    async def _grant_mirror(self, id: int, ttl: int) -> Mirror:  # noqa: A002
         while True:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 response = await self._target.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=id, TTL=ttl))
-                return Counterpart(id, response.TTL, began + response.TTL)
+                return Mirror(id, response.TTL, started + response.TTL)
             except OutcomeUnknown:
                 continue
             except Refused as rejection:
                 if _EXISTS not in rejection.text:
                     raise
-            # This import made it, perhaps in an earlier run.
+            # This import granted it, perhaps in an earlier run.
             info = await _info(self._target, id)
             if info is not None:
-                return Counterpart(id, info.granted_s, began + info.left_s)
+                return Mirror(id, info.granted_s, started + info.left_s)
 
-    async def _look(self, lease: int) -> None:
+    async def _poll(self, lease: int) -> None:
         copy = self._known.get(lease)
         if copy is None:
             return
@@ -177,36 +177,36 @@ class Leases:
         if info is None:
             self._known.pop(lease, None)
             self._renewed.discard(lease)
-            self._ended.append(Ended(copy.id, await self._source.newest()))
+            self._gone.append(Gone(copy.id, await self._source.newest()))
             return
-        if copy.ends_at < now + info.left_s + 1:
+        if copy.expires_at < now + info.left_s + 1:
             response = await self._target.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=copy.id))
             if response.TTL <= 0:
                 self._known.pop(lease, None)
                 self._lost.add(lease)
                 return
-            copy.ends_at = now + response.TTL
+            copy.expires_at = now + response.TTL
             copy.is_short = copy.granted_s < info.left_s
-        pause_s = min(info.left_s, copy.ends_at - now) / 3
-        copy.look_at = now + min(max(pause_s, MIN_PAUSE_S), MAX_PAUSE_S)
+        pause_s = min(info.left_s, copy.expires_at - now) / 3
+        copy.poll_at = now + min(max(pause_s, MIN_PAUSE_S), MAX_PAUSE_S)
 
-    # --- by the conductor ---------------------------------------------------------------------------------------------
+    # --- between batches ----------------------------------------------------------------------------------------------
 
     async def find_lost(self) -> None:
         """A write named a lease that the target does not have."""
 
-        async def look(lease: int) -> None:
+        async def check(lease: int) -> None:
             copy = self._known.get(lease)
             if copy is not None and await _info(self._target, copy.id) is None:
-                self._known.pop(lease, None)  # several writes may find it out at once
+                self._known.pop(lease, None)  # several writes may detect it concurrently
                 self._lost.add(lease)
                 await self._grant(lease)
 
-        await _each(list(self._known), look)
+        await _each(list(self._known), check)
 
     async def settle(self, position: int) -> set[bytes]:
-        """Replace short counterparts, and revoke those of ended leases. `position`: all changes of the source up to
-        this revision are applied. Returns the keys of the source that must be copied again."""
+        """Replace short mirrors, and revoke those whose source lease is gone. `position`: all changes of the source up
+        to this revision are applied. Returns the keys of the source that must be copied again."""
         for lease, copy in list(self._known.items()):
             if copy.is_short and not await self._is_shared(copy.id):
                 del self._known[lease]
@@ -220,11 +220,11 @@ class Leases:
             if info is not None:
                 await self.adopt({lease})
                 again |= info.keys
-        for ended in [each for each in self._ended if each.revision <= position]:
-            self._ended.remove(ended)
-            info = await _info(self._target, ended.id, keys=True)
+        for gone in [each for each in self._gone if each.revision <= position]:
+            self._gone.remove(gone)
+            info = await _info(self._target, gone.id, keys=True)
             if info is not None and not info.keys and not info.has_others:
-                await self._revoke(ended.id)
+                await self._revoke(gone.id)
         return again
 
     async def _is_shared(self, id: int) -> bool:  # noqa: A002
@@ -244,7 +244,7 @@ class Leases:
 
 
 async def _each(leases: Iterable[int], do: Callable[[int], Awaitable[None]]) -> None:
-    limit = asyncio.Semaphore(AT_ONCE)
+    limit = asyncio.Semaphore(MAX_CONCURRENT)
 
     async def one(lease: int) -> None:
         async with limit:
@@ -259,7 +259,7 @@ async def _ids(side: Side) -> set[int]:
     try:
         return {each.ID for each in (await side.call(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
     except Refused as rejection:
-        # etcd before 3.3 has no such list, and a user with few permissions may not see it. Then the leases are found
+        # etcd before 3.3 has no such list, and a user may lack permission for it. Then the leases are found
         # through the copied keys.
         if rejection.code not in (Code.UNIMPLEMENTED, Code.PERMISSION_DENIED):
             raise
@@ -267,12 +267,12 @@ async def _ids(side: Side) -> set[int]:
 
 
 async def _info(side: Side, lease: int, *, keys: bool = False) -> Info | None:
-    """None if the lease has ended."""
+    """None if the lease has expired or was revoked."""
     try:
         response = await side.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys))
     except NotFound:
         return None
     if response.TTL < 0 or response.grantedTTL <= 0:
         return None
-    concerned = frozenset(key for key in response.keys if key.startswith(side.prefix))
-    return Info(response.TTL, response.grantedTTL, concerned, len(concerned) < len(response.keys))
+    ours = frozenset(key for key in response.keys if key.startswith(side.prefix))
+    return Info(response.TTL, response.grantedTTL, ours, len(ours) < len(response.keys))

@@ -1,4 +1,4 @@
-"""One import from its beginning to its end: copy, follow, compare, end."""
+"""One import from start to finish: copy, follow, compare, finish."""
 
 from __future__ import annotations
 
@@ -12,100 +12,100 @@ from raftkv.display.escape import visible
 from raftkv.display.units import counted
 from raftkv.pb import kv_pb2
 from raftkv.tools.migrate import users
-from raftkv.tools.migrate.change_feed import Following
-from raftkv.tools.migrate.comparison import START, Comparison, Difference, Moment
-from raftkv.tools.migrate.errors import EXIT_DIFFERENT, GOES_ON, ImportFailed
+from raftkv.tools.migrate.change_feed import ChangeFeed
+from raftkv.tools.migrate.comparison import START, Comparison, Difference, RevisionPair
+from raftkv.tools.migrate.errors import EXIT_DIFFERENT, RESUME_HINT, ImportFailed
 from raftkv.tools.migrate.initial_copy import copy
 from raftkv.tools.migrate.journal import Journal
 from raftkv.tools.migrate.leases import Leases
 from raftkv.tools.migrate.preflight import begin
-from raftkv.tools.migrate.side import LARGEST_PAGE, PAGE_BYTES
+from raftkv.tools.migrate.side import MAX_PAGE_KEYS, PAGE_BYTES
 from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
 if TYPE_CHECKING:
-    from raftkv.tools.migrate.checks import Facts
+    from raftkv.tools.migrate.checks import ClusterInfo
     from raftkv.tools.migrate.progress import Progress
     from raftkv.tools.migrate.side import Side
     from raftkv.tools.migrate.users import Accounts
     from raftkv.tools.migrate.writer import Changes
 
 STEP_S: Final = 0.1
-"""How long to wait for a change before looking at other things."""
-UPKEEP_S: Final = 1.0
+"""How long to wait for a change before doing periodic work."""
+MAINTENANCE_S: Final = 1.0
 SAVE_S: Final = 30.0
 ATTEMPTS: Final = 3
-"""A difference counts if it is found so often."""
+"""A difference counts only if this many comparisons find it."""
 SETTLE_S: Final = 2.0
-"""Between these. A lease that has expired makes differences until the source has deleted its keys."""
+"""The pause between attempts. An expired lease causes differences until the source has deleted its keys."""
 MAX_DIFFERENCES: Final = 1000
 MAX_SHOWN: Final = 5
 QUIET_S: Final = 1.0
-"""Clients that write to the source at the end are noticed if they write once in this time."""
+"""Clients that write to the source at the end are detected if they write within this time."""
 
 
 class Options(NamedTuple):
     replaces: bool = False
-    """What the target holds may be deleted."""
-    ends_when_synced: bool = False
-    carries_users: bool = False
+    """Existing keys in the target may be deleted."""
+    until_synced: bool = False
+    copies_users: bool = False
     max_operations: int = MAX_OPERATIONS
-    takes_enter: bool = False
-    """There is a person who can press Enter."""
+    is_interactive: bool = False
+    """Standard input is a terminal, so the user can press Enter."""
 
 
 class Result(NamedTuple):
     keys: int
     leases: int
-    moment: Moment
+    equal_at: RevisionPair
     late_keys: int
-    """So many keys were changed by clients in the source while the import ended."""
+    """The number of keys that clients changed in the source while the import was finishing."""
     new_users: tuple[str, ...] | None
-    """None: users were not to be carried over."""
+    """None if users were not copied."""
     accounts: Accounts | None
-    """Of the source. None: this user may not see them."""
+    """The users and roles of the source. None if this user may not list them."""
 
 
-class Conductor:
+class Migration:
     def __init__(
-        self, source: Side, target: Side, options: Options, progress: Progress, say: Callable[[str], None]
+        self, source: Side, target: Side, options: Options, progress: Progress, notify: Callable[[str], None]
     ) -> None:
         self._source: Final = source
         self._target: Final = target
         self._options: Final = options
         self._progress: Final = progress
-        self._say: Final = say
+        self._notify: Final = notify
         self._journal: Final = Journal(target)
         self._leases: Final = Leases(source, target)
         self._writer: Final = Writer(source, target, self._journal, self._leases, options.max_operations)
-        self._following: Following | None = None
-        self._following_task: asyncio.Task[None] | None = None
+        self._feed: ChangeFeed | None = None
+        self._feed_task: asyncio.Task[None] | None = None
         self._equal_at = START
-        """Both sides were compared, and were equal then."""
-        self._upkeep_at = 0.0
+        """The revisions at which both sides were last found equal."""
+        self._maintain_at = 0.0
         self._save_at = 0.0
         self._keys = 0
-        """Of the source, at that moment."""
+        """The number of keys in the source at `_equal_at`."""
         self._late_keys = 0
-        """Keys that clients have changed in the source after it."""
-        self._is_ending = False
-        self._facts: Facts | None = None
-        self.must_end: Final = asyncio.Event()
-        """Set from outside: it is time to switch."""
+        """Keys that clients have changed in the source since."""
+        self._is_finishing = False
+        self._source_info: ClusterInfo | None = None
+        self.should_finish: Final = asyncio.Event()
+        """Set by the caller when it is time to switch over."""
 
     async def run(self) -> Result:
         """Raises ImportFailed and EtcdError."""
-        self._facts = await begin(
-            self._source, self._target, self._journal, self._leases, self._say, replaces=self._options.replaces
+        self._source_info = await begin(
+            self._source, self._target, self._journal, self._leases, self._notify, replaces=self._options.replaces
         )
         async with asyncio.TaskGroup() as group:
-            tending = group.create_task(self._leases.tend())
+            lease_task = group.create_task(self._leases.maintain())
             if self._journal.state.copied_to is not None:
                 await self._copy()
             await self._follow_from(self._journal.state.revision)
-            if not self._options.ends_when_synced:
+            if not self._options.until_synced:
                 await self._follow()
-            result = await self._end(tending)
-            await self._stop_following()
+            result = await self._finish(lease_task)
+            await self._stop_feed()
         return result
 
     # --- copy and follow ----------------------------------------------------------------------------------------------
@@ -113,31 +113,31 @@ class Conductor:
     async def _copy(self) -> None:
         progress = self._progress
         progress.begin("copy")
-        began = time.monotonic()
+        started = time.monotonic()
         await copy(self._source, self._writer, self._journal, progress)
-        self._say(f"Copied {counted(progress.keys, 'key')} in {time.monotonic() - began:.1f} s.")
+        self._notify(f"Copied {counted(progress.keys, 'key')} in {time.monotonic() - started:.1f} s.")
 
     async def _follow_from(self, revision: int) -> None:
-        await self._stop_following()
-        assert self._facts is not None
+        await self._stop_feed()
+        assert self._source_info is not None
         self._progress.begin("follow")
-        self._following = Following(self._source, revision, reports_progress=self._facts.reports_progress)
-        self._following_task = asyncio.create_task(self._following.run())
+        self._feed = ChangeFeed(self._source, revision, reports_progress=self._source_info.reports_progress)
+        self._feed_task = asyncio.create_task(self._feed.run())
 
-    async def _stop_following(self) -> None:
-        if self._following_task is not None:
-            self._following_task.cancel()
-            await asyncio.gather(self._following_task, return_exceptions=True)
+    async def _stop_feed(self) -> None:
+        if self._feed_task is not None:
+            self._feed_task.cancel()
+            await asyncio.gather(self._feed_task, return_exceptions=True)
 
     async def _follow(self) -> None:
-        """Until it is time to end."""
+        """Apply changes until `should_finish` is set."""
         await self._compare()
-        accounts = None if self._options.carries_users else await users.accounts(self._source)
+        accounts = None if self._options.copies_users else await users.accounts(self._source)
         if accounts is not None and (accounts.users or accounts.roles):
-            self._say(f"The source has {accounts.text}. To copy them too, stop this and add --users.")
-        how = "press Enter" if self._options.takes_enter else "run the same command with --until-synced"
-        self._say(f"Both sides are equal, and every change follows. To switch, stop the clients, then {how}.")
-        while not self.must_end.is_set():
+            self._notify(f"The source has {accounts.text}. To copy them too, stop this and add --users.")
+        how = "press Enter" if self._options.is_interactive else "run the same command with --until-synced"
+        self._notify(f"Both sides are equal, and every change follows. To switch, stop the clients, then {how}.")
+        while not self.should_finish.is_set():
             await self._step()
 
     async def _follow_for(self, duration_s: float) -> None:
@@ -145,50 +145,50 @@ class Conductor:
         while time.monotonic() < end:
             await self._step()
 
-    async def _step(self, *, has_upkeep: bool = True) -> None:
+    async def _step(self, *, maintain: bool = True) -> None:
         """Apply the next changes."""
-        following = self._following
-        assert following is not None
+        feed = self._feed
+        assert feed is not None
         try:
-            changes = await following.take(self._writer, STEP_S)
+            changes = await feed.take(self._writer, STEP_S)
         except Compacted:
-            await self._bridge()
+            await self._repair_after_compaction()
             return
         if changes:
-            late = await self._count_late(changes) if self._is_ending else 0
-            await self._writer.write(changes, self._journal.state._replace(revision=following.taken))
+            late = await self._count_late(changes) if self._is_finishing else 0
+            await self._writer.write(changes, self._journal.state._replace(revision=feed.taken))
             self._progress.changes += len(changes)
             self._late_keys += late
-        self._progress.lag, self._progress.lag_s = following.lag, following.lag_s
-        if has_upkeep and time.monotonic() >= self._upkeep_at:
-            await self._do_upkeep()
+        self._progress.lag, self._progress.lag_s = feed.lag, feed.lag_s
+        if maintain and time.monotonic() >= self._maintain_at:
+            await self._maintain()
 
     async def _count_late(self, changes: Changes) -> int:
-        """How many of them clients have made. A key with a lease may have ended with it."""
+        """How many of these changes clients made. The deletion of a leased key may just be an expiry."""
         prefix, cut = self._target.prefix, len(self._source.prefix)
         held = await self._target.read([prefix + key[cut:] for key, kv in changes.items() if kv is None])
         return sum(kv is not None for kv in changes.values()) + sum(not kv.lease for kv in held.values())
 
-    async def _do_upkeep(self) -> None:
-        assert self._following is not None
-        taken = self._following.taken
+    async def _maintain(self) -> None:
+        assert self._feed is not None
+        taken = self._feed.taken
         await self._journal.check()
-        again = await self._leases.settle(taken)
-        if again:
-            held = await self._source.read(sorted(again))
-            await self._writer.write_at_once({key: held.get(key) for key in again})
+        to_copy = await self._leases.settle(taken)
+        if to_copy:
+            held = await self._source.read(sorted(to_copy))
+            await self._writer.write_concurrently({key: held.get(key) for key in to_copy})
         if taken > self._journal.state.revision and time.monotonic() >= self._save_at:
-            # Other keys than those of the prefix changed. Without this, the source would compact what a restart needs.
+            # Only keys outside the prefix changed. Advance the journal, or the source may compact its revision.
             await self._journal.save(self._journal.state._replace(revision=taken))
             self._save_at = time.monotonic() + SAVE_S
-        self._upkeep_at = time.monotonic() + UPKEEP_S
+        self._maintain_at = time.monotonic() + MAINTENANCE_S
 
-    async def _bridge(self) -> None:
+    async def _repair_after_compaction(self) -> None:
         """The source has compacted changes that are needed. So compare both sides, and repair what differs."""
-        self._say("The source has compacted changes that were not copied yet. Comparing both sides instead.")
+        self._notify("The source has compacted changes that were not copied yet. Comparing both sides instead.")
         while True:
-            now = Moment(await self._source.newest(), await self._target.newest())
-            since = Moment(self._journal.state.revision, now.target)
+            now = RevisionPair(await self._source.newest(), await self._target.newest())
+            since = RevisionPair(self._journal.state.revision, now.target)
             try:
                 await self._repair(Comparison(self._source, self._target, self._leases, now, since).differences())
                 break
@@ -203,24 +203,24 @@ class Conductor:
         async for each in differences:
             changes[each.key] = each.kv
             size += size_of(each.key, each.kv)
-            if size > PAGE_BYTES or len(changes) >= LARGEST_PAGE:
-                await self._writer.write_at_once(changes)
+            if size > PAGE_BYTES or len(changes) >= MAX_PAGE_KEYS:
+                await self._writer.write_concurrently(changes)
                 changes.clear()
                 size = 0
-        await self._writer.write_at_once(changes)
+        await self._writer.write_concurrently(changes)
 
-    # --- compare and end ----------------------------------------------------------------------------------------------
+    # --- compare and finish -------------------------------------------------------------------------------------------
 
-    async def _reach(self) -> Moment:
-        """Apply all that has changed up to now."""
-        await self._do_upkeep()
+    async def _catch_up(self) -> RevisionPair:
+        """Apply all changes up to the source's current revision."""
+        await self._maintain()
         newest = await self._source.newest()
-        while self._following is None or self._following.position < newest:
-            await self._step(has_upkeep=False)
-        return Moment(self._following.position, await self._target.newest())
+        while self._feed is None or self._feed.position < newest:
+            await self._step(maintain=False)
+        return RevisionPair(self._feed.position, await self._target.newest())
 
     async def _compare(self) -> None:
-        """Find out that both sides are equal. Changes are copied meanwhile. Raises ImportFailed if they differ."""
+        """Verify that both sides are equal. Changes are copied meanwhile. Raises ImportFailed if they differ."""
         found: list[Difference] = []
         for attempt in range(1, ATTEMPTS + 1):
             found = await self._differences()
@@ -233,14 +233,14 @@ class Conductor:
         count = ("at least " if len(found) == MAX_DIFFERENCES else "") + counted(len(found), "key")
         raise ImportFailed(
             f"source and target differ in {count}, though all changes were copied:{shown}",
-            "Does another program write to the target? Stop it, and add --replace to repair the keys. " + GOES_ON,
+            "Does another program write to the target? Stop it, and add --replace to repair the keys. " + RESUME_HINT,
             EXIT_DIFFERENT,
         )
 
     async def _replace(self) -> None:
-        """Make all keys of the target those of the source. Newer changes wait meanwhile, or older ones would win."""
+        """Repair every difference. The change feed pauses meanwhile, or a repair could overwrite a newer change."""
         while True:
-            now = await self._reach()
+            now = await self._catch_up()
             try:
                 comparison = Comparison(self._source, self._target, self._leases, now, self._equal_at)
                 await self._repair(comparison.differences())
@@ -249,11 +249,11 @@ class Conductor:
                 continue
 
     async def _differences(self) -> list[Difference]:
-        """Without any, `_equal_at` is the newest moment at which all was compared."""
-        first: Moment | None = None
+        """If there are none, `_equal_at` advances to the revisions up to which everything was compared."""
+        first: RevisionPair | None = None
         start = b""
         while True:
-            now = await self._reach()
+            now = await self._catch_up()
             self._late_keys = 0
             comparison = Comparison(self._source, self._target, self._leases, now, self._equal_at, start)
             self._progress.begin("compare", await self._source.count())
@@ -267,7 +267,7 @@ class Conductor:
             except Compacted:
                 if found:
                     return found
-                # The rest is compared as it is now. Then a second round looks at what has changed since the first part.
+                # Compare the remaining keys at a newer revision. A second round then covers the changes in between.
                 if self._equal_at == START:
                     first, start = first or now, comparison.reached
                 continue
@@ -282,27 +282,27 @@ class Conductor:
                 return []
             first, start = None, b""
 
-    async def _end(self, tending: asyncio.Task[None]) -> Result:
-        """Both sides are compared at one moment. If clients write to the source after it, the journal stays."""
-        self._say("Comparing both sides.")
-        self._is_ending = True
+    async def _finish(self, lease_task: asyncio.Task[None]) -> Result:
+        """Compare both sides. If clients write to the source after that, keep the journal so the import can resume."""
+        self._notify("Comparing both sides.")
+        self._is_finishing = True
         await self._compare()
         await self._follow_for(QUIET_S)
-        await self._reach()
+        await self._catch_up()
         accounts = await users.accounts(self._source)
-        is_time = self._options.carries_users and not self._late_keys
-        created = await self._carry_users() if is_time else None
-        await self._reach()  # that may have taken minutes
-        tending.cancel()
+        copies_users = self._options.copies_users and not self._late_keys
+        created = await self._carry_users() if copies_users else None
+        await self._catch_up()  # that may have taken minutes
+        lease_task.cancel()
         await self._leases.refresh()
-        await self._reach()
+        await self._catch_up()
         late_keys = self._late_keys
         if not late_keys:
             await self._journal.remove()
         return Result(self._keys, len(self._leases), self._equal_at, late_keys, created, accounts)
 
     async def _carry_users(self) -> tuple[str, ...]:
-        """Those that are new in the target."""
+        """Returns the users that were created in the target."""
         state = self._journal.state
         names = await users.missing(self._source, self._target, users.Names(state.roles, state.users))
         await self._journal.save(state._replace(roles=names.roles, users=names.users))
@@ -311,7 +311,7 @@ class Conductor:
 
 
 async def _collect(differences: AsyncIterator[Difference], found: list[Difference]) -> None:
-    """The first ones."""
+    """Stops at MAX_DIFFERENCES."""
     async for each in differences:
         found.append(each)
         if len(found) == MAX_DIFFERENCES:

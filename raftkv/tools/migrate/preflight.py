@@ -1,4 +1,4 @@
-"""The beginning of an import: all that can be checked is checked, and then the journal is written."""
+"""The start of an import: runs all checks, then writes the journal."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from raftkv.tools.migrate.errors import ImportFailed
 from raftkv.tools.migrate.journal import State
 
 if TYPE_CHECKING:
-    from raftkv.tools.migrate.checks import Facts
+    from raftkv.tools.migrate.checks import ClusterInfo
     from raftkv.tools.migrate.journal import Journal
     from raftkv.tools.migrate.leases import Leases
     from raftkv.tools.migrate.side import Side
 
 
 async def begin(
-    source: Side, target: Side, journal: Journal, leases: Leases, say: Callable[[str], None], *, replaces: bool
-) -> Facts:
-    """Go on with an earlier import, or begin a new one. `replaces`: what the target holds may be deleted.
+    source: Side, target: Side, journal: Journal, leases: Leases, notify: Callable[[str], None], *, replaces: bool
+) -> ClusterInfo:
+    """Resume an earlier import, or start a new one. `replaces`: existing keys in the target may be deleted.
 
-    Returns what the source says of itself. Raises ImportFailed."""
-    of_source = await checks.facts(source)
-    of_target = await checks.facts(target)
+    Returns information about the source. Raises ImportFailed."""
+    of_source = await checks.cluster_info(source)
+    of_target = await checks.cluster_info(target)
     await checks.reject_same_cluster(source, target, of_source, of_target)
     newest = await source.newest()
     state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
@@ -35,17 +35,17 @@ async def begin(
         await journal.begin(state)
         leases.rename(state.leases)
         await leases.resume(state.copied_to)
-        say("Going on with the import that was begun before.")
+        notify("Resuming the earlier import.")
         return of_source
     held = await target.count()
     if held and not replaces:
         below = f"below {visible(target.prefix)}" if target.prefix else "already"
         raise ImportFailed(
             f"the target holds {counted(held, 'key')} {below}",
-            "Choose another place with --dest-prefix, or add --replace to delete these keys first",
+            "Choose another prefix with --dest-prefix, or add --replace to delete these keys first",
         )
     if warning := checks.size_warning(of_source, of_target):
-        say(warning)
+        notify(warning)
     renamed = await leases.renamed()
     await journal.begin(State(of_source.cluster_id, source.prefix, newest, b"", renamed))
     leases.rename(renamed)
@@ -55,9 +55,9 @@ async def begin(
 
 
 async def _earlier(
-    journal: Journal, of_source: Facts, source_prefix: bytes, newest: int, *, replaces: bool
+    journal: Journal, of_source: ClusterInfo, source_prefix: bytes, newest: int, *, replaces: bool
 ) -> State | None:
-    """What an earlier run left, if this one can go on with it."""
+    """The state of an earlier run, if this one can resume it."""
     try:
         state = await journal.read()
         if state is None:
@@ -74,7 +74,7 @@ async def _earlier(
     if replaces:
         return None
     raise ImportFailed(
-        f"another import into the target is not complete: {why}", "Add --replace to delete it and to begin anew"
+        f"another import into the target is not complete: {why}", "Add --replace to delete it and start over"
     )
 
 

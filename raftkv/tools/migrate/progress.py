@@ -1,4 +1,4 @@
-"""What an import is doing, for people and programs."""
+"""The progress of an import, as text or JSON."""
 
 from __future__ import annotations
 
@@ -12,39 +12,39 @@ Phase = Literal["copy", "follow", "compare"]
 
 
 class Progress:
-    """The conductor and its parts change it; a `Display` shows it."""
+    """Updated by the migration, and displayed by the command line."""
 
     def __init__(self) -> None:
         self.phase: Phase = "copy"
         self.keys = 0
-        """Copied or compared."""
+        """Keys copied or compared."""
         self.total = 0
         self.bytes = 0
         self.changes = 0
-        """Applied since the first copy."""
+        """Changes applied since the initial copy."""
         self.lag = 0
         self.lag_s = 0.0
-        self.trouble = ""
-        """Which side does not answer, and why."""
-        self._began = time.monotonic()
+        self.last_error = ""
+        """Which side does not respond, and why."""
+        self._started = time.monotonic()
 
     def begin(self, phase: Phase, total: int = 0) -> None:
         self.phase, self.total = phase, total
         self.keys = self.bytes = 0
-        self._began = time.monotonic()
+        self._started = time.monotonic()
 
     @property
     def rate(self) -> float:
-        """Keys a second."""
-        return self.keys / max(time.monotonic() - self._began, 0.001)
+        """Keys per second."""
+        return self.keys / max(time.monotonic() - self._started, 0.001)
 
     @property
     def left_s(self) -> float:
         return max(self.total - self.keys, 0) / self.rate if self.keys else 0.0
 
     def text(self) -> str:
-        if self.trouble:
-            return visible(f"waiting: {self.trouble}")
+        if self.last_error:
+            return visible(f"waiting: {self.last_error}")
         behind = f"{counted(self.lag, 'revision')} ({self.lag_s:.1f} s) behind"
         if self.phase == "follow":
             return f"following: {counted(self.changes, 'change')} copied, {behind}"
@@ -65,5 +65,5 @@ class Progress:
             "changes": self.changes,
             "lag_revisions": self.lag,
             "lag_seconds": round(self.lag_s, 1),
-            "trouble": self.trouble or None,
+            "trouble": self.last_error or None,
         }

@@ -1,4 +1,4 @@
-"""One of the two clusters: it is asked until it answers, and its keys are read in pages."""
+"""The source or the target of an import: calls are retried until it responds, and its keys are read in pages."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRY_S: Final = 0.3
-ANSWER_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 """A page may take long over a slow network. Connections to dead members are noticed earlier."""
 RESERVED: Final = b"~raftkv-import"
-"""The key, behind the prefix, of the journal of an import. It is no part of what is copied or compared."""
+"""The journal's key, after the prefix. It is never copied or compared."""
 
-FIRST_PAGE: Final = 100
-LARGEST_PAGE: Final = 10_000
-"""Keys in a page."""
+FIRST_PAGE_KEYS: Final = 100
+MAX_PAGE_KEYS: Final = 10_000
+"""Keys per page."""
 MANY_PAGES: Final = 20
-"""To answer a page, etcd counts all keys from there to the end of the interval. With more pages than this to come, the
-next keys are asked for first, so that each page has an end of its own."""
+"""For each page, etcd counts all keys up to the end of the range. If more pages than this remain, the next keys are
+listed first, so that each page can have its own range end."""
 KEYS_AHEAD: Final = 50_000
 PAGE_BYTES: Final = 8 << 20
-"""What a page should have. Its size in keys follows the size of the values before."""
-KEYS_AT_ONCE: Final = 64
-"""In one request for single keys. Fewer if the members have a lower --max-txn-ops."""
+"""The target size of a page. The key limit adapts to the size of the values seen so far."""
+READS_PER_TXN: Final = 64
+"""Point reads per transaction. Halved if the members have a lower --max-txn-ops."""
 
 
 class Side:
@@ -44,25 +44,27 @@ class Side:
         self.name: Final = name
         """"source" or "target"."""
         self.client: Final = client
-        self._patient: Final = client.with_timeout(ANSWER_S)
+        self._retrying_client: Final = client.with_timeout(TIMEOUT_S)
         self.prefix: Final = prefix
         self.reserved: Final = prefix + RESERVED
-        self.trouble = ""
-        """Why it does not answer at present."""
-        self._keys_at_once = KEYS_AT_ONCE
+        self.last_error = ""
+        """Why the last call failed; empty while it responds."""
+        self._reads_per_txn = READS_PER_TXN
 
     async def call(self, method: Method[R], request: Message) -> R:
-        """Asks until some member answers. Raises EtcdError for a refusal, and OutcomeUnknown for a write that must not
-        be repeated."""
+        """Retries until a member responds. Raises EtcdError for a rejection, and OutcomeUnknown for a write that must
+        not be retried."""
         while True:
             try:
-                answer = await self._patient.call(method.name, request, method.response, repeatable=method.repeatable)
+                response = await self._retrying_client.call(
+                    method.name, request, method.response, repeatable=method.repeatable
+                )
             except Unavailable as failure:
-                self.trouble = described(failure)
+                self.last_error = described(failure)
                 await asyncio.sleep(RETRY_S)
             else:
-                self.trouble = ""
-                return answer
+                self.last_error = ""
+                return response
 
     async def newest(self) -> int:
         """The newest revision."""
@@ -76,12 +78,12 @@ class Side:
     async def pages(
         self, revision: int, start: bytes = b"", *, keys_only: bool = False
     ) -> AsyncIterator[rpc_pb2.RangeResponse]:
-        """All keys from `start` on, as they were at this revision. The first page has the count of all, the others
-        perhaps that of a part. Raises Compacted."""
+        """All keys from `start` on, as they were at this revision. Only the first page's `count` is the total.
+        Raises Compacted."""
         first, last = self.interval(start)
-        size = FIRST_PAGE
+        size = FIRST_PAGE_KEYS
         ahead: list[bytes] = []
-        """The next keys, if that is worth its time."""
+        """The next keys, listed only for large ranges."""
         while True:
             if len(ahead) == KEYS_AHEAD and first > ahead[-1]:
                 ahead = await self._keys(first, revision)
@@ -97,12 +99,12 @@ class Side:
                 return
             else:
                 first = end
-            size = max(1, min(2 * size, LARGEST_PAGE, PAGE_BYTES * len(page.kvs) // (page.ByteSize() or 1)))
+            size = max(1, min(2 * size, MAX_PAGE_KEYS, PAGE_BYTES * len(page.kvs) // (page.ByteSize() or 1)))
             if not ahead and page.count > MANY_PAGES * size and not keys_only:
                 ahead = await self._keys(first, revision)
 
     async def _keys(self, first: bytes, revision: int) -> list[bytes]:
-        """The next ones, without their values."""
+        """The next KEYS_AHEAD keys, without their values."""
         request = rpc_pb2.RangeRequest(
             key=first, range_end=self.interval()[1], limit=KEYS_AHEAD, revision=revision, keys_only=True
         )
@@ -113,27 +115,27 @@ class Side:
         found: dict[bytes, kv_pb2.KeyValue] = {}
         start = 0
         while start < len(keys):
-            some = keys[start : start + self._keys_at_once]
+            some = keys[start : start + self._reads_per_txn]
             ranges = [rpc_pb2.RangeRequest(key=key, revision=revision) for key in some]
             request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=each) for each in ranges])
             try:
-                answers = (await self.call(READ_TXN, request)).responses
+                responses = (await self.call(READ_TXN, request)).responses
             except Refused as rejection:
-                if "too many operations" not in rejection.text or self._keys_at_once == 1:
+                if "too many operations" not in rejection.text or self._reads_per_txn == 1:
                     raise
-                self._keys_at_once //= 2
+                self._reads_per_txn //= 2
                 continue
-            found.update((kv.key, kv) for answer in answers for kv in answer.response_range.kvs)
+            found.update((kv.key, kv) for each in responses for kv in each.response_range.kvs)
             start += len(some)
         return found
 
     def interval(self, start: bytes = b"") -> tuple[bytes, bytes]:
-        """All keys of this side, from `start` on, as requests name them."""
+        """(key, range_end) for all keys of this side from `start` on."""
         return max(self.prefix, start) or TO_THE_END, after_prefix(self.prefix)
 
 
-async def ahead(items: AsyncIterator[T]) -> AsyncIterator[T]:
-    """The same items. While one is used, the next one is fetched."""
+async def prefetched(items: AsyncIterator[T]) -> AsyncIterator[T]:
+    """Yields the same items, fetching the next while the caller processes the current one."""
 
     async def fetch() -> T | None:
         return await anext(items, None)

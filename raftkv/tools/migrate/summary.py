@@ -1,4 +1,4 @@
-"""What an import says at its end: what was carried over, what was not, and what to do next."""
+"""The final report of an import: what was copied, what was not, and what to do next."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ def as_json(result: Result) -> dict[str, Any]:
         "complete": not result.late_keys,
         "keys": result.keys,
         "leases": result.leases,
-        "source_revision": result.moment.source,
-        "target_revision": result.moment.target,
-        "late_puts": result.late_keys,  # programs read it by this name
+        "source_revision": result.equal_at.source,
+        "target_revision": result.equal_at.target,
+        "late_puts": result.late_keys,  # scripts depend on this name
         "new_users": list(result.new_users or ()),
         "source_users": None if accounts is None else list(accounts.users),
         "source_roles": None if accounts is None else list(accounts.roles),
@@ -37,19 +37,19 @@ def as_json(result: Result) -> dict[str, Any]:
 
 
 def lines(result: Result, source: Side, target: Side) -> Iterator[str]:
-    revision = f"revision {result.moment.source:,}"
+    revision = f"revision {result.equal_at.source:,}"
     held = f"{counted(result.keys, 'key')}, {counted(result.leases, 'lease')}"
     yield f"Source and target are equal at {revision} of the source: {held}."
     yield "All keys, values and leases were compared."
     yield ""
     if result.late_keys:
         yield f"NOT COMPLETE: clients still write to the source. {counted(result.late_keys, 'key')} changed after that."
-        yield "Stop these clients, then run the same command again: it goes on from here."
-        yield f"If the copy was all you wanted, end the import with: raftkv del {_shown(target.reserved)}"
+        yield "Stop these clients, then run the same command again: it resumes from here."
+        yield f"If the copy was all you wanted, finish the import with: raftkv del {_shown(target.reserved)}"
         return
     yield "Not carried over:"
-    yield "- History: the target has the newest value of each key. Versions of keys begin again at 1."
-    yield f"- Revisions: the source was at {result.moment.source:,}, the target is at {result.moment.target:,}."
+    yield "- History: the target has the newest value of each key. Key versions restart at 1."
+    yield f"- Revisions: the source was at {result.equal_at.source:,}, the target is at {result.equal_at.target:,}."
     yield from _about_revisions(result)
     yield from _about_users(result)
     yield ""
@@ -60,8 +60,8 @@ def lines(result: Result, source: Side, target: Side) -> Iterator[str]:
 
 
 def _about_revisions(result: Result) -> Iterator[str]:
-    if result.moment.target <= result.moment.source:
-        yield "  Clients that remember a revision, such as controllers of Kubernetes, must be restarted."
+    if result.equal_at.target <= result.equal_at.source:
+        yield "  Clients that remember a revision, such as Kubernetes controllers, must be restarted."
 
 
 def _about_users(result: Result) -> Iterator[str]:
@@ -77,7 +77,7 @@ def _about_users(result: Result) -> Iterator[str]:
     if not result.new_users:
         yield "- Users: the target has all of these names already, and they were not changed."
         return
-    yield "- Passwords: nothing can read them. Set new ones, and turn on authentication:"
+    yield "- Passwords: the API does not expose them. Set new ones, and turn on authentication:"
     for user in result.new_users:
         yield f"    raftkv user passwd {_shown(user.encode())}"
     if accounts.has_auth:

@@ -1,4 +1,4 @@
-"""Users and roles. No API gives their passwords."""
+"""Copies users and roles. The API does not expose passwords."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Accounts(NamedTuple):
 
 
 async def accounts(side: Side) -> Accounts | None:
-    """None if the user may not see them."""
+    """None if the user may not list them."""
     auth = side.client.auth
     try:
         users, roles = await auth.users(), await auth.roles()
@@ -35,7 +35,7 @@ async def accounts(side: Side) -> Accounts | None:
         return None
     try:
         return Accounts(users, roles, await auth.is_enabled())
-    except Refused:  # etcd before 3.5 does not say
+    except Refused:  # etcd before 3.5 has no AuthStatus
         return Accounts(users, roles, False)
 
 
@@ -44,11 +44,11 @@ class Names(NamedTuple):
     users: tuple[str, ...]
 
 
-async def missing(source: Side, target: Side, begun: Names) -> Names:
-    """Those that the target does not have, and those that an interrupted import has begun to create."""
+async def missing(source: Side, target: Side, started: Names) -> Names:
+    """The roles and users that the target lacks, or that an interrupted import had started to create."""
     old, new = source.client.auth, target.client.auth
-    known_roles = set(await new.roles()) - set(begun.roles)
-    known_users = set(await new.users()) - set(begun.users)
+    known_roles = set(await new.roles()) - set(started.roles)
+    known_users = set(await new.users()) - set(started.users)
     return Names(
         tuple(role for role in await old.roles() if role not in known_roles),
         tuple(user for user in await old.users() if user not in known_users),
@@ -56,8 +56,8 @@ async def missing(source: Side, target: Side, begun: Names) -> Names:
 
 
 async def carry(source: Side, target: Side, names: Names) -> None:
-    """Create these, as far as they do not exist. The users have random passwords, which nothing keeps: a user that is
-    created without one could never get one. Raises EtcdError."""
+    """Create those that do not exist yet. Users get random passwords that are not kept, because a user created without
+    a password could never get one. Raises EtcdError."""
     old, new = source.client.auth, target.client.auth
     known_roles, known_users = set(await new.roles()), set(await new.users())
     for role in names.roles:

@@ -1,4 +1,4 @@
-"""Changes for the target, in transactions that it takes."""
+"""Writes changes to the target, in transactions that fit its limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftkv.client import EtcdError, NotFound, OutcomeUnknown, PermissionDenied,
 from raftkv.client._methods import PUT
 from raftkv.display.escape import visible
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.tools.migrate.errors import GOES_ON, ImportFailed
+from raftkv.tools.migrate.errors import RESUME_HINT, ImportFailed
 
 if TYPE_CHECKING:
     from raftkv.tools.migrate.journal import Journal, State
@@ -18,16 +18,15 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.side import Side
 
 Changes = Mapping[bytes, kv_pb2.KeyValue | None]
-"""Key of the source -> what it holds. None: it is deleted."""
+"""Source key -> its new value, or None if it was deleted."""
 
 MAX_OPERATIONS: Final = 128
-"""In a transaction, as etcd allows by default."""
+"""Per transaction: etcd's default limit."""
 MAX_BYTES: Final = 1 << 20
-"""In a transaction. etcd allows 1.5 MiB by default. One larger value goes alone."""
-AT_ONCE: Final = 16
-"""Transactions on their way."""
-_BYTES_AROUND: Final = 32
-"""What a request needs for a key and its value beside their own bytes."""
+"""Per transaction; etcd allows 1.5 MiB by default. A larger value is sent alone."""
+MAX_IN_FLIGHT: Final = 16
+_OVERHEAD_BYTES: Final = 32
+"""The encoding overhead of one operation."""
 
 
 class Writer:
@@ -39,9 +38,9 @@ class Writer:
         self._journal: Final = journal
         self._leases: Final = leases
         self.max_changes: Final = max(max_operations - 1, 1)
-        """One operation is that of the journal."""
+        """One operation is reserved for the journal."""
         self._max_bytes = MAX_BYTES
-        """Less if the target has refused a request because of its size."""
+        """Reduced when the target rejects a request as too large."""
 
     async def write(self, changes: Changes, state: State) -> None:
         """In one transaction if it is small enough, together with the new state. Raises ImportFailed."""
@@ -50,9 +49,9 @@ class Writer:
             await self._write_part(part, None)
         await self._write_part(parts[-1] if parts else {}, state)
 
-    async def write_at_once(self, changes: Changes) -> None:
-        """In many transactions at a time, whose order does not matter."""
-        limit = asyncio.Semaphore(AT_ONCE)
+    async def write_concurrently(self, changes: Changes) -> None:
+        """In concurrent transactions, so their order must not matter."""
+        limit = asyncio.Semaphore(MAX_IN_FLIGHT)
 
         async def write(part: Changes) -> None:
             async with limit:
@@ -63,7 +62,7 @@ class Writer:
                 group.create_task(write(part))
 
     def fits(self, count: int, size: int) -> bool:
-        """Whether so many changes fit into one transaction."""
+        """Whether this many changes fit into one transaction."""
         return count <= self.max_changes and size <= self._max_bytes
 
     def _parts(self, changes: Changes) -> Iterator[Changes]:
@@ -86,7 +85,7 @@ class Writer:
             try:
                 await self._journal.write(request, state)
                 return
-            except NotFound:  # a lease expired in the target, because this process stood still
+            except NotFound:  # a lease expired in the target, because this process was paused
                 await self._leases.find_lost()
                 continue
             except Refused as rejection:
@@ -96,18 +95,18 @@ class Writer:
                 await self._write_smaller(changes, request)
                 return
             await self._write_part(changes, None)
-            changes = {}  # the state goes after them
+            changes = {}  # the state is written after them
 
-    async def _write_smaller(self, changes: Changes, refused: rpc_pb2.TxnRequest) -> None:
-        if len(changes) == 1:  # the value fills a request, so it goes without the guard
-            await self._put_alone(refused.success[0].request_put)
+    async def _write_smaller(self, changes: Changes, rejected: rpc_pb2.TxnRequest) -> None:
+        if len(changes) == 1:  # the value fills a request, so it is sent without the fence
+            await self._put_alone(rejected.success[0].request_put)
             return
         self._max_bytes = min(self._max_bytes, sum(size_of(key, kv) for key, kv in changes.items()) // 2)
         for part in self._parts(changes):
             await self._write_part(part, None)
 
     async def _put_alone(self, request: rpc_pb2.PutRequest) -> None:
-        """Only a takeover at the same moment is not noticed. Then the other import finds the difference at its end."""
+        """Only a takeover between check and put goes unnoticed. The other import's final comparison then finds it."""
         while True:
             await self._journal.check()
             try:
@@ -120,8 +119,8 @@ class Writer:
                     raise explained(rejection, self._target) from rejection
                 size = len(request.value)
                 raise ImportFailed(
-                    f"the target refuses the value of {visible(request.key)}, which has {size:,} bytes",
-                    "Start its members with a larger --max-request-bytes. " + GOES_ON,
+                    f"the target rejects the value of {visible(request.key)}, which has {size:,} bytes",
+                    "Start its members with a larger --max-request-bytes. " + RESUME_HINT,
                 ) from rejection
 
     def _request(self, changes: Changes) -> rpc_pb2.TxnRequest:
@@ -132,7 +131,7 @@ class Writer:
             if kv is None:
                 add().request_delete_range.key = copy
                 continue
-            put = add().request_put  # filled in place, which takes a third of the time of making one message of another
+            put = add().request_put  # filled in place, which is three times faster than copying a message in
             put.key, put.value = copy, kv.value
             if kv.lease:
                 put.lease = self._leases.copy_of(kv.lease)
@@ -144,7 +143,7 @@ def _is_too_large(rejection: Refused) -> bool:
 
 
 def size_of(key: bytes, kv: kv_pb2.KeyValue | None) -> int:
-    return len(key) + (0 if kv is None else len(kv.value)) + _BYTES_AROUND
+    return len(key) + (0 if kv is None else len(kv.value)) + _OVERHEAD_BYTES
 
 
 def puts(kvs: Iterable[kv_pb2.KeyValue], reserved: bytes) -> dict[bytes, kv_pb2.KeyValue | None]:
@@ -152,10 +151,10 @@ def puts(kvs: Iterable[kv_pb2.KeyValue], reserved: bytes) -> dict[bytes, kv_pb2.
 
 
 def explained(rejection: EtcdError, side: Side) -> ImportFailed:
-    """What a refusal means for the import."""
+    """Turns a rejection into an error with a remedy."""
     text = rejection.text
     if "space exceeded" in text:
-        hint = "Raise --quota-backend-bytes or compact and defragment it, then `raftkv alarm disarm`. " + GOES_ON
+        hint = "Raise --quota-backend-bytes or compact and defragment it, then `raftkv alarm disarm`. " + RESUME_HINT
         return ImportFailed(f"the {side.name} has no space left", hint)
     if isinstance(rejection, PermissionDenied):
         user = "--from-user" if side.name == "source" else "--user"
@@ -165,5 +164,7 @@ def explained(rejection: EtcdError, side: Side) -> ImportFailed:
             hint = f"The user of {user} must be allowed to {access} all keys: give it the role root"
         return ImportFailed(f"the {side.name} denies access: {text}", hint)
     if "too many operations" in text:
-        return ImportFailed(f"the {side.name} takes fewer operations at once", "Add --max-txn-ops 32. " + GOES_ON)
-    return ImportFailed(f"the {side.name} refuses a request: {text}", GOES_ON)
+        return ImportFailed(
+            f"the {side.name} allows fewer operations per transaction", "Add --max-txn-ops 32. " + RESUME_HINT
+        )
+    return ImportFailed(f"the {side.name} rejects a request: {text}", RESUME_HINT)

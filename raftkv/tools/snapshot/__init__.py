@@ -1,11 +1,11 @@
-"""Backup, restore and rebuild: the work of command-line tools, which run beside the members."""
+"""Saving, restoring and converting snapshots, and repairing the data directory of a stopped member."""
 
 import logging
 from typing import Final
 
-_PARTS_OF_A_MEMBER: Final = ("raftkv.storage.backend", "raftkv.server", "raftkv.storage.wal")
+_SERVER_LOGGERS: Final = ("raftkv.storage.backend", "raftkv.server", "raftkv.storage.wal")
 
-# These tools have no log. Without a handler Python would write warnings to the terminal, without their fields, between
-# what the command itself says.
-for _name in _PARTS_OF_A_MEMBER:
+# These tools do not set up logging. Without a handler, Python would print warnings without their fields in the middle
+# of the command's output.
+for _name in _SERVER_LOGGERS:
     logging.getLogger(_name).addHandler(logging.NullHandler())

@@ -19,9 +19,9 @@ def defragment_offline(data_dir: Path, wal_dir: Path | None) -> tuple[int, int]:
     """
     config = load([f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])], {})
     reject_etcd_data(config.data_dir, config.wal_dir)
-    if not config.has_data():  # `boot` would make a new member
+    if not config.has_data():  # `boot` would create a new member
         raise StartError(
-            f"there is no log in {config.wal_dir}, so there is no member to defragment",
+            f"there is no WAL in {config.wal_dir}, so there is no member to defragment",
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
     with keeping_owner(config.data_dir / "member" / "snap", config.wal_dir):

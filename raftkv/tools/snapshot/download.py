@@ -1,7 +1,7 @@
-"""`snapshot save` from a running cluster: chooses a member that is current, and downloads its snapshot.
+"""`snapshot save` from a running cluster: chooses a member that is up to date, and downloads its snapshot.
 
-A member is current if it has served a linearizable read. The snapshot is then requested over the same connection, so it
-has every write that was acknowledged before the command began.
+A member is up to date if it has served a linearizable read. The snapshot is then requested over the same connection, so
+it has every write that was acknowledged before the command started.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 REQUEST_S: Final = 5.0
 """How long a member has to confirm that it is current, without --command-timeout."""
 HEAD_START_S: Final = 1.0
-"""How long a member is preferred to those that are named after it."""
+"""How long a member is preferred to those that come after it in --endpoints."""
 
-HINT_UNAVAILABLE: Final = (
+_UNAVAILABLE: Final = (
     "Check that the member is running, that this is its client URL (port 2379 by default), and http or https"
 )
 _NEEDS_ROOT: Final = "With authentication on, only the user root can save a snapshot: --user root"
@@ -58,7 +58,7 @@ class _Source(NamedTuple):
     client: AsyncClient
     revision: int
     why_stale: str
-    """Why it could not confirm that it is current; empty if it has."""
+    """Why it could not confirm that it is current; empty if it did."""
 
 
 class OnlineSave:
@@ -105,7 +105,8 @@ class OnlineSave:
         raise self._error()
 
     async def _sources(self) -> AsyncGenerator[_Source]:
-        """Best first. All members are asked at once, so that one that hangs does not use up the time of the others."""
+        """Best first. All members are queried concurrently, so that one that hangs does not use up the time of the
+        others."""
         checks = [asyncio.ensure_future(self._confirm(target)) for target in self._targets]
         try:
             while checks:
@@ -141,7 +142,7 @@ class OnlineSave:
     async def _unconfirmed(self, target: Target) -> _Source | None:
         """The member with whatever it has, if it lacks a majority or is a learner."""
         why = self._failures[target.url]
-        if not (isinstance(why, Unavailable) or _is_of_learner(why)):
+        if not (isinstance(why, Unavailable) or _is_learner_error(why)):
             return None
         # A login needs a majority too, but authentication may be off, or a certificate may do.
         for attempt in dict.fromkeys((target, target._replace(credentials=None))):
@@ -165,10 +166,10 @@ class OnlineSave:
         try:
             async with aclosing(source.client.maintenance.snapshot_chunks(own_format=self._own_format)) as chunks:
                 async for chunk in chunks:
-                    if not (self._own_format or writer.written_bytes or _may_be_of_etcd(chunk.blob)):
+                    if not (self._own_format or writer.written_bytes or _may_be_etcd_format(chunk.blob)):
                         raise Refused(
-                            "this member runs an earlier release, which cannot make a snapshot in etcd's format; "
-                            "update it, or save the snapshot without --format=etcd"
+                            "this member runs an older release, which cannot write a snapshot in etcd's format; "
+                            "upgrade it, or save the snapshot without --format=etcd"
                         )
                     writer.write(chunk.blob)
                     if self._progress is not None:
@@ -177,7 +178,7 @@ class OnlineSave:
         except EtcdError as failure:
             if writer.is_stream and writer.written_bytes:
                 raise StartError(
-                    f"the snapshot of {source.url.address} broke off: {described(failure)}",
+                    f"the snapshot of {source.url.address} was interrupted: {described(failure)}",
                     "What was written is incomplete: discard it, and run the command again",
                 ) from failure
             self._failures[source.url] = failure
@@ -187,40 +188,40 @@ class OnlineSave:
             writer.discard()
 
     def _error(self) -> StartError:
-        silent = Unavailable("no response within --command-timeout", Code.DEADLINE_EXCEEDED)
-        failures = {each.url: self._failures.get(each.url, silent) for each in self._targets}
+        timed_out = Unavailable("no response within --command-timeout", Code.DEADLINE_EXCEEDED)
+        failures = {each.url: self._failures.get(each.url, timed_out) for each in self._targets}
         reasons = "; ".join(f"from {url.address}: {described(why)}" for url, why in failures.items())
         return StartError(f"cannot save a snapshot {reasons}", self._hint(failures.values()))
 
     def _hint(self, failures: Iterable[EtcdError]) -> str:
         """For the members that respond, if there are any."""
         hints = [self._hint_for(each) for each in failures]
-        return next((each for each in hints if each != HINT_UNAVAILABLE), HINT_UNAVAILABLE)
+        return next((each for each in hints if each != _UNAVAILABLE), _UNAVAILABLE)
 
     def _hint_for(self, failure: EtcdError) -> str:
         if isinstance(failure, PermissionDenied) or failure.text.startswith("auth: "):  # etcd's code for it is UNKNOWN
             return _NEEDS_ROOT
-        if _is_of_learner(failure) or _lacks_quorum(failure):
+        if _is_learner_error(failure) or _lacks_quorum(failure):
             if not self._allow_stale:
-                return _LEARNER if _is_of_learner(failure) else _NO_QUORUM
+                return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
             if self._targets[0].credentials is not None:
                 return _NO_LOGIN
         if "TLS:" in failure.text:
-            return remedy(failure.text) or HINT_UNAVAILABLE
-        return HINT_UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)
+            return remedy(failure.text) or _UNAVAILABLE
+        return _UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)
 
 
-def _may_be_of_etcd(first_chunk: bytes) -> bool:
-    """An earlier release does not know that it was asked for another format than its own."""
+def _may_be_etcd_format(first_chunk: bytes) -> bool:
+    """An older release ignores the requested format and sends its own."""
     return not first_chunk or first_chunk.startswith(file_start())
 
 
-def _is_of_learner(failure: EtcdError) -> bool:
+def _is_learner_error(failure: EtcdError) -> bool:
     return failure.text.endswith("not supported for learner")
 
 
 def _lacks_quorum(failure: EtcdError) -> bool:
-    """A member that has not noticed yet that it is cut off lets the read time out."""
+    """A member that has not noticed yet that it is partitioned lets the read time out."""
     return failure.code is Code.DEADLINE_EXCEEDED or (
         isinstance(failure, Unavailable) and failure.text.startswith("etcdserver: ")
     )

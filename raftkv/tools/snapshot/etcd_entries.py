@@ -1,8 +1,8 @@
-"""Applies entries of etcd's log to a store that was made of its database.
+"""Applies the entries of etcd's WAL to a store that was converted from its database.
 
 Most requests are the same protobuf messages in both logs. So an entry of etcd becomes one of raftkv, and goes through
-the same code as every entry of a running member: permissions, alarms and refusals included. Changes of membership are
-left out, because the members will be others, and so are requests to the old v2 store.
+the same code as every entry of a running member: permissions, alarms and rejections included. Membership changes are
+skipped, because the new cluster has other members, and so are requests to the old v2 store.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend
 
 _BATCH_BYTES: Final = 4 << 20
-"""Size of the entries that are applied at once."""
+"""The size of the entries that are applied in one batch."""
 _BATCH_ENTRIES: Final = 1000
 _MIN_TTL_S: Final = 2
 """etcd raises shorter TTLs when it applies the request, if it has the default election timeout."""
@@ -56,14 +56,14 @@ _KINDS: Final = {
 }
 
 _NOT_CHECKED: Final = frozenset({"compaction", "lease_grant", "alarm"})
-"""etcd does not ask for a permission when it applies these: it has asked the client before, and itself needs none."""
+"""etcd checks no permissions when it applies these: it checked the client before proposing, and needs none itself."""
 _ALLOWED: Final = Identity("root", (1 << 63) - 1)
 """While authentication is on, this user exists and has the role root."""
 
 
 def apply_entries(backend: Backend, entries: Iterable[etcdfiles_pb2.Entry], on_applied: Callable[[int], None]) -> None:
-    """`entries`: all that follow the consistent index of the store. `on_applied` gets the index of the last one, again
-    and again. Raises NoSpaceError, and DecodeError or MalformedEntry for an entry that etcd cannot have written."""
+    """`entries`: all that follow the consistent index of the store. `on_applied` gets the applied index after each
+    batch. Raises NoSpaceError, and DecodeError or MalformedEntry for an entry that etcd cannot have written."""
     applier = load_applier(backend, Store(backend.tables))
     for batch in _batches(entries):
         apply_offline(applier, backend, batch)
@@ -115,7 +115,7 @@ _KEYED: Final[dict[str, Any]] = {
 
 
 def _check_keys(request: Any) -> None:
-    """Raises DecodeError for what etcd refuses before it comes into the log: an operation that has no key."""
+    """Raises DecodeError for an operation without a key, which etcd rejects before it reaches the log."""
     if not isinstance(request, rpc_pb2.TxnRequest):
         if not request.key:
             raise DecodeError("a request has no key")
@@ -144,7 +144,7 @@ def _with_lowest_ttl(message: bytes) -> bytes:
 def _with_hash(kind: type[rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest], message: bytes) -> bytes:
     """Before 3.5, the log had the password itself, and each member hashed it with a salt of its own.
 
-    Here the salt follows from the request, so that all members that are restored from this log are equal."""
+    Here the salt is derived from the request, so that all members that are restored from this log are equal."""
     request = kind.FromString(message)
     if request.password and not request.hashedPassword:
         salt = b64encode(sha256(message).digest()[:16])[:22].translate(_TO_BCRYPT)

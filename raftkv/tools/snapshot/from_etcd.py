@@ -1,6 +1,7 @@
 """Restores from etcd's own files: a snapshot, a copy of its database, or the data directory of a stopped member.
 
-The database becomes a store of raftkv. From a data directory, the entries that only the log has are applied to it then.
+The database is converted to a raftkv store. For a data directory, the entries that are only in the WAL are then
+applied.
 """
 
 from __future__ import annotations
@@ -35,22 +36,22 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 _CONVERTED_NAME: Final = "etcd.tmp"
-_ROOM_BYTES: Final = 1 << 20
+_RESERVE_BYTES: Final = 1 << 20
 """For the few pages that the last changes copy."""
 _POSITION: Final = (1, 1)
 """Where the log of the new cluster begins."""
 
 
 class Replayed(NamedTuple):
-    """What came from the log."""
+    """The number of entries that were replayed from the WAL."""
 
     entries: int
     left_out: int
-    """At the end of the log; it is not known whether they are committed."""
+    """Entries at the end of the WAL that are not known to be committed."""
 
 
 class EtcdSource:
-    """Checked files of etcd, open. Close it, or use it in a `with`."""
+    """etcd's files, verified and open. Close it, or use it in a `with`."""
 
     def __init__(self, database: EtcdDatabase, directory: EtcdDirectory | None = None) -> None:
         self._database = database
@@ -63,7 +64,7 @@ class EtcdSource:
         (self._directory or self._database).close()
 
     def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> Replayed | None:
-        """Replaces the store in `store_dir`. None: there is no log. Raises CorruptionError, NoSpaceError, OSError."""
+        """Replaces the store in `store_dir`. None if there is no WAL. Raises CorruptionError, NoSpaceError, OSError."""
         path = store_dir / _CONVERTED_NAME
         convert(self._database, path, progress)
         claim_store(path, member_id)
@@ -81,7 +82,7 @@ def is_of_etcd(path: Path) -> bool:
     """Whether etcd has written this file or directory. Raises OSError."""
     if is_directory(path):
         with suppress(FileNotFoundError, NotADirectoryError):
-            os.stat(path / DATABASE)  # raises if this user may not know
+            os.stat(path / DATABASE)  # raises if this user lacks permission
         return is_etcd_directory(path)
     with path.open("rb") as file:
         return is_bbolt(file.read(2 * MAX_PAGE_BYTES))
@@ -100,8 +101,8 @@ def open_etcd_source(
         if not skip_hash_check and not verify_database(path, progress):
             raise StartError(
                 f"{path} has no checksum at its end, so `snapshot save` did not write it, or it is incomplete",
-                "If it is the database of a stopped member, name its data directory instead, and what only its log has "
-                "is restored too; or add --skip-hash-check",
+                "If it is the database of a stopped member, name its data directory instead, so that its WAL is "
+                "replayed too; or add --skip-hash-check",
             )
         stack.pop_all()
     return EtcdSource(database)
@@ -109,7 +110,7 @@ def open_etcd_source(
 
 def open_database(path: Path) -> EtcdDatabase:
     """Raises CorruptionError, LockedError if a running etcd uses it, OSError."""
-    in_use = f"{path}: a running etcd uses this file; take a snapshot of it instead: etcdctl snapshot save"
+    in_use = f"{path}: a running etcd uses this file; take a snapshot of it instead: raftkv snapshot save"
     os.close(lock_database(path, in_use))
     return EtcdDatabase(path)
 
@@ -130,14 +131,14 @@ def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | Non
     total = last + 1 - first
 
     def report(index: int) -> None:
-        if progress is not None:  # it counts bytes, and the bar goes once more from its beginning to its end
+        if progress is not None:  # it counts bytes, so the progress bar runs a second time
             size_bytes = directory.database.size_bytes
             progress(size_bytes * (index + 1 - first) // total, size_bytes)
 
     try:
         apply_entries(backend, directory.log.entries(first, last), report)
     except (DecodeError, MalformedEntry) as error:
-        found = f"its log has an entry that cannot be read: {error}"
+        found = f"its WAL has an entry that cannot be read: {error}"
         raise CorruptionError(
             directory.database.path, found, "take a snapshot from a running member instead"
         ) from error
@@ -145,16 +146,16 @@ def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | Non
 
 
 def _forget_position(backend: Backend) -> None:
-    """The log of etcd ends here. What counts from now on is the content.
+    """Reset the log position, and derive the state hash from the content alone.
 
     Members that are restored from different directories of one cluster have the same state hash if they have the same
-    keys, however much of it came from the log.
+    keys, however much of it came from the WAL.
     """
     store = Store(backend.tables)
     for part in (store, Lessor(backend.tables), AuthStore(backend.tables)):
         part.load(backend.read())  # what would prevent a start must be found now
     hashed = run_to_end(store.hash_kv(backend.read, 0))
-    backend.reserve(_ROOM_BYTES)
+    backend.reserve(_RESERVE_BYTES)
     txn, meta = backend.begin_write(), backend.tables.meta
     txn.put(Meta.STATE_HASH, pack_u64(hashed.hash), db=meta)
     txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION), db=meta)

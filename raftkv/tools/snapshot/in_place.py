@@ -1,14 +1,14 @@
-"""Converts the data directory of a one-member etcd where it is, at the start of a member (--convert-etcd-data).
+"""Converts the data directory of a single-node etcd in place, when a member starts (--convert-etcd-data).
 
-The directory of the store and that of the log may be on different file systems, and either may be a mount point. So
+The directory of the store and that of the WAL may be on different file systems, and either may be a mount point. So
 neither is renamed. Each gets two subdirectories: `converting` for raftkv's new files, and `etcd` for etcd's old ones.
 
-    1  build the store and the log in `converting`      etcd's files are only read; etcd can still start
-    2  replace member/snap/db by a note, atomically     the commit point: etcd fails on the note from now on
+    1  build the store and the WAL in `converting`      etcd's files are only read; etcd can still start
+    2  replace member/snap/db with a note, atomically   the commit point: etcd fails on the note from now on
     3  move etcd's files to `etcd`, and ours up         renames only
 
 The database has a second hard link by step 2, so its name is never free: without it, etcd would bootstrap an empty
-store. After a crash before step 2 the next start begins again. After one behind it, the next start repeats step 3.
+store. After a crash before step 2 the next start begins again. After a later crash, the next start repeats step 3.
 """
 
 from __future__ import annotations
@@ -99,8 +99,8 @@ def _check(config: Config, snap_dir: Path) -> None:
             )
     if not has_log(config.wal_dir):
         raise StartError(
-            f"{config.data_dir} has etcd's database, but its log is not in {config.wal_dir}",
-            "Nothing was changed. Give the --wal-dir that etcd had. If the log is lost: raftkv snapshot restore "
+            f"{config.data_dir} has etcd's database, but its WAL is not in {config.wal_dir}",
+            "Nothing was changed. Give the --wal-dir that etcd had. If the WAL is lost: raftkv snapshot restore "
             f"{config.data_dir / DATABASE} --skip-hash-check --data-dir=NEW",
         )
 
@@ -112,7 +112,7 @@ def _initial_cluster(config: Config, directory: EtcdDirectory) -> InitialCluster
     if member_id not in {each.id for each in members}:
         raise StartError(
             f"{config.data_dir} has the data of etcd member {member_id:x}, which was removed from its cluster",
-            "Nothing was changed. To add it again, move the directory `member` out of it, and run `etcdctl member add`",
+            "Nothing was changed. To add it again, move the directory `member` out of it, and run `raftkv member add`",
         )
     if len(members) > 1:
         raise _several_members(config, member_id, members)
@@ -124,23 +124,23 @@ def _initial_cluster(config: Config, directory: EtcdDirectory) -> InitialCluster
 
 def _several_members(config: Config, member_id: int, members: tuple[Member, ...]) -> StartError:
     names = ", ".join(f"{each.id:x} ({each.name or 'not started'})" for each in members)
-    removals = "; ".join(f"etcdctl member remove {each.id:x}" for each in members if each.id != member_id)
+    removals = "; ".join(f"raftkv member remove {each.id:x}" for each in members if each.id != member_id)
     return StartError(
         f"{config.data_dir} belongs to an etcd cluster of {len(members)} members, {names}, and raftkv cannot be in one "
         "cluster with etcd",
         "Nothing was changed. 1. Start etcd here again, and save a snapshot. "
         f"2. Remove the other members, and stop each once it is removed: {removals}. "
         "3. Start raftkv here instead of etcd. "
-        "4. For each other member in turn: move `member` out of its data directory; etcdctl member add NAME --learner "
+        "4. For each other member in turn: move `member` out of its data directory; raftkv member add NAME --learner "
         "--peer-urls=URL; start raftkv there with the --initial-cluster that this prints and "
-        '--initial-cluster-state=existing; etcdctl member promote ID. See "In place" in docs/guide/migration.md',
+        '--initial-cluster-state=existing; raftkv member promote ID. See "In place" in docs/guide/migration.md',
     )
 
 
 def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
     """Steps 1 and 2."""
     initial = _initial_cluster(config, directory)
-    directory.last = directory.log.last  # a member that is alone commits all that its log has
+    directory.last = directory.log.last  # a sole voter commits everything in its WAL
     fields = {
         "data_dir": str(config.data_dir),
         "member_id": f"{initial.member_id:x}",
@@ -148,9 +148,9 @@ def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
         "size_bytes": directory.database.size_bytes,
     }
     _log.info("converting etcd's data directory", extra={"kv": fields})
-    new_store, new_log = snap_dir / STAGING, config.wal_dir / STAGING
+    new_store, new_wal = snap_dir / STAGING, config.wal_dir / STAGING
     try:
-        for staging in (new_store, new_log):
+        for staging in (new_store, new_wal):
             with suppress(FileNotFoundError):
                 shutil.rmtree(staging)
             make_directory(staging / KEPT)
@@ -160,11 +160,11 @@ def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
         EtcdSource(directory.database, directory).fill(new_store, initial.member_id, _ProgressLog())
         own_store(new_store, initial, bump=0)
         ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
-        Wal.create(new_log, ids.encode(), base=GENESIS).close()
+        Wal.create(new_wal, ids.encode(), base=GENESIS).close()
         _commit(new_store, config.data_dir / DATABASE)
     except BaseException:
         if is_etcd_directory(config.data_dir):  # not committed
-            for staging in (new_store, new_log):
+            for staging in (new_store, new_wal):
                 shutil.rmtree(staging, ignore_errors=True)
         raise
 
@@ -186,7 +186,7 @@ def _finish(snap_dir: Path, wal_dir: Path) -> None:
         _swap(wal_dir)
     elif is_etcd_log(wal_dir) or not has_log(wal_dir):
         raise StartError(
-            f"the conversion of {snap_dir.parents[1]} was interrupted, and its new log is not in {wal_dir}",
+            f"the conversion of {snap_dir.parents[1]} was interrupted, and its new WAL is not in {wal_dir}",
             "Start with the same --wal-dir as before",
         )
     _swap(snap_dir)
@@ -195,7 +195,7 @@ def _finish(snap_dir: Path, wal_dir: Path) -> None:
 
 
 def _swap(directory: Path) -> None:
-    """Idempotent. etcd's files leave first, because a segment of the new log may have the name of one of them."""
+    """Idempotent. etcd's files leave first, because a segment of the new WAL may have the name of one of them."""
     staging, kept = directory / STAGING, directory / KEPT
     if not exists(kept):
         old = [path for suffix in _ETCD_SUFFIXES for path in files_with_suffix(directory, suffix)]
@@ -214,7 +214,7 @@ def _move(paths: Iterable[Path], source: Path, target: Path) -> None:
 
 
 class _ProgressLog:
-    """Counts to 100 percent for the database, and once more for the entries that only the log has."""
+    """Counts to 100 percent for the database, and once more for the entries that are only in the WAL."""
 
     def __init__(self) -> None:
         self._logged_at = time.monotonic()
@@ -222,4 +222,4 @@ class _ProgressLog:
     def __call__(self, done_bytes: int, total_bytes: int) -> None:
         if (now := time.monotonic()) - self._logged_at >= _PROGRESS_INTERVAL_S:
             self._logged_at = now
-            _log.info("still converting", extra={"kv": {"percent": 100 * done_bytes // total_bytes}})
+            _log.info("conversion in progress", extra={"kv": {"percent": 100 * done_bytes // total_bytes}})

@@ -1,16 +1,16 @@
-"""Replaces the store of a stopped member by a copy of another member's, after its state diverged.
+"""Replaces the store of a stopped member with a snapshot from a peer, after its state diverged.
 
-The log, the vote and the identity stay, so the member comes back as itself. With a new data directory it would have to
-be added as a new member. What happens to the log depends on the last entry in the copy (`must_restart`):
+The Raft log, the vote and the identity stay, so the member rejoins as itself. With a new data directory it would have
+to be added as a new member. What happens to the log depends on the snapshot's last entry (`must_restart`):
 
-    the log has that entry             The log stays, and the next start applies the entries after the copy.
-    it is after the end of the log,    Entries are missing, or were never committed. The log restarts behind the
-    or the log has it with another     copy, as after a snapshot from a leader.
+    the log has that entry             The log stays, and the next start applies the entries after the snapshot.
+    it is after the end of the log,    Entries are missing, or were never committed. The log restarts after the
+    or the log has it with another     snapshot, as when a leader sends one.
     term
 
-After a crash there is either the old store with the old log, or the copy with a log that continues from it. If the log
-restarts, its new record decides, and the next start of the member finishes the rest
-(raftkv.storage.backend.snapshot.received). Otherwise the log fits both stores, and renaming the copy decides.
+A crash leaves either the old store with the old log, or the snapshot with a log that continues from it. If the log
+restarts, its new WAL record is the commit point, and the member's next start finishes the installation
+(raftkv.storage.backend.snapshot.received). Otherwise the log fits both stores, and the rename is the commit point.
 """
 
 from __future__ import annotations
@@ -40,15 +40,13 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
 
 Progress = Callable[[int, int], None]
-"""progress(bytes written, bytes in all)"""
+"""progress(bytes written, total bytes)"""
 
 _REPLACE: Final = "Remove this member from the cluster and add it again, with an empty data directory"
 _TRY_ANOTHER: Final = "Nothing was changed. Try again, or with another member"
 
 
 class Rebuilt(NamedTuple):
-    """The result."""
-
     member_id: int
     peer_name: str
     size_bytes: int
@@ -62,14 +60,14 @@ class Rebuilt(NamedTuple):
 async def rebuild(
     data_dir: Path, wal_dir: Path, url: str, progress: Progress | None = None, tls: Tls | None = None
 ) -> Rebuilt:
-    """Fetch a copy from the member at the peer URL `url` (`tls`: for https) and put it in place. Raises StartError; the
+    """Fetch a snapshot from the member at the peer URL `url` (`tls`: for https) and install it. Raises StartError; the
     member is then unchanged, unless the text says otherwise."""
     reject_etcd_data(data_dir, wal_dir)
     member_dir = data_dir / "member"
     if not _has_log(wal_dir):
         raise StartError(
-            f"there is no log in {wal_dir}, so there is no member to rebuild",
-            "Check --data-dir, and --wal-dir if the member is started with one. If the log is lost, the member cannot "
+            f"there is no WAL in {wal_dir}, so there is no member to rebuild",
+            "Check --data-dir, and --wal-dir if the member is started with one. If the WAL is lost, the member cannot "
             f"be rebuilt: {_REPLACE[0].lower()}{_REPLACE[1:]}",
         )
     with _explained(data_dir, url), keeping_owner(member_dir / "snap", wal_dir):
@@ -85,7 +83,7 @@ async def rebuild(
 
 
 def _has_log(wal_dir: Path) -> bool:
-    """Raises StartError if the directory cannot be read: the log may exist then."""
+    """Raises StartError if the directory cannot be read: the WAL may exist then."""
     try:
         return any(name.endswith(".wal") for name in os.listdir(wal_dir))
     except (FileNotFoundError, NotADirectoryError):
@@ -95,12 +93,12 @@ def _has_log(wal_dir: Path) -> bool:
 
 
 def must_restart(contents: WalContents, copy: LogPosition) -> bool:
-    """Whether the log has to restart behind the copy. Raises StartError if the two do not fit together."""
+    """Whether the log has to restart after the snapshot. Raises StartError if the two are incompatible."""
     base = contents.base
     if copy.index < base.index:
         raise StartError(
             f"that member has applied up to entry {copy.index}, but the log here begins after entry {base.index}",
-            "Nothing was changed. Wait until it has caught up, or take another member",
+            "Nothing was changed. Wait until it has caught up, or use another member",
         )
     if copy.index > contents.last.index:
         return True
@@ -108,7 +106,7 @@ def must_restart(contents: WalContents, copy: LogPosition) -> bool:
     if term == copy.term:
         return False
     if copy.index <= max(base.index, contents.hard_state.commit):
-        # Two different committed entries with one index: one of the logs is damaged or from another cluster.
+        # Two different committed entries with one index: one of the logs is corrupt or from another cluster.
         raise StartError(
             f"entry {copy.index} was committed with term {term} here, and with term {copy.term} there: the logs "
             "contradict each other, which Raft rules out",
@@ -120,12 +118,12 @@ def must_restart(contents: WalContents, copy: LogPosition) -> bool:
 
 
 class _Rebuild:
-    """One rebuild, with the log open and the directory locked."""
+    """One rebuild, with the WAL open and the directory locked."""
 
     def __init__(self, store_dir: Path, wal: Wal, contents: WalContents, tls: Tls | None) -> None:
         ids = Ids.decode(contents.metadata)
         if ids is None:
-            raise StartError("the log was not written by this raftkv", "Use the version that wrote it")
+            raise StartError("the WAL was not written by this version of raftkv", "Use the version that wrote it")
         self._ids = ids
         self._store_dir = store_dir
         self._wal = wal
@@ -133,47 +131,47 @@ class _Rebuild:
         self._tls = tls
 
     async def run(self, url: str, progress: Progress | None) -> Rebuilt:
-        peer, base = _find_peer(self._ids, url, await self._ask(url)), self._contents.base
-        # First settle what an interrupted installation has left, or it would replace the new copy later.
+        peer, base = _find_peer(self._ids, url, await self._fetch_members(url)), self._contents.base
+        # First resolve an interrupted installation, or it would replace the new snapshot later.
         resolve_received(self._store_dir, (base.index, base.term))
-        received, facts = await self._fetch(peer.ID, url, progress)
-        copy = LogPosition(facts.applied, facts.term)
+        received, info = await self._fetch(peer.ID, url, progress)
+        copy = LogPosition(info.applied, info.term)
         restart = must_restart(self._contents, copy)
         if restart:
             self._restart_log(copy)
         install(self._store_dir, received.path)
         last = copy if restart else self._contents.last
-        return Rebuilt(self._ids.member_id, peer.name, facts.size_bytes, copy, last, restart)
+        return Rebuilt(self._ids.member_id, peer.name, info.size_bytes, copy, last, restart)
 
-    async def _ask(self, url: str) -> peer_pb2.MembersResponse:
+    async def _fetch_members(self, url: str) -> peer_pb2.MembersResponse:
         try:
             return await fetch_members(url, tls=self._tls)
         except RpcError as failure:
             raise StartError(
-                f"no member answers at {url}: {failure.text}",
+                f"no member responds at {url}: {failure.text}",
                 "Is it a peer URL (port 2380 by default) of a running member?",
             ) from failure
 
     async def _fetch(self, peer_id: int, url: str, progress: Progress | None) -> tuple[ReceivedSnapshot, SnapshotInfo]:
-        """Fetch a complete copy, checked and durable, beside the store. After a failure nothing of it is left."""
+        """Download, verify and fsync a snapshot next to the store. A failure leaves nothing behind."""
         member_id, cluster_id, data_id = self._ids
-        begun: list[ReceivedSnapshot] = []
+        started: list[ReceivedSnapshot] = []
 
-        def begin(facts: SnapshotInfo) -> ReceivedSnapshot:
-            must_restart(self._contents, LogPosition(facts.applied, facts.term))
-            begun.append(ReceivedSnapshot(self._store_dir, facts.size_bytes))
-            return begun[0]
+        def begin(info: SnapshotInfo) -> ReceivedSnapshot:
+            must_restart(self._contents, LogPosition(info.applied, info.term))
+            started.append(ReceivedSnapshot(self._store_dir, info.size_bytes))
+            return started[0]
 
         try:
             identity = Identity(cluster_id, member_id, data_id)
             index = self._contents.base.index
-            facts = await fetch_snapshot(identity, peer_id, url, index, begin, progress, self._tls)
-            begun[0].finish(Expected(facts.applied, facts.term, cluster_id, facts.conf_state, member_id))
+            info = await fetch_snapshot(identity, peer_id, url, index, begin, progress, self._tls)
+            started[0].finish(Expected(info.applied, info.term, cluster_id, info.conf_state, member_id))
         except BaseException:
-            for received in begun:
+            for received in started:
                 received.discard()
             raise
-        return begun[0], facts
+        return started[0], info
 
     def _restart_log(self, copy: LogPosition) -> None:
         """Durable when this returns. The term never goes back, and the vote is kept for its term."""
@@ -184,7 +182,7 @@ class _Rebuild:
 
 
 def _find_peer(ids: Ids, url: str, response: peer_pb2.MembersResponse) -> peer_pb2.MemberRecord:
-    """The member that listens at that URL. Raises StartError if it cannot help."""
+    """The member that listens at that URL. Raises StartError unless it is a peer of this member."""
     if response.cluster_id != ids.cluster_id:
         raise StartError(
             f"the member at {url} belongs to cluster {response.cluster_id:x}, this one to {ids.cluster_id:x}",
@@ -208,16 +206,16 @@ def _explained(data_dir: Path, url: str) -> Iterator[None]:
         yield
     except WalMissingError as failure:
         raise StartError(str(failure), "Check --wal-dir") from failure
-    except WalCorruptError as damage:
-        raise StartError(str(damage), _REPLACE) from damage
+    except WalCorruptError as error:
+        raise StartError(str(error), _REPLACE) from error
     except Rejected as rejection:
-        raise StartError(f"the member at {url} refuses: {rejection}", _REPLACE) from rejection
+        raise StartError(f"the member at {url} rejected the request: {rejection}", _REPLACE) from rejection
     except PeerCallError as failure:
         behind = failure.code is Code.OUT_OF_RANGE
-        hint = "Nothing was changed. Wait until it has caught up, or take another member" if behind else _TRY_ANOTHER
-        raise StartError(f"the store cannot be copied from {url}: {failure}", hint) from failure
+        hint = "Nothing was changed. Wait until it has caught up, or use another member" if behind else _TRY_ANOTHER
+        raise StartError(f"cannot fetch a snapshot from {url}: {failure}", hint) from failure
     except NoSpaceError as failure:
-        raise StartError(str(failure), "Nothing was changed. Make room on the disk and try again") from failure
+        raise StartError(str(failure), "Nothing was changed. Free disk space and try again") from failure
     except (WalError, BackendError, OSError) as failure:
         again = "Run the command again. If the store was not replaced yet, the member keeps the old one"
         remedy = remedy_for(failure)

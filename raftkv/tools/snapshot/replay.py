@@ -1,4 +1,4 @@
-"""Applies entries of a log to a store that no member serves."""
+"""Applies Raft log entries to a store offline."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def load_applier(backend: Backend, store: Store) -> Applier:
 
 
 def apply_offline(applier: Applier, backend: Backend, entries: Sequence[Entry]) -> Sequence[Applied]:
-    """Nothing of these entries is committed yet, so the caller can still abort. Raises NoSpaceError."""
+    """The backend transaction stays open, so the caller can still abort. Raises NoSpaceError."""
     if backend.commit_due:
         backend.commit()
     backend.reserve_batch(*batch_growth(entries))

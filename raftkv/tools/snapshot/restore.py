@@ -1,17 +1,17 @@
-"""Makes a member of a new cluster from a snapshot, or from the files of an etcd (from_etcd.py).
+"""Creates a member of a new cluster from a snapshot, or from the files of an etcd (from_etcd.py).
 
 The store keeps its keys, revisions, leases, alarms and users. Its identity is new: the members are those of
 --initial-cluster, all voters, with the ids that a new cluster with the same settings has, and the log is empty. Every
 member of the new cluster is restored from the same snapshot, with the same settings except for its name.
 
-A directory that is not empty is rejected; lost+found does not count. No unfinished restore can be started, because of
-this order:
+A directory that is not empty is rejected; lost+found does not count. This order ensures that no member can start from
+an unfinished restore:
 
-    1  an empty store with the mark that it had a log      from now on a start is refused
-    2  the copy, verified and with its new identity        replaces the empty store
-    3  the log                                             the member exists
+    1  an empty store, marked as having had a WAL          from now on a start is rejected
+    2  the snapshot, verified and with its new identity    replaces the empty store
+    3  the WAL                                             the member exists
 
-After a failure everything that was made is removed. After a crash the directory must be removed by hand.
+After a failure everything that was created is removed. After a crash the directory must be removed by hand.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ _log = logging.getLogger(__name__)
 
 MAX_REVISION: Final = (1 << 63) - 1
 _SCRATCH_PREFIX: Final = "raftkv-restore-"
-"""Of the directory in which `backup restore` builds the snapshot that it then restores."""
-_ROOM_BYTES: Final = 1 << 20
+"""The prefix of the directory in which `backup restore` builds the snapshot that it then restores."""
+_RESERVE_BYTES: Final = 1 << 20
 """For the pages that writing the new identity copies: a few in each table."""
 
 
@@ -81,7 +81,7 @@ class Restored(NamedTuple):
     same_cluster: bool
     """The snapshot comes from a cluster with the same id: same URLs and token."""
     replayed: Replayed | None = None
-    """From the log of an etcd; None without one."""
+    """The entries replayed from etcd's WAL; None without one."""
 
 
 def restore(
@@ -93,8 +93,8 @@ def restore(
     bump: int = 0,
     progress: Progress | None = None,
 ) -> Restored:
-    """Make the member that `config` describes, in its data directory, from `path`: a snapshot of raftkv or etcd, or the
-    data directory of a stopped etcd, whose log may be in `etcd_wal_dir`.
+    """Create the member that `config` describes, in its data directory, from `path`: a snapshot of raftkv or etcd, or
+    the data directory of a stopped etcd, whose WAL may be in `etcd_wal_dir`.
 
     `bump`: how much to add to the newest revision, which then counts as compacted; 0: leave both as they are.
     Raises StartError, CorruptionError, NoSpaceError, WalError, OSError; nothing is left behind then.
@@ -104,8 +104,8 @@ def restore(
         saved = _open_saved(path, skip_hash_check)
 
         def fill(store_dir: Path, initial: InitialCluster) -> _Filled:
-            facts = copy_store(saved, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
-            return _Filled(same_cluster=facts.cluster_id == initial.cluster_id)
+            info = copy_store(saved, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
+            return _Filled(same_cluster=info.cluster_id == initial.cluster_id)
 
         return _restore(config, fill, bump)
     with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check, progress=progress) as source:
@@ -126,8 +126,8 @@ class _Filled(NamedTuple):
 def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
     if is_directory(path):
         raise StartError(
-            f"{path} is a directory, and not one of etcd",
-            "Name a snapshot. Of a stopped member of raftkv: raftkv snapshot save FILE --data-dir=DIR",
+            f"{path} is a directory, but not a data directory of etcd",
+            "Name a snapshot. To take one of a stopped raftkv member: raftkv snapshot save FILE --data-dir=DIR",
         )
     saved = open_snapshot(path)
     if saved.digest is None and not skip_hash_check:
@@ -154,14 +154,14 @@ def _restore(config: Config, fill: Callable[[Path, InitialCluster], _Filled], bu
         Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
         directory.give_to_owner()
     except BaseException:
-        directory.take_back()
+        directory.roll_back()
         raise
     directory.release()
     return Restored(initial.member_id, initial.cluster_id, initial.members, revision, compacted, *filled)
 
 
 def check_new(config: Config) -> None:
-    """Raises StartError if no new member can be made of these settings."""
+    """Raises StartError if these settings cannot create a new member."""
     verify_bootstrap(config)
     data_dir = config.data_dir
     if exists(data_dir) and (not is_directory(data_dir) or any(_is_data(config, path) for path in contents(data_dir))):
@@ -180,23 +180,23 @@ def _is_data(config: Config, path: Path) -> bool:
 def _check_new_log(wal_dir: Path) -> None:
     if exists(wal_dir) and (not is_directory(wal_dir) or contents(wal_dir)):
         raise StartError(
-            f"{wal_dir} is not an empty directory, and a restore never overwrites a log",
+            f"{wal_dir} is not an empty directory, and a restore never overwrites a WAL",
             "Give a new or empty directory with --wal-dir",
         )
 
 
 class _Directory:
-    """The directories that this restore makes."""
+    """The directories that this restore creates."""
 
     def __init__(self, config: Config) -> None:
         self._data_dir = config.data_dir
         self._wal_dir = config.wal_dir
         self._member_dir = config.data_dir / "member"
         self.store_dir = self._member_dir / "snap"
-        self._made: list[Path] = []
-        """Removed again after a failure; in the order in which they were made."""
+        self._created: list[Path] = []
+        """Removed again after a failure; in the order in which they were created."""
         self._above_wal: list[Path] = []
-        """New directories above that of the log. They stay after a failure: others may use them by then."""
+        """New directories above that of the WAL. They stay after a failure: others may use them by then."""
         self._uses_existing_wal_dir = False
         """It was empty, so all that it has now is from this restore."""
         self._lock: DirectoryLock | None = None
@@ -205,8 +205,8 @@ class _Directory:
         """From now on no member can start in the directory, and no other restore can begin."""
         if not exists(self._data_dir):
             make_directory(self._data_dir)
-            self._made.append(self._data_dir)
-        self._make(self._member_dir)
+            self._created.append(self._data_dir)
+        self._create(self._member_dir)
         self._lock = DirectoryLock(self._member_dir)
         backend = Backend.open(self.store_dir)
         try:
@@ -222,21 +222,21 @@ class _Directory:
             return
         self._above_wal = [path for path in self._wal_dir.parents if not exists(path)]
         make_directory(self._wal_dir.parent)
-        self._make(self._wal_dir)
+        self._create(self._wal_dir)
 
-    def _make(self, directory: Path) -> None:
-        """Fails if the directory exists: another process has made it meanwhile."""
+    def _create(self, directory: Path) -> None:
+        """Fails if the directory exists: another process has created it meanwhile."""
         directory.mkdir(mode=0o700)
-        self._made.append(directory)
+        self._created.append(directory)
         sync_directory(directory.parent)
 
     def give_to_owner(self) -> None:
         """An empty data directory may exist already, for the user that the member runs as."""
-        inside = [path for each in self._made for path in each.rglob("*")]
-        give_to_owner_of(self._data_dir, [*self._above_wal, *self._made, *inside, *self._loose_log_files()])
+        inside = [path for each in self._created for path in each.rglob("*")]
+        give_to_owner_of(self._data_dir, [*self._above_wal, *self._created, *inside, *self._loose_log_files()])
 
     def _loose_log_files(self) -> list[Path]:
-        """Those outside the directories that this restore has made."""
+        """The WAL files outside the directories that this restore created."""
         return contents(self._wal_dir) if self._uses_existing_wal_dir else []
 
     def release(self) -> None:
@@ -244,12 +244,12 @@ class _Directory:
             self._lock.release()
             self._lock = None
 
-    def take_back(self) -> None:
-        """Remove what this restore has made, and nothing else."""
+    def roll_back(self) -> None:
+        """Remove what this restore created, and nothing else."""
         with suppress(OSError):
             for path in self._loose_log_files():
                 path.unlink()
-        for directory in reversed(self._made):
+        for directory in reversed(self._created):
             shutil.rmtree(directory, ignore_errors=True)
         self.release()
 
@@ -257,22 +257,22 @@ class _Directory:
 def copy_store(
     saved: SnapshotFile, store_dir: Path, member_id: int, *, verify: bool = True, progress: Progress | None = None
 ) -> StoreInfo:
-    """Replace the empty store by the snapshot, which gets this member id. Returns the identity and position that the
+    """Replace the empty store with the snapshot, which gets this member id. Returns the identity and position that the
     snapshot had."""
     received = ReceivedSnapshot(store_dir, saved.size_bytes)
     try:
-        for piece in store_chunks(saved, verify=verify, progress=progress):
-            received.write(received.received_bytes, piece)
-        facts = store_info(saved.path)
-        if facts.cluster_id is None or facts.conf_state is None:
+        for chunk in store_chunks(saved, verify=verify, progress=progress):
+            received.write(received.received_bytes, chunk)
+        info = store_info(saved.path)
+        if info.cluster_id is None or info.conf_state is None:
             raise CorruptionError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
-        expect = Expected(facts.consistent_index, facts.term, facts.cluster_id, facts.conf_state, member_id)
+        expect = Expected(info.consistent_index, info.term, info.cluster_id, info.conf_state, member_id)
         received.finish(expect)
     except BaseException:
         received.discard()
         raise
     install(store_dir, received.path)
-    return facts
+    return info
 
 
 def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int, int]:
@@ -282,7 +282,7 @@ def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int,
         store = Store(backend.tables)
         store.load(backend.read())
         _check_bump(store, bump)
-        backend.reserve(_ROOM_BYTES)
+        backend.reserve(_RESERVE_BYTES)
         txn = backend.begin_write()
         if bump:
             store.current_revision += bump
@@ -316,5 +316,5 @@ def _replace_members(txn: WriteTxn, backend: Backend, initial: InitialCluster, r
     results = (Response(revision, old_index + conf_state),)
     state_hash = mix(old_hash, GENESIS.index, GENESIS.term, revision, NO_EVENTS, results)
     txn.put(Meta.STATE_HASH, pack_u64(state_hash), db=tables.meta)
-    # The log is made next. Until then a start must be refused.
+    # The WAL is created next. Until then a start must be rejected.
     txn.put(Meta.LOG_CREATED, b"\x01", db=tables.meta)

@@ -1,7 +1,7 @@
 """Saves the snapshot of a stopped member, and shows what a snapshot contains.
 
-The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
-the last checkpoint is only in the log. An existing snapshot file is replaced only when the new one is complete.
+The member is opened as its next start would do it, because its store index may be old: after a crash, what came after
+the last checkpoint is only in the WAL. An existing snapshot file is replaced only when the new one is complete.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from raftkv.storage.encryption import Recipients
 
 _APPLY_BYTES: Final = 4 << 20
-"""Size of the entries that are applied at once."""
+"""The size of the entries that are applied in one batch."""
 
 
 # --- of a stopped member ----------------------------------------------------------------------------------------------
@@ -53,12 +53,12 @@ class SavedOffline(NamedTuple):
     applied: int
     """Index of the last entry that is applied in the snapshot."""
     replayed: int
-    """Entries that were only in the log before. They are applied in the snapshot now, and in the member's store."""
+    """Entries that were only in the WAL before. They are applied in the snapshot now, and in the member's store."""
     left_out: int
     """Entries at the end of the log that may not be committed, and are not in the snapshot."""
     last_term: int = 0
-    """Of the last entry in the log; 0 for the only voter. Of several members that are left, the one with the highest
-    term has every acknowledged write that any of them has, and of several with that term the one with most entries."""
+    """The term of the last log entry; 0 for a sole voter. Among surviving members, the one with the highest term, and
+    then the most entries, has every acknowledged write that any of them has."""
 
 
 def save_offline(
@@ -78,9 +78,9 @@ def save_offline(
     flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
     config = load(flags, {})
     reject_etcd_data(config.data_dir, config.wal_dir)
-    if not config.has_data():  # `boot` would make a new member
+    if not config.has_data():  # `boot` would create a new member
         raise StartError(
-            f"there is no log in {config.wal_dir}, so there is no member to take a snapshot of",
+            f"there is no WAL in {config.wal_dir}, so there is no member to take a snapshot of",
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
     with keeping_owner(config.data_dir / "member" / "snap", config.wal_dir):
@@ -97,10 +97,12 @@ def _save_offline(
         _apply_up_to(booted, last)
         size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
         end = booted.storage.last_index()
-        is_alone = booted.applier.conf_state.voters == (booted.member_id,)
-        return SavedOffline(size_bytes, last, last - before, end - last, 0 if is_alone else booted.storage.term(end))
+        is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
+        return SavedOffline(
+            size_bytes, last, last - before, end - last, 0 if is_sole_voter else booted.storage.term(end)
+        )
     except BaseException:
-        booted.backend.abort()  # Ctrl-C may come in the middle of an entry, and closing would commit that half
+        booted.backend.abort()  # Ctrl-C may arrive in the middle of an entry, and closing would commit that half
         raise
     finally:
         booted.close()
@@ -109,19 +111,19 @@ def _save_offline(
 def _last_committed(booted: Booted) -> int:
     """The last entry that is known to be committed.
 
-    The commit index on disk may be older than acknowledged writes. While this member is the only voter, every entry in
+    The commit index on disk may be older than acknowledged writes. While this member is the sole voter, every entry in
     its log is committed, up to the first membership change. The store may not know that change yet.
     """
     commit, last = booted.storage.initial_state()[0].commit, booted.storage.last_index()
     if booted.conf_state.voters != (booted.member_id,) or booted.conf_state.voters_outgoing:
         return commit
-    alone = booted.applier.index
-    while alone < last:
-        for entry in booted.storage.entries(alone + 1, last + 1, _APPLY_BYTES):
-            alone = entry.index
+    index = booted.applier.index
+    while index < last:
+        for entry in booted.storage.entries(index + 1, last + 1, _APPLY_BYTES):
+            index = entry.index
             if entry.type is EntryType.CONF_CHANGE:
-                return max(commit, alone)
-    return max(commit, alone)
+                return max(commit, index)
+    return max(commit, index)
 
 
 def _apply_up_to(booted: Booted, last: int) -> None:
@@ -141,40 +143,40 @@ def save_store(
 ) -> int:
     """Write a snapshot of an open store; returns its size."""
     writer = SnapshotWriter(path, recipients)
-    copy = backend.begin_snapshot()
+    reader = backend.begin_snapshot()
     try:
-        write = _convert if format_ == ETCD_FORMAT else _copy_as_it_is
-        write(copy, writer, progress)
+        write = _convert if format_ == ETCD_FORMAT else _copy
+        write(reader, writer, progress)
         return writer.finish()
     finally:
-        copy.close()
+        reader.close()
         writer.discard()
 
 
-def _copy_as_it_is(copy: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
-    while piece := copy.read(writer.written_bytes, CHUNK_BYTES):
-        writer.write(piece)
+def _copy(reader: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
+    while chunk := reader.read(writer.written_bytes, CHUNK_BYTES):
+        writer.write(chunk)
         if progress is not None:
-            progress(writer.written_bytes, copy.size_bytes)
+            progress(writer.written_bytes, reader.size_bytes)
     writer.write_digest()
 
 
-def _convert(copy: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
-    """To etcd's format."""
-    process = SnapshotProcess(copy)
-    arriving = SnapshotPipeParser()
+def _convert(reader: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
+    """Write the snapshot in etcd's format."""
+    process = SnapshotProcess(reader)
+    parser = SnapshotPipeParser()
     try:
-        while piece := os.read(process.fd, CHUNK_BYTES):
-            writer.write(arriving.add(piece))
-            if progress is not None and arriving.size_bytes > 0:
-                progress(writer.written_bytes, arriving.size_bytes)
+        while chunk := os.read(process.fd, CHUNK_BYTES):
+            writer.write(parser.add(chunk))
+            if progress is not None and parser.size_bytes > 0:
+                progress(writer.written_bytes, parser.size_bytes)
     except BaseException:
         process.kill()
         with suppress(BackendError, OSError):
             process.finish()
         raise
     process.finish()
-    writer.write(arriving.digest())
+    writer.write(parser.digest())
 
 
 # --- the content of a snapshot ----------------------------------------------------------------------------------------
@@ -184,7 +186,7 @@ class SnapshotStatus(NamedTuple):
     """What `snapshot status` prints, and more."""
 
     hash: int
-    """Of the content, see `SavedStore.crc`."""
+    """The hash of the content; see `SavedStore.crc`."""
     revision: int
     compacted_revision: int
     """-1: never compacted."""
@@ -193,7 +195,7 @@ class SnapshotStatus(NamedTuple):
     size_bytes: int
     """Without the checksum at the end."""
     version: str
-    """Of the storage format, like 3.6.0."""
+    """The version of the storage format, such as 3.6.0."""
     verified: bool
     """The checksum at the end matches; False: there is none."""
 
@@ -236,7 +238,7 @@ def _status_of_etcd(path: Path, progress: Progress | None) -> SnapshotStatus:
 def snapshot_hash(path: Path, revision: int = 0, progress: Progress | None = None) -> HashResult:
     """HashKV at a revision (0: the newest), the same as from the member that the snapshot was taken of.
 
-    A snapshot of etcd is converted in the directory for temporary files first, which needs about as much room.
+    A snapshot of etcd is converted in the directory for temporary files first, which needs about as much space.
     Raises CompactedError, FutureRevisionError, CorruptionError, SchemaError, OSError.
     """
     if not is_of_etcd(path):

@@ -42,8 +42,8 @@ def local_backup(
     raftkv_server: Server, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[LocalBackup]:
     monkeypatch.setattr("raftkv.tools.backup.service.FIRST_PAUSE_S", 0.05)
-    monkeypatch.setattr("raftkv.tools.backup.service.JOINED_FILES", 3)
-    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_when_ended", lambda: None)  # it would take pytest's signals
+    monkeypatch.setattr("raftkv.tools.backup.service.MERGE_FILES", 3)
+    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_on_signal", lambda: None)  # it would take pytest's signals
     made = LocalBackup(tmp_path, raftkv_server.endpoint)
     yield made
     made.kill()

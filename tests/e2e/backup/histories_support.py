@@ -62,8 +62,8 @@ class Lives:
     def _begin(self, earlier: dict[int, int]) -> None:
         with Client(self.server.endpoint, timeout=60) as client:
             # After one reader a lone member keeps its log, as the members of a larger cluster do.
-            with closing(client.maintenance.log()) as pieces:
-                revision = next(pieces).revision
+            with closing(client.maintenance.log()) as chunks:
+                revision = next(chunks).revision
             kept = {each: hash_ for each, hash_ in earlier.items() if each < revision}
             self.hashes.append(kept | {revision: client.maintenance.hash_kv(revision).hash})
 

@@ -1,4 +1,4 @@
-"""Which files restore a moment, which are no longer needed, and what is refused as damaged."""
+"""Which files restore a moment, which are no longer needed, and what is refused as corrupt."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expir
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position, position_after
-from raftkv.tools.backup.replay import Moment, _check_reached, _taken_back, make_snapshot
+from raftkv.tools.backup.replay import RestorePoint, _check_reached, _correction_of, make_snapshot
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets import Target, open_target
 from raftkv.tools.backup.verify import verify
@@ -69,13 +69,13 @@ def _log(first: int, last: int, generation: str = GENERATION) -> str:
     return f"{generation}/log-{first:020}-{last:020}"
 
 
-def _piece(piece: backup_pb2.LogPiece, generation: str = GENERATION) -> service_module._Piece:
-    summary = logfile.Summary(0, Position(piece.index, piece.term), position_after(piece), piece.revision, piece.time)
-    return service_module._Piece(generation, summary, piece)
+def _chunk(chunk: backup_pb2.LogPiece, generation: str = GENERATION) -> service_module._Chunk:
+    summary = logfile.Summary(0, Position(chunk.index, chunk.term), position_after(chunk), chunk.revision, chunk.time)
+    return service_module._Chunk(generation, summary, chunk)
 
 
-def _encode(pieces: list[backup_pb2.LogPiece]) -> bytes:
-    return logfile.encode(reduce(logfile.Summary.followed_by, (_piece(each).summary for each in pieces)), pieces)
+def _encode(chunks: list[backup_pb2.LogPiece]) -> bytes:
+    return logfile.encode(reduce(logfile.Summary.followed_by, (_chunk(each).summary for each in chunks)), chunks)
 
 
 def _service(target: Any, write_every_s: float = 1) -> Service:
@@ -136,8 +136,8 @@ def test_the_newest_moment_is_in_the_generation_that_went_on_longest(tmp_path: P
     names = GENERATION, GENERATION.replace("00Z", "01Z")
     for name, taken_s, last, confirmed_s in ((names[0], 10, 900, ended_s), (names[1], 40, 70, 60)):
         _put_base(target, 50, taken_s, name)
-        piece = backup_pb2.LogPiece(index=last - 1, entries=encode_entries([Entry(1, last)]))
-        target.put(_log(51, last, name), _encode([piece]))
+        chunk = backup_pb2.LogPiece(index=last - 1, entries=encode_entries([Entry(1, last)]))
+        target.put(_log(51, last, name), _encode([chunk]))
         status = {"confirmed": confirmed_s, "last_index": last, "revision": last}
         target.put(f"{name}/status.json", json.dumps(status).encode())
     found = plan(read_restorable(target))
@@ -165,7 +165,7 @@ def test_a_time_without_writes_before_a_gap_is_restored() -> None:
     old.status = Status(2 * DAY_S, 60, 60)
     replay: Any = SimpleNamespace(is_done=False, has_revision=False, index=60, revision=60, complete_s=0)
     for time_s, is_there in ((2 * DAY_S, True), (2 * DAY_S + 1, False)):
-        replay.moment = Moment(time_s=time_s)
+        replay.point = RestorePoint(time_s=time_s)
         found = plan([old, new], time_s=time_s)
         assert found is not None
         with nullcontext() if is_there else pytest.raises(BackupError, match="no log between"):
@@ -232,9 +232,9 @@ def test_corrupt_files_are_rejected(tmp_path: Path) -> None:
     data = _encode([backup_pb2.LogPiece(index=7, entries=encode_entries([Entry(1, 8)]))])
     assert logfile.decode(data, "f")[0].index == 7
     for at in (0, 25, len(data) - 1):
-        damaged = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
+        corrupt = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
         with pytest.raises(CorruptBackup, match="f is"):
-            logfile.decode(damaged, "f")
+            logfile.decode(corrupt, "f")
     with pytest.raises(CorruptBackup):
         logfile.decode(b"", "f")
 
@@ -277,8 +277,8 @@ def test_a_corrupt_description_of_one_copy_hides_no_other_copy(tmp_path: Path) -
     # Without any other copy the newest moment is lost. An older one is never given for it.
     _put_base(target, 20, generation=newer)
     target.put(f"{newer}/base-00000000000000000020-00000000.json", b"")
-    with pytest.raises(CorruptBackup, match=r"00020-00000000\.json is damaged.*--to=7"):
-        make_snapshot(target, read_restorable(target), Moment(), tmp_path / "s.db")
+    with pytest.raises(CorruptBackup, match=r"00020-00000000\.json is corrupt.*--to=7"):
+        make_snapshot(target, read_restorable(target), RestorePoint(), tmp_path / "s.db")
 
 
 def test_a_backup_can_be_read_while_old_files_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -332,13 +332,13 @@ def test_a_service_starts_although_another_one_joins_files_meanwhile(
     """The file that was the last one is gone when it is read."""
     target = open_target(str(tmp_path))
     _put_base(target, 1)
-    pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
-    target.put(_log(3, 3), _encode(pieces[1:]))
+    chunks = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
+    target.put(_log(3, 3), _encode(chunks[1:]))
     get = target.get
 
     def joins_first(name: str) -> bytes:
         if name == _log(3, 3):
-            target.put(_log(2, 3), _encode(pieces))
+            target.put(_log(2, 3), _encode(chunks))
             target.delete([name])
         return get(name)
 
@@ -365,20 +365,20 @@ def test_a_restore_looks_for_a_right_time_in_files_that_are_joined_meanwhile(
     mark = peer_pb2.LeaseCheckpoints(term=1, time_s=50, replaces_later_times=True).SerializeToString()
     batches = b"", encode_batch(0, 0, [(Kind.LEASE_CHECKPOINT, mark)])
     entries = [Entry(1, at, EntryType.NORMAL, data) for at, data in enumerate(batches, 2)]
-    pieces = [backup_pb2.LogPiece(index=each.index - 1, entries=encode_entries([each])) for each in entries]
+    chunks = [backup_pb2.LogPiece(index=each.index - 1, entries=encode_entries([each])) for each in entries]
     small = [_log(at, at) for at in (2, 3)]
-    for each, piece in zip(small, pieces, strict=True):
-        target.put(each, _encode([piece]))
+    for each, chunk in zip(small, chunks, strict=True):
+        target.put(each, _encode([chunk]))
     get = target.get
 
     def joins_first(name: str) -> bytes:
         if name in small:
-            target.put(_log(2, 3), _encode(pieces))
+            target.put(_log(2, 3), _encode(chunks))
             target.delete(small)
         return get(name)
 
     monkeypatch.setattr(target, "get", joins_first)
-    assert _taken_back(target, NO_IDENTITIES, GENERATION, 1, 100) == 3
+    assert _correction_of(target, NO_IDENTITIES, GENERATION, 1, 100) == 3
 
 
 def test_a_wrong_clock_makes_no_old_backup_new(tmp_path: Path) -> None:
@@ -394,12 +394,12 @@ def test_a_wrong_clock_makes_no_old_backup_new(tmp_path: Path) -> None:
 def test_verify_reads_a_file_into_which_others_were_joined_meanwhile(tmp_path: Path) -> None:
     target = open_target(str(tmp_path))
     _put_base(target, 1)
-    pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
+    chunks = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3)]
     small = [_log(at, at) for at in (2, 3)]
-    for each, piece in zip(small, pieces, strict=True):
-        target.put(each, _encode([piece]))
+    for each, chunk in zip(small, chunks, strict=True):
+        target.put(each, _encode([chunk]))
     listed = read_restorable(target)
-    joined = _encode(pieces)
+    joined = _encode(chunks)
     target.put(_log(2, 3), joined)
     target.delete(small)
     assert verify(target, listed) == (2, 5 + len(joined), 0)
@@ -410,16 +410,16 @@ def test_a_list_that_is_made_while_files_are_joined_has_no_gap(tmp_path: Path, m
     one."""
     target = open_target(str(tmp_path))
     _put_base(target, 1)
-    pieces = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3, 4)]
+    chunks = [backup_pb2.LogPiece(index=at - 1, entries=encode_entries([Entry(1, at)])) for at in (2, 3, 4)]
     small = [_log(at, at) for at in (2, 3, 4)]
-    for each, piece in zip(small, pieces, strict=True):
-        target.put(each, _encode([piece]))
+    for each, chunk in zip(small, chunks, strict=True):
+        target.put(each, _encode([chunk]))
     names, lists = target.names, iter(range(100))
 
     def joins_meanwhile() -> list[str]:
         found = names()
         if next(lists) == 1:
-            target.put(_log(2, 4), _encode(pieces))
+            target.put(_log(2, 4), _encode(chunks))
             target.delete(small)
             return [each for each in found if each not in small]
         return found
@@ -467,13 +467,13 @@ def test_verify_notices_that_a_copy_of_the_store_is_missing(tmp_path: Path, monk
         _put_base(target, index)
     listed = read_restorable(target)
     target.delete([listed[0].bases[1].name])
-    pieces, tries = target.pieces, iter(range(9))
+    chunks, tries = target.chunks, iter(range(9))
 
     def reads(name: str) -> Iterator[bytes]:
         assert next(tries, None) is not None, "it looks for the file for ever"
-        return pieces(name)
+        return chunks(name)
 
-    monkeypatch.setattr(target, "pieces", reads)
+    monkeypatch.setattr(target, "chunks", reads)
     with pytest.raises(CorruptBackup, match=r"00005-00000000\.db is missing"):
         verify(target, listed)
 
@@ -490,7 +490,7 @@ def test_under_load_a_file_is_written_only_every_so_often() -> None:
     def arrive() -> None:
         index = service._position.last_index + 1
         entries = encode_entries([Entry(1, index)])
-        service._waiting.append(_piece(backup_pb2.LogPiece(index=index - 1, entries=entries)))
+        service._waiting.append(_chunk(backup_pb2.LogPiece(index=index - 1, entries=entries)))
         service._position = Position(index, 1)
 
     async def run() -> float:
@@ -516,7 +516,7 @@ def test_what_does_not_fit_into_memory_is_written_before_its_time(monkeypatch: p
         task = asyncio.create_task(service._write_log())
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             for index in range(1, 10):
-                await service._take(backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)])))
+                await service._receive(backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)])))
             await until(lambda: len(written) >= 2)
         task.cancel()
 
@@ -532,7 +532,7 @@ def _run_once(target: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
     service._schedule = service._schedule._replace(base_every_s=2 * time.time())
 
     async def read() -> None:
-        await service._take(backup_pb2.LogPiece(index=1, term=3, revision=7, time=1))
+        await service._receive(backup_pb2.LogPiece(index=1, term=3, revision=7, time=1))
 
     async def run() -> None:
         async with asyncio.timeout(WAIT_TIMEOUT_S):
@@ -569,8 +569,8 @@ def test_a_member_whose_clock_was_ahead_hides_no_backup_that_stands_still(
     async def run() -> None:
         task = asyncio.create_task(service._write_log())
         for revision, clock_s in ((7, time.time() + DAY_S), (8, time.time())):
-            piece = backup_pb2.LogPiece(index=revision, term=1, revision=revision, time=int(clock_s))
-            await service._take(piece)
+            chunk = backup_pb2.LogPiece(index=revision, term=1, revision=revision, time=int(clock_s))
+            await service._receive(chunk)
             await until(lambda revision=revision: service._health.revision >= revision)  # type: ignore[misc]
         task.cancel()
 
@@ -594,7 +594,7 @@ def test_a_backup_that_is_written_seldom_is_healthy_in_between() -> None:
     server = serve_health(health, address)
     try:
         for behind_s, expected in ((HEALTHY_S + 550, 200), (HEALTHY_S + 610, 503)):
-            health.heard_s = time.monotonic() - behind_s
+            health.heartbeat_s = time.monotonic() - behind_s
             assert status() == expected
     finally:
         server.shutdown()
@@ -655,7 +655,7 @@ def test_once_ends_only_after_the_copy_that_was_due(tmp_path: Path, monkeypatch:
 
     async def complete() -> None:
         await asyncio.sleep(0.1)
-        service._has_heard.set()
+        service._has_heartbeat.set()
         service._is_complete.set()
 
     async def take() -> None:
@@ -671,19 +671,19 @@ def test_once_ends_only_after_the_copy_that_was_due(tmp_path: Path, monkeypatch:
 
 
 def test_joined_files_have_every_entry_of_the_small_ones(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_module, "JOINED_FILES", 4)
+    monkeypatch.setattr(service_module, "MERGE_FILES", 4)
     target = open_target(str(tmp_path))
     service = _service(target)
 
     async def write(indexes: range) -> None:
         for index in indexes:
-            piece = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
-            service._waiting.append(_piece(piece))
+            chunk = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
+            service._waiting.append(_chunk(chunk))
             assert await service._write_next(1) == 1
             [made] = read_catalog(target)
             chain = made.chain(0)
-            pieces = [piece for each in chain for piece in logfile.decode(target.get(each.name), each.name)]
-            found = [entry.index for piece in pieces for entry in decode_entries(piece.entries)]
+            chunks = [chunk for each in chain for chunk in logfile.decode(target.get(each.name), each.name)]
+            found = [entry.index for chunk in chunks for entry in decode_entries(chunk.entries)]
             assert found == list(range(1, index + 1)), "nothing is missing after any step"
 
     asyncio.run(write(range(1, 11)))
@@ -701,11 +701,11 @@ def test_files_that_cannot_be_deleted_end_no_backup(tmp_path: Path, monkeypatch:
     async def run() -> None:
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             for index in range(1, 10):
-                piece = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
-                service._waiting.append(_piece(piece))
+                chunk = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
+                service._waiting.append(_chunk(chunk))
                 await service._write_next(1)
 
-    monkeypatch.setattr(service_module, "JOINED_FILES", 4)
+    monkeypatch.setattr(service_module, "MERGE_FILES", 4)
     target = open_target(str(tmp_path))
     monkeypatch.setattr(target, "delete", rejects)
     service = _service(target)
@@ -801,7 +801,7 @@ def test_a_restore_that_is_ended_leaves_no_copy_of_the_store(tmp_path: Path, num
     work = (
         "import sys, time, pathlib\n"
         "from raftkv.tools.backup import scratch\n"
-        "scratch.remove_when_ended()\n"
+        "scratch.remove_on_signal()\n"
         "with scratch.scratch_directory('restore', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"
         "    print('ready', flush=True)\n"

@@ -193,14 +193,14 @@ def test_an_aborted_stream_cannot_pass_for_a_whole_one(key: Key) -> None:
 
 
 def test_a_failure_of_the_input_is_not_taken_for_corruption(key: Key) -> None:
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         yield pyrage.encrypt(bytes(200_000), [pyrage.x25519.Recipient.from_str(key.public)])[:100_000]
         raise ConnectionResetError
 
     with pytest.raises(ConnectionResetError):
-        Identities([str(key.file)]).decrypt(pieces(), len, "file")
+        Identities([str(key.file)]).decrypt(chunks(), len, "file")
     with pytest.raises(EncryptionError, match="no private key was given"):
-        Identities().decrypt(pieces(), len, "file")
+        Identities().decrypt(chunks(), len, "file")
 
 
 # --- snapshots --------------------------------------------------------------------------------------------------------
@@ -318,8 +318,8 @@ def test_retention_needs_no_key_and_a_drill_uses_one(backup: Backup, client: Cli
     wait_until("the first snapshot has expired", lambda: not first.exists(), 60)
     backup.kill()
     backup.start(key.encrypt_to, key.identity, "--verify-every=1h")
-    wait_until("a drill has ended", lambda: "the restore drill" in backup.log.read_text(), 60)
-    assert "the restore drill succeeded" in backup.log.read_text()
+    wait_until("a drill has ended", lambda: "restore drill" in backup.log.read_text(), 60)
+    assert "restore drill succeeded" in backup.log.read_text()
 
 
 @pytest.mark.slow

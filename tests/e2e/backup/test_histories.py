@@ -77,15 +77,15 @@ def test_a_generation_is_continued_only_on_proof(own_hash, their_hash, their_bat
         (8, {10: 5, 8: 6}, ""),
         (12, {10: 5}, ""),
         (8, {10: 5}, "is behind"),
-        (12, {10: 5, 12: 7}, "another history"),
-        (30, {10: 5}, "another history"),
+        (12, {10: 5, 12: 7}, "different history"),
+        (30, {10: 5}, "different history"),
         (12, {10: 4, 12: 6}, "recreated"),
     ],
 )
 def test_a_snapshot_must_be_of_the_history_of_the_log(index, hashes, objection):
     service = _service(hashes)
     service._cluster_id, service._position = "c", Position(10, 2, 5)
-    found = asyncio.run(service._objection(_base(index, state_hash=6), began=10))
+    found = asyncio.run(service._mismatch(_base(index, state_hash=6), read_index=10))
     assert objection in found
     assert bool(found) == bool(objection)
 
@@ -99,8 +99,8 @@ def test_a_snapshot_waits_until_the_log_up_to_it_is_written(ends):
 
     async def run():
         waiting = asyncio.create_task(service._log_up_to(_base(11), 0))
-        await service._take(backup_pb2.LogPiece(index=10, term=2, entries=encode_entries([Entry(2, 11)])))
-        await service._has_much.wait()
+        await service._receive(backup_pb2.LogPiece(index=10, term=2, entries=encode_entries([Entry(2, 11)])))
+        await service._has_full_file.wait()
         assert not waiting.done()
         service._streams += ends
         await service._write_next(1)
@@ -160,10 +160,10 @@ def test_a_revision_that_two_histories_have_is_restored_only_if_they_agree(raftk
 def _rewrite(path, change_summary=lambda summary: summary, state_hash=None):
     """The file has a good checksum afterwards."""
     data = path.read_bytes()
-    pieces = logfile.decode(data, "")
+    chunks = logfile.decode(data, "")
     if state_hash is not None:
-        pieces[-1].state_hash = state_hash
-    path.write_bytes(logfile.encode(change_summary(logfile.summary_of(data, "")), pieces))
+        chunks[-1].state_hash = state_hash
+    path.write_bytes(logfile.encode(change_summary(logfile.summary_of(data, "")), chunks))
 
 
 @pytest.mark.slow
@@ -175,8 +175,8 @@ def test_verify_finds_good_files_that_do_not_fit_together(raftkv_server, local_b
     last = max(backup.path.glob("*/log-*"))
     good = last.read_bytes()
     for change, why in (
-        (lambda each: each._replace(before=each.before._replace(state_hash=1)), "does not fit"),
-        (lambda each: each._replace(origin=1), "of another history"),
+        (lambda each: each._replace(before=each.before._replace(state_hash=1)), "does not match"),
+        (lambda each: each._replace(origin=1), "different history"),
         (lambda each: each._replace(after=each.after._replace(last_index=99)), "not those in its name"),
     ):
         _rewrite(last, change)
@@ -204,7 +204,7 @@ def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the
         program = first_release(tmp_path / "release", SECOND_COMMIT)
     except HistoryMissingError as why:
         pytest.skip(str(why))
-    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_when_ended", lambda: None)
+    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_on_signal", lambda: None)
     server = Server(program, tmp_path / "member").start()
     backup = LocalBackup(tmp_path, server.endpoint)
     old_run = [*program.command[:-1], "backup", "run", str(backup.path), "--once", f"--endpoints={server.endpoint}"]

@@ -21,7 +21,7 @@ from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.position import Position
-from raftkv.tools.backup.replay import Moment, make_snapshot
+from raftkv.tools.backup.replay import RestorePoint, make_snapshot
 from raftkv.tools.backup.targets import open_target
 from tests.support.backup_service import Backup, hashes_of
 from tests.support.waiting import wait_until
@@ -70,19 +70,19 @@ def test_a_restore_never_ends_early_without_saying_so(backup: Backup, client: Cl
     backup.kill()
     ended_s = time.time()
     wait_until("there is a moment that the backup does not have", lambda: time.time() > ended_s + 3)
-    refused = backup.run("restore", "--to=1 second ago", f"--snapshot={snapshot}")
-    assert refused.returncode == 1
-    assert "the backup ends" in refused.stderr
-    assert f"--to={revisions[-1]}" in refused.stderr
+    rejected = backup.run("restore", "--to=1 second ago", f"--snapshot={snapshot}")
+    assert rejected.returncode == 1
+    assert "the backup ends" in rejected.stderr
+    assert f"--to={revisions[-1]}" in rejected.stderr
 
     missing = sorted(Path(backup.target).glob("*/log-*"))[-2]
     shutil.move(missing, tmp_path)
     for flags in ((), (f"--to={revisions[-1]}",)):
-        refused = backup.run("restore", f"--snapshot={snapshot}", *flags)
-        assert refused.returncode == 1
-        assert "of the log is missing" in refused.stderr
+        rejected = backup.run("restore", f"--snapshot={snapshot}", *flags)
+        assert rejected.returncode == 1
+        assert "of the log is missing" in rejected.stderr
     assert not snapshot.exists()
-    newest = refused.stderr.rpartition("--to=")[2].strip()
+    newest = rejected.stderr.rpartition("--to=")[2].strip()
     assert backup.hash_at(newest, snapshot) == hashes_of(client, (int(newest),))[int(newest)]
 
 
@@ -100,12 +100,12 @@ def test_a_restore_goes_on_when_the_service_joins_files_meanwhile(
     listed = read_restorable(target)
     [generation] = listed
     logs = sorted(generation.logs)
-    pieces = [piece for each in logs for piece in logfile.decode(target.get(each.name), each.name)]
+    chunks = [chunk for each in logs for chunk in logfile.decode(target.get(each.name), each.name)]
     first, last = (logfile.summary_of(target.get(each.name), each.name) for each in (logs[0], logs[-1]))
-    joined = logfile.encode(first.followed_by(last), pieces)
+    joined = logfile.encode(first.followed_by(last), chunks)
     target.put(f"{generation.name}/log-{logs[0].first:020}-{logs[-1].last:020}", joined)
     target.delete([each.name for each in logs])
-    assert make_snapshot(target, listed, Moment(), tmp_path / "s.db").revision == revision
+    assert make_snapshot(target, listed, RestorePoint(), tmp_path / "s.db").revision == revision
 
 
 def _state_of(data_dir: Path) -> bytes | None:
@@ -132,9 +132,9 @@ def test_members_that_are_restored_one_by_one_have_the_same_state(
     revision = client.put("k", "v").revision
     backup.wait_for(revision)
     for flags in ((), (f"--to={revision}",)):
-        refused = restore(1, f"--data-dir={tmp_path / 'refused'}", *flags)
-        assert refused.returncode == 1, refused.stdout
-        assert "--snapshot=" in refused.stderr
+        rejected = restore(1, f"--data-dir={tmp_path / 'refused'}", *flags)
+        assert rejected.returncode == 1, rejected.stdout
+        assert "--snapshot=" in rejected.stderr
         assert not (tmp_path / "refused").exists()
 
     written = client.time_of(revision)
@@ -177,11 +177,11 @@ def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Clie
     right = [entry(3, now_s, takes_back=True), entry(4, now_s + 10), entry(5, now_s + 20)]
     for entries in (wrong, right):
         first, end = entries[0].index, entries[-1].index
-        piece = backup_pb2.LogPiece(index=first - 1, entries=encode_entries(entries), revision=1, time=now_s + 20)
-        summary = logfile.Summary(generation.bases[0].origin, Position(first - 1), Position(end), 1, piece.time)
-        target.put(f"{generation.name}/log-{first:020}-{end:020}", logfile.encode(summary, [piece]))
+        chunk = backup_pb2.LogPiece(index=first - 1, entries=encode_entries(entries), revision=1, time=now_s + 20)
+        summary = logfile.Summary(generation.bases[0].origin, Position(first - 1), Position(end), 1, chunk.time)
+        target.put(f"{generation.name}/log-{first:020}-{end:020}", logfile.encode(summary, [chunk]))
     for time_s, more in ((now_s - 1, 2), (now_s, 3), (now_s + 15, 4), (now_s + 20, 5)):
-        made = make_snapshot(target, read_restorable(target), Moment(time_s=time_s), tmp_path / "s.db")
+        made = make_snapshot(target, read_restorable(target), RestorePoint(time_s=time_s), tmp_path / "s.db")
         assert made.revision == revision + more
 
 
@@ -209,9 +209,9 @@ def test_an_earlier_copy_and_the_log_replace_a_corrupt_copy(backup: Backup, clie
     assert backup.hash_at(str(revision), snapshot) == expected
     for log in target.glob("*/log-*"):
         log.unlink()
-    refused = backup.run("restore", f"--snapshot={snapshot}")
-    assert refused.returncode == 1
-    assert "is missing" in refused.stderr
+    rejected = backup.run("restore", f"--snapshot={snapshot}")
+    assert rejected.returncode == 1
+    assert "is missing" in rejected.stderr
 
 
 @pytest.mark.slow
@@ -230,6 +230,6 @@ def test_a_revision_that_only_the_log_of_the_old_cluster_has(backup: Backup, cli
     (later / copy.name).write_text(json.dumps(json.loads(copy.read_bytes()) | {"taken": taken_s}))
 
     assert backup.hash_at(str(revision), tmp_path / "s.db") == hashes_of(client, (revision,))[revision]
-    refused = backup.run("restore", f"--to={revision + 1}", f"--snapshot={tmp_path / 's.db'}")
+    rejected = backup.run("restore", f"--to={revision + 1}", f"--snapshot={tmp_path / 's.db'}")
     first = json.loads(copy.read_bytes())["revision"]
-    assert f"the backup ends at revision {first}" in refused.stderr
+    assert f"the backup ends at revision {first}" in rejected.stderr

@@ -59,7 +59,7 @@ def test_a_bucket_holds_a_backup_of_every_revision(
 def test_a_large_file_may_take_longer_than_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("obstore")
     monkeypatch.setattr(s3, "TIMEOUT", "1s")
-    monkeypatch.setattr(s3, "PIECE_BYTES", 256 << 10)
+    monkeypatch.setattr(s3, "RANGE_BYTES", 256 << 10)
     content = os.urandom(2 << 20)
 
     class SlowStorage(BaseHTTPRequestHandler):
@@ -84,7 +84,7 @@ def test_a_large_file_may_take_longer_than_a_request(monkeypatch: pytest.MonkeyP
 
     with serving(SlowStorage) as address:
         target = target_at(address)
-        assert b"".join(target.pieces("g/base.db")) == content
+        assert b"".join(target.chunks("g/base.db")) == content
         assert target.get("g/log") == content
 
 
@@ -110,11 +110,11 @@ def test_a_copy_of_the_store_reaches_a_bucket_over_a_slow_line(monkeypatch: pyte
             left, body = int(self.headers["Content-Length"]), b""
             while left:
                 with line:
-                    piece = self.rfile.read(min(left, 128 << 10))
+                    chunk = self.rfile.read(min(left, 128 << 10))
                     time.sleep(1 / 32)
-                if not piece:
+                if not chunk:
                     return
-                left, body = left - len(piece), body + piece
+                left, body = left - len(chunk), body + chunk
             parts[self.path.partition("partNumber=")[2].partition("&")[0]] = body
             self._answer(b"")
 

@@ -167,7 +167,7 @@ def failing(times: int, when: Callable[[Request], bool], response: Response) -> 
 def test_a_download_resumes_where_it_failed(
     bucket: Bucket, fault: Response, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(s3, "PIECE_BYTES", 1000)
+    monkeypatch.setattr(s3, "RANGE_BYTES", 1000)
     content = bucket.objects[f"c1/{FILE}"] = os.urandom(3000)
     bucket.hook = failing(7, lambda request: request.headers.get("range") == "bytes=1000-1999", fault)
     assert bucket.target().get(FILE) == content

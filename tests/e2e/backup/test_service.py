@@ -53,9 +53,9 @@ def test_a_service_that_is_killed_at_any_moment_loses_no_revision(
     assert len(listed) == 1, "the log has no gap"
     assert backup.run("verify", "--max-age=5m").returncode == 0
     second = Backup(backup.target, "127.0.0.1:1", tmp_path)
-    refused = second.run("run")
-    assert refused.returncode == 1
-    assert "another backup service" in refused.stderr
+    rejected = second.run("run")
+    assert rejected.returncode == 1
+    assert "another backup service" in rejected.stderr
 
 
 @pytest.mark.slow
@@ -92,7 +92,7 @@ def test_a_target_that_was_away_is_caught_up(backup: Backup, client: Client, tmp
     backup.wait_for(revisions[-1])
     [expected] = hashes_of(client, revisions[-1:]).values()
     assert backup.hash_at(str(revisions[-1]), tmp_path / "s.db") == expected
-    assert "the backup goes on" in backup.log.read_text()
+    assert "backup recovered" in backup.log.read_text()
 
 
 @pytest.mark.slow
@@ -160,9 +160,9 @@ def test_corruption_is_found_and_rejected(backup: Backup, client: Client, tmp_pa
     data = log.read_bytes()
     log.write_bytes(data[:-1] + bytes((data[-1] ^ 1,)))
     for command in (("verify",), ("restore", f"--to={revisions[-1]}", f"--snapshot={tmp_path / 's.db'}")):
-        refused = backup.run(*command)
-        assert refused.returncode == 1
-        assert "SHA-256 does not match" in refused.stderr
+        rejected = backup.run(*command)
+        assert rejected.returncode == 1
+        assert "SHA-256 does not match" in rejected.stderr
     log.unlink()
     assert "gap" in backup.run("verify").stderr
     assert not (tmp_path / "s.db").exists()

@@ -32,7 +32,7 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
 def test_no_member_there(tmp_path: Path, capsys: Capture) -> None:
     assert run(["rebuild", f"--data-dir={tmp_path}", "--from=http://127.0.0.1:1"]) == 1
     assert capsys.readouterr().err.startswith(
-        f"raftkv: there is no log in {tmp_path}/member/wal, so there is no member"
+        f"raftkv: there is no WAL in {tmp_path}/member/wal, so there is no member"
     )
     assert list(tmp_path.iterdir()) == []
 

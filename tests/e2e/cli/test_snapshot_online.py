@@ -172,7 +172,7 @@ def test_a_failed_download_leaves_nothing(blobs, end, text, serve, file, capsys)
 
 def test_an_earlier_release_cannot_give_the_format_of_etcd(serve, file, capsys):
     assert save(file, [serve(STORE, DIGEST)], "--format=etcd") == 1
-    assert "this member runs an earlier release" in capsys.readouterr().err
+    assert "this member runs an older release" in capsys.readouterr().err
     assert list(file.parent.iterdir()) == []
     whole = file_start() + STORE[len(file_start()) :]
     assert save(file, [serve(whole, hashlib.sha256(whole).digest())], "--format=etcd") == 0

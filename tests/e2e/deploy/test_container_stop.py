@@ -58,7 +58,7 @@ def test_a_backup_leaves_no_copy_of_the_store(tmp_path: Path, namespaces: None, 
         "from raftkv import __main__\n"
         "from raftkv.tools.backup import scratch\n"
         "signal.signal(signal.SIGTERM, __main__._end)\n"
-        "scratch.remove_when_ended()\n"
+        "scratch.remove_on_signal()\n"
         "with scratch.scratch_directory('backup', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"
         "    os.kill(os.getpid(), int(sys.argv[2]))\n"

@@ -248,7 +248,7 @@ def with_changes(files: EtcdFiles, tmp_path: Path, *changes: tuple[int, int, int
 @pytest.mark.parametrize(
     ("changes", "commit", "message"),
     [
-        ([(1, ADD, OTHER)], 5, "cluster of 2 members.*etcdctl member remove 99\\. 3\\."),
+        ([(1, ADD, OTHER)], 5, "cluster of 2 members.*raftkv member remove 99\\. 3\\."),
         ([(1, LEARNER, OTHER)], 5, "cluster of 2 members"),
         ([(4, LEARNER, OTHER)], 2, "cluster of 2 members"),
         ([(1, ADD, OTHER), (4, REMOVE, OTHER)], 2, "cluster of 2 members"),

@@ -124,7 +124,7 @@ def test_three_members(etcd: Program, version: str, member: Member, tmp_path: Pa
 
         with pytest.raises(ServerNotServingError, match="belongs to an etcd cluster of 3 members"):
             restart(first, CONVERTING)
-        assert set(re.findall(r"etcdctl member remove (\w+)", first.log_text())) == {f"{each:x}" for each in old_ids}
+        assert set(re.findall(r"raftkv member remove (\w+)", first.log_text())) == {f"{each:x}" for each in old_ids}
         restart(first, etcd)
         for other in others:
             wait_until("it is removed", lambda other=other: _remove(first, other.id))

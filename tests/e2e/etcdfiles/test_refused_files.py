@@ -131,7 +131,7 @@ def test_a_directory_without_its_log(files: EtcdFiles, tmp_path: Path) -> None:
 
 def test_a_directory_of_something_else(tmp_path: Path) -> None:
     (tmp_path / "some").mkdir()
-    refused(tmp_path / "some", tmp_path, "is a directory, and not one of etcd")
+    refused(tmp_path / "some", tmp_path, "is a directory, but not a data directory of etcd")
 
 
 def test_a_directory_that_this_user_may_not_read(files: EtcdFiles, tmp_path: Path) -> None:

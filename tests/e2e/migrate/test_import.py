@@ -46,7 +46,7 @@ def test_every_change_follows_until_a_second_command_ends_it(
         wait_until("the changes arrive", lambda: content(target) == content(source))
         code, text = run_import(tmp_path, *sides, "--until-synced")
         assert code == 0, text
-        assert "Going on with the import" in text
+        assert "Resuming the earlier import" in text
         assert first.wait_end() == 8
         assert "another `raftkv import` has taken over" in first.text
     assert content(target) == content(source) == {b"a": (b"2", 0), b"c": (b"3", 0)}
@@ -71,7 +71,7 @@ def test_a_stopped_import_goes_on_later(
         running.wait_follows()
         running.process.send_signal(number)
         assert running.wait_end() == 130
-        assert "the same command goes on from there" in running.text
+        assert "the same command resumes from there" in running.text
     source.put("a", "2")
     code, text = run_import(tmp_path, *sides, "--until-synced")
     assert code == 0, text

@@ -95,7 +95,7 @@ async def _tend(leases: Leases, clock: Clock, monkeypatch: pytest.MonkeyPatch, d
 
     with monkeypatch.context() as patched, suppress(asyncio.CancelledError):
         patched.setattr(leases_module.asyncio, "sleep", sleep)
-        await leases.tend()
+        await leases.maintain()
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -13,14 +13,14 @@ import pytest
 from raftkv.client import AsyncClient, Client, Code, Unavailable
 from raftkv.client._aio.auth import AsyncAuth
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.tools.migrate import migration as conductor_module
+from raftkv.tools.migrate import migration as migration_module
 from raftkv.tools.migrate import side as side_module
 from raftkv.tools.migrate import users
 from raftkv.tools.migrate.comparison import Comparison
 from raftkv.tools.migrate.errors import ImportFailed, first_of
 from raftkv.tools.migrate.journal import Journal, State
 from raftkv.tools.migrate.leases import Leases
-from raftkv.tools.migrate.migration import Conductor, Options, Result
+from raftkv.tools.migrate.migration import Migration, Options, Result
 from raftkv.tools.migrate.progress import Progress
 from raftkv.tools.migrate.side import Side
 from raftkv.tools.migrate.writer import Changes, Writer
@@ -42,26 +42,26 @@ def run(source: Client, target: Client, options: Options) -> Result:
     async def work() -> Result:
         async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
             sides = Side("source", old, b""), Side("target", new, b"")
-            return await Conductor(*sides, options, Progress(), Silent()).run()
+            return await Migration(*sides, options, Progress(), Silent()).run()
 
     return asyncio.run(work())
 
 
 def after_pages(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[int], None]) -> None:
     """Call `meanwhile` with the number of each page that was written."""
-    write, pages = Writer.write_at_once, []
+    write, pages = Writer.write_concurrently, []
 
-    async def write_at_once(self: Writer, changes: Changes) -> None:
+    async def write_concurrently(self: Writer, changes: Changes) -> None:
         await write(self, changes)
         pages.append(changes)
         await asyncio.to_thread(meanwhile, len(pages))
 
-    monkeypatch.setattr(Writer, "write_at_once", write_at_once)
+    monkeypatch.setattr(Writer, "write_concurrently", write_concurrently)
 
 
 def write_ten_pages(source: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(side_module, "FIRST_PAGE", 10)
-    monkeypatch.setattr(side_module, "LARGEST_PAGE", 10)
+    monkeypatch.setattr(side_module, "FIRST_PAGE_KEYS", 10)
+    monkeypatch.setattr(side_module, "MAX_PAGE_KEYS", 10)
     for number in range(100):
         source.put(f"k{number:02}", "old")
 
@@ -82,7 +82,7 @@ def test_a_compaction_during_the_copy_loses_no_deletion(
             source.compact(source.put("k99", f"new {page}").revision)
 
     after_pages(monkeypatch, meanwhile)
-    result = run(source, target, Options(ends_when_synced=True))
+    result = run(source, target, Options(until_synced=True))
     assert content(target) == content(source)
     assert result.keys == len(content(source)) == 93
 
@@ -114,12 +114,12 @@ def test_a_compaction_during_the_comparison_hides_no_difference(
                     await asyncio.to_thread(lambda: source.compact(source.put("k99", "2").revision))
             yield page
 
-    monkeypatch.setattr(conductor_module, "SETTLE_S", 0.1)
+    monkeypatch.setattr(migration_module, "SETTLE_S", 0.1)
     monkeypatch.setattr(Comparison, "_pairs", begins)
     monkeypatch.setattr(Side, "pages", compacts)
     with pytest.raises(BaseExceptionGroup) as failed:
-        run(source, target, Options(ends_when_synced=True))
-    assert "k05: another value" in str(first_of(failed.value))
+        run(source, target, Options(until_synced=True))
+    assert "k05: different value" in str(first_of(failed.value))
 
 
 def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,9 +133,9 @@ def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monk
             target.put("a", "2")
 
     after_pages(monkeypatch, meanwhile)
-    monkeypatch.setattr(conductor_module, "SETTLE_S", 0.1)
-    monkeypatch.setattr(conductor_module, "MAX_DIFFERENCES", 3)
-    run(source, target, Options(ends_when_synced=True, replaces=True))
+    monkeypatch.setattr(migration_module, "SETTLE_S", 0.1)
+    monkeypatch.setattr(migration_module, "MAX_DIFFERENCES", 3)
+    run(source, target, Options(until_synced=True, replaces=True))
     assert content(target) == content(source) == {b"a": (b"1", 0)}
 
 
@@ -149,7 +149,7 @@ def test_users_are_complete_after_an_interruption(
         source.auth.add_user(name, "secret")
         source.auth.grant_role(name, name)
     target.auth.add_role("second")  # of the target itself
-    options, steps = Options(ends_when_synced=True, carries_users=True), 0
+    options, steps = Options(until_synced=True, copies_users=True), 0
 
     def interrupts(call: Callable[..., Any]) -> Callable[..., Any]:
         async def counted(*arguments: Any, **named: Any) -> Any:
@@ -161,7 +161,7 @@ def test_users_are_complete_after_an_interruption(
 
         return counted
 
-    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     for each in ("add_role", "grant_permission", "add_user", "grant_role"):
         monkeypatch.setattr(AsyncAuth, each, interrupts(getattr(AsyncAuth, each)))
     result = None
@@ -186,9 +186,9 @@ def test_a_client_that_writes_while_users_are_created_is_noticed(
         if source.get("late") is None:
             source.put("late", "1")
 
-    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     monkeypatch.setattr(users, "carry", writes)
-    options = Options(ends_when_synced=True, carries_users=True)
+    options = Options(until_synced=True, copies_users=True)
     assert run(source, target, options).late_keys == 1
     assert run(source, target, options).late_keys == 0
     assert content(target) == content(source)
@@ -204,9 +204,9 @@ def test_leases_live_on_while_users_are_created(
         await carry(*arguments)
         await asyncio.sleep(3.5)
 
-    monkeypatch.setattr(conductor_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     monkeypatch.setattr(users, "carry", takes_long)
-    options = Options(ends_when_synced=True, carries_users=True)
+    options = Options(until_synced=True, copies_users=True)
     with source.lease(2) as lease:
         source.put("a", "1", lease=lease)
         assert run(source, target, options).late_keys == 0
@@ -218,15 +218,15 @@ def test_a_client_that_only_deletes_is_noticed(source: Client, target: Client, m
     lease = source.leases.grant(3600)
     source.put("job", "1")
     source.put("of a client that was stopped", "1", lease=lease.id)
-    follow_for, gone = Conductor._follow_for, ["job", "of a client that was stopped"]
+    follow_for, gone = Migration._follow_for, ["job", "of a client that was stopped"]
 
-    async def deletes(self: Conductor, duration_s: float) -> None:
+    async def deletes(self: Migration, duration_s: float) -> None:
         if gone:
             await asyncio.to_thread(source.delete, gone.pop())
         await follow_for(self, duration_s)
 
-    monkeypatch.setattr(Conductor, "_follow_for", deletes)
-    options = Options(ends_when_synced=True, replaces=True)
+    monkeypatch.setattr(Migration, "_follow_for", deletes)
+    options = Options(until_synced=True, replaces=True)
     assert [run(source, target, options).late_keys for _ in range(3)] == [0, 1, 0]
     assert content(target) == content(source) == {}
 
@@ -235,7 +235,7 @@ def test_a_large_value_goes_alone(source: Client, target: Client) -> None:
     largest = (3 << 19) - 40
     source.put("large", b"x" * largest)
     source.put("small", "1")
-    run(source, target, Options(ends_when_synced=True))
+    run(source, target, Options(until_synced=True))
     assert content(target) == content(source)
 
 
@@ -254,7 +254,7 @@ def test_a_large_value_does_not_replace_what_another_import_wrote(source: Client
             await writer.write(changes, state)
             await Journal(sides[1]).begin(state)
             await new.put("large", "newer")
-            for write in (writer.write(changes, state), writer.write_at_once(changes)):
+            for write in (writer.write(changes, state), writer.write_concurrently(changes)):
                 with pytest.raises((ImportFailed, BaseExceptionGroup)):
                     await write
 
@@ -270,7 +270,7 @@ def test_a_target_may_take_only_small_requests(source: Client, tmp_path: Path) -
     try:
         server.start()
         with Client(server.endpoint, timeout=60) as target:
-            run(source, target, Options(ends_when_synced=True))
+            run(source, target, Options(until_synced=True))
             assert content(target) == content(source)
     finally:
         server.stop()

@@ -41,10 +41,10 @@ def web(request: pytest.FixtureRequest) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("web", "reason"),
     [
-        ({"/": b"<html>"}, "is a web server, but no etcd 3"),
+        ({"/": b"<html>"}, "is a web server, not etcd 3"),
         ({"/version": b'{"etcdserver":"2.3.8","etcdcluster":"2.3.0"}'}, "is etcd 2.3.8, which has only the v2 API"),
-        ({"/version": b'["etcdserver"]'}, "is a web server, but no etcd 3"),
-        ({"/version": b"[" * 9000}, "is a web server, but no etcd 3"),
+        ({"/version": b'["etcdserver"]'}, "is a web server, not etcd 3"),
+        ({"/version": b"[" * 9000}, "is a web server, not etcd 3"),
     ],
     ids=["no-etcd", "etcd-2", "nonsense", "deep"],
     indirect=["web"],

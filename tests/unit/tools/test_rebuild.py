@@ -321,12 +321,12 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
             _from_another_url,
             r"no other member of the cluster has the peer URL http://localhost:\d+. Give one of these: m2=",
         ),
-        (_from_nobody, "no member answers at http"),
+        (_from_nobody, "no member responds at http"),
         (_after_removal, "was removed from the cluster. Remove this member from the cluster and add it again"),
-        (_without_log, "there is no log in .*, so there is no member to rebuild"),
+        (_without_log, "there is no WAL in .*, so there is no member to rebuild"),
         (_while_in_use, "is in use by another raftkv"),
         (_closed_half_way, "this snapshot is closed. Nothing was changed. Try again, or with another member"),
-        (_too_many_copies, "the store cannot be copied from .*: too many copies. Nothing was changed"),
+        (_too_many_copies, "cannot fetch a snapshot from .*: too many copies. Nothing was changed"),
     ],
 )
 def test_rejected_and_nothing_changed(
@@ -385,7 +385,7 @@ def test_no_room_for_the_copy(directories: tuple[Path, Path], monkeypatch: pytes
                 full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", _no_space)
                 await rebuild(ours, ours / "member" / "wal", peer.url)
 
-    with pytest.raises(StartError, match=r"not enough disk space for a snapshot of .* Make room on the disk"):
+    with pytest.raises(StartError, match=r"not enough disk space for a snapshot of .* Free disk space"):
         asyncio.run(scenario())
     _expect_unchanged(ours)
 

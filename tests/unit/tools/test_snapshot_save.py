@@ -129,7 +129,7 @@ def test_company_counts_before_the_store_knows_of_it(data_dir: Path) -> None:
 def test_a_log_elsewhere(data_dir: Path) -> None:
     wal_dir = data_dir.parent / "wal"
     live(config(data_dir, wal_dir=wal_dir), [put(1)])
-    with pytest.raises(StartError, match=r"there is no log in .*data/member/wal"):
+    with pytest.raises(StartError, match=r"there is no WAL in .*data/member/wal"):
         save_offline(data_dir, None, data_dir.parent / "backup.db")
     assert save_offline(data_dir, wal_dir, data_dir.parent / "backup.db").applied == 1
 

@@ -18,7 +18,7 @@ class Target(Protocol):
         """For messages, without secrets."""
 
     def claim(self) -> None:
-        """Refuse a second service here, if the target can tell."""
+        """Lock out a second service, if the target supports that."""
 
     def names(self) -> list[str]:
         """All files, sorted."""
@@ -27,19 +27,19 @@ class Target(Protocol):
 
     def get(self, name: str) -> bytes: ...
 
-    def pieces(self, name: str) -> Iterator[bytes]:
+    def chunks(self, name: str) -> Iterator[bytes]:
         """The content of a large file."""
 
     def delete(self, names: Iterable[str]) -> None:
-        """Those that are gone already are skipped."""
+        """Missing files are ignored."""
 
 
-def open_target(place: str) -> Target:
-    """`place`: a directory, or s3://BUCKET/PREFIX. Raises BackupError."""
-    if place.startswith("s3://"):
+def open_target(location: str) -> Target:
+    """`location`: a directory, or s3://BUCKET/PREFIX. Raises BackupError."""
+    if location.startswith("s3://"):
         from raftkv.tools.backup.targets.s3 import S3Target
 
-        return S3Target(place)
+        return S3Target(location)
     from raftkv.tools.backup.targets.directory import DirectoryTarget
 
-    return DirectoryTarget(place)
+    return DirectoryTarget(location)

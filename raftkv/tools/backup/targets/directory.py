@@ -18,31 +18,31 @@ from raftkv.tools.backup.targets.names import is_generation
 
 _PART: Final = ".part"
 _LOCK: Final = ".lock"
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class DirectoryTarget:
-    """The directory itself is never made: where a disk is not mounted, a backup would fill the disk below."""
+    """The directory itself is never created: if a disk is not mounted, the backup would fill the parent file system."""
 
-    def __init__(self, place: str) -> None:
+    def __init__(self, location: str) -> None:
         """Raises BackupError if there is no such directory."""
-        self._root: Final = Path(place)
+        self._root: Final = Path(location)
         self._lock_fd = -1
         self._written: Final[set[Path]] = set()
-        """Directories that must be there when more is written to them."""
-        if not place:  # a path would take it for the current directory
+        """Directories that were written to. It is an error if one of them disappears."""
+        if not location:  # Path would treat it as the current directory
             raise BackupError("the name of the target is empty", "Name a directory, or s3://BUCKET/PREFIX")
-        if "://" in place:
-            raise BackupError(f"{place} is not a target", "Name a directory, or s3://BUCKET/PREFIX")
+        if "://" in location:
+            raise BackupError(f"{location} is not a target", "Name a directory, or s3://BUCKET/PREFIX")
         if not is_directory(self._root):
-            raise BackupError(f"{place} is not a directory", f"Make it first: mkdir {place}")
+            raise BackupError(f"{location} is not a directory", f"Create it first: mkdir {location}")
 
     def __str__(self) -> str:
         return str(self._root)
 
     def claim(self) -> None:
-        """The kernel ends the lock with the process. Raises BackupError."""
+        """The kernel releases the lock when the process exits. Raises BackupError."""
         with self._explained("lock"):
             self._lock_fd = os.open(self._root / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
@@ -59,7 +59,7 @@ class DirectoryTarget:
     def names(self) -> list[str]:
         found: list[str] = []
         with self._explained("read"):
-            # Not with glob: it leaves out what cannot be read, and a restore would give an older moment.
+            # Not with glob: it skips unreadable directories, so a restore would silently use older data.
             for generation in filter(is_generation, os.listdir(self._root)):
                 with suppress(FileNotFoundError):  # a running service has just deleted it
                     files = os.listdir(self._root / generation)
@@ -72,7 +72,7 @@ class DirectoryTarget:
         with self._explained("write to"):
             if not is_directory(path.parent):
                 if path.parent in self._written:
-                    gone = f"{path.parent.name} is gone. Bring it back, or restart this service to begin anew"
+                    gone = f"{path.parent.name} is gone. Restore it, or restart this service to start a new history"
                     raise FileNotFoundError(errno.ENOENT, gone)
                 path.parent.mkdir(mode=0o700)
                 sync_directory(self._root)
@@ -80,7 +80,7 @@ class DirectoryTarget:
                 with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
                     if isinstance(data, Path):
                         with data.open("rb") as source:
-                            shutil.copyfileobj(source, file, _PIECE_BYTES)
+                            shutil.copyfileobj(source, file, _CHUNK_BYTES)
                     else:
                         file.write(data)
                     file.flush()
@@ -96,10 +96,10 @@ class DirectoryTarget:
         with self._explained("read"):
             return (self._root / name).read_bytes()
 
-    def pieces(self, name: str) -> Iterator[bytes]:
+    def chunks(self, name: str) -> Iterator[bytes]:
         with self._explained("read"), (self._root / name).open("rb") as file:
-            while piece := file.read(_PIECE_BYTES):
-                yield piece
+            while chunk := file.read(_CHUNK_BYTES):
+                yield chunk
 
     def delete(self, names: Iterable[str]) -> None:
         with self._explained("delete from"):

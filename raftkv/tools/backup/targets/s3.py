@@ -1,6 +1,6 @@
 """A bucket of S3-compatible storage as a target, through the library obstore.
 
-Settings and credentials come from the environment only, so they are in no process list.
+Settings and credentials come from the environment only, so they never show up in a process list.
 """
 
 from __future__ import annotations
@@ -28,30 +28,31 @@ _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_PLACE: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
+_LOCATION: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
 TIMEOUT: Final = "60s"
 """For a whole request with its response."""
-PIECE_BYTES: Final = 16 << 20
-"""A large file is fetched in ranges of this size: each request must end in time, and only a failed one is repeated."""
+RANGE_BYTES: Final = 16 << 20
+"""A large file is fetched in ranges of this size: each request must finish in time, and only a failed one is
+retried."""
 PART_BYTES: Final = 5 << 20
-"""A large file is sent in such parts, for the same reasons. S3 takes no smaller ones."""
-PARTS_AT_ONCE: Final = 2
-"""They share the line. With more of them, none would end in time on a slow one."""
+"""A large file is uploaded in parts of this size, for the same reasons. It is the minimum that S3 accepts."""
+MAX_CONCURRENT_PARTS: Final = 2
+"""Parts share the bandwidth. With more of them, all would time out on a slow link."""
 MAX_PARTS: Final = 10_000
-"""S3 takes no more for one file."""
+"""The limit of S3 for one object."""
 RETRY_S: Final = 120.0
-"""How long a read, or a part of an upload, is retried. Other writes fail at once: the service repeats them."""
+"""How long a read, or a part of an upload, is retried. Other writes fail immediately, and the service retries them."""
 FIRST_BACKOFF_S: Final = 0.25
 MAX_BACKOFF_S: Final = 8.0
 
 
 class S3Target:
-    def __init__(self, place: str, environ: Mapping[str, str] = os.environ) -> None:
+    def __init__(self, location: str, environ: Mapping[str, str] = os.environ) -> None:
         """Raises BackupError."""
-        place = place.rstrip("\r\n")
-        match = _PLACE.fullmatch(place)
+        location = location.rstrip("\r\n")
+        match = _LOCATION.fullmatch(location)
         if match is None:
-            raise BackupError(f"{place!r} does not name a bucket", "Write s3://BUCKET/PREFIX")
+            raise BackupError(f"{location!r} does not name a bucket", "Write s3://BUCKET/PREFIX")
         settings = read_settings(environ)
         try:
             import obstore
@@ -59,7 +60,7 @@ class S3Target:
         except ImportError as why:
             raise BackupError("S3 needs the library obstore", "Install it with: pip install obstore") from why
         self._secrets: Final = settings.secrets
-        self._place: Final = place.rstrip("/")
+        self._location: Final = location.rstrip("/")
         self._library: Final[Any] = obstore
         self._has_responded = False
         """Until then a failed connection means a wrong address rather than an outage, and is not retried."""
@@ -71,21 +72,21 @@ class S3Target:
             with _aws_variables(settings.variables):
                 # These retries only bridge a connection that the server has closed while it was idle.
                 self._store: Final[Any] = store(retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)})
-                # Only the library can repeat a single part.
+                # Only the library can retry a single part.
                 self._multipart_store: Final[Any] = store(
                     retry_config={"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
                 )
         except ValueError as why:
             text = failure_of(why, self._secrets).text
-            raise BackupError(f"{place!r} cannot be a target: {text}", "Change its prefix") from None
+            raise BackupError(f"{location!r} cannot be a target: {text}", "Change its prefix") from None
         except obstore.exceptions.BaseError as why:
             raise BackupError(f"an AWS_* variable is invalid: {failure_of(why, self._secrets).text}") from None
 
     def __str__(self) -> str:
-        return self._place
+        return self._location
 
     def claim(self) -> None:
-        """Two services do no harm: they write the same log, and files of any of them fit together."""
+        """Two services do no harm: they write the same log, and their files are interchangeable."""
 
     def names(self) -> list[str]:
         return self._retried("list", self._list)
@@ -106,18 +107,18 @@ class S3Target:
             size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
             part_bytes = max(PART_BYTES, size_bytes // MAX_PARTS + 1)
             store = self._multipart_store if size_bytes > part_bytes else self._store
-            self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+            self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=MAX_CONCURRENT_PARTS)
 
     def get(self, name: str) -> bytes:
-        return b"".join(self.pieces(name))
+        return b"".join(self.chunks(name))
 
-    def pieces(self, name: str) -> Iterator[bytes]:
+    def chunks(self, name: str) -> Iterator[bytes]:
         size_bytes, whole = self._retried("read", partial(self._get_if_small, name))
         if whole is not None:
             yield whole
             return
-        for at in range(0, size_bytes, PIECE_BYTES):
-            end = min(at + PIECE_BYTES, size_bytes)
+        for at in range(0, size_bytes, RANGE_BYTES):
+            end = min(at + RANGE_BYTES, size_bytes)
             yield bytes(self._retried("read", partial(self._library.get_range, self._store, name, start=at, end=end)))
 
     def _get_if_small(self, name: str) -> tuple[int, bytes | None]:
@@ -125,7 +126,7 @@ class S3Target:
         response = self._library.get(self._store, name)
         self._has_responded = True
         size_bytes = response.meta["size"]
-        return size_bytes, bytes(response.bytes()) if size_bytes <= PIECE_BYTES else None
+        return size_bytes, bytes(response.bytes()) if size_bytes <= RANGE_BYTES else None
 
     def delete(self, names: Iterable[str]) -> None:
         paths = list(names)
@@ -143,14 +144,14 @@ class S3Target:
                     return request()
                 except self._library.exceptions.BaseError as error:
                     failure = failure_of(error, self._secrets)
-                    if not self._may_pass(failure) or time.monotonic() >= deadline_s:
+                    if not self._is_retryable(failure) or time.monotonic() >= deadline_s:
                         raise
                 if backoff_s == FIRST_BACKOFF_S:
                     _log.warning("cannot %s %s: %s. Retrying for up to %.0f s", doing, self, failure.text, RETRY_S)
                 time.sleep(random.uniform(backoff_s / 2, backoff_s))
                 backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
 
-    def _may_pass(self, failure: Failure) -> bool:
+    def _is_retryable(self, failure: Failure) -> bool:
         return failure.is_transient or (failure.is_network and self._has_responded)
 
     @contextmanager
@@ -158,7 +159,7 @@ class S3Target:
         try:
             yield
         except BaseException as error:
-            # A panic of Rust is no Exception, and its class cannot be imported.
+            # A Rust panic is not an Exception, and its class cannot be imported.
             is_panic = type(error).__name__ == "PanicException"
             if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError)):
                 raise
@@ -170,7 +171,7 @@ class S3Target:
 
 @contextmanager
 def _aws_variables(variables: Mapping[str, str]) -> Iterator[None]:
-    """obstore reads the environment when a store is made, and arguments cannot unset what it finds there."""
+    """obstore reads the environment when a store is created, and arguments cannot unset what it finds there."""
     saved = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
     os.environ.update(variables)
     try:

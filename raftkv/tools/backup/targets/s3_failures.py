@@ -1,4 +1,4 @@
-"""What an exception of obstore means. It has no fields: status, error code and cause are only in its text."""
+"""Classifies obstore's exceptions. They have no fields: status, error code and cause are only in their text."""
 
 from __future__ import annotations
 

@@ -135,7 +135,7 @@ def _is_url(text: str) -> bool:
         url = urlsplit(text)
         host = url.hostname or ""
         host.encode("ascii").decode("idna")
-        if re.search(r"(^|\.)(\d+|0x[0-9a-f]*)\.?$", host):  # URL parsers take such a name for an IP address
+        if re.search(r"(^|\.)(\d+|0x[0-9a-f]*)\.?$", host):  # URL parsers treat such a name as an IP address
             ipaddress.ip_address(host)
         return url.port != 0
     except ValueError:
@@ -161,7 +161,8 @@ def _ca_bundle(given: Mapping[str, str]) -> bytes | None:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=bundle.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError):
         raise BackupError(
-            f"AWS_CA_BUNDLE: {given['AWS_CA_BUNDLE']} is not a file of PEM certificates", "Name that of the CA"
+            f"AWS_CA_BUNDLE: {given['AWS_CA_BUNDLE']} is not a file of PEM certificates",
+            "Set it to the certificate of the CA",
         ) from None
     return bundle
 
