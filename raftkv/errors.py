@@ -5,7 +5,7 @@ The command line prints `text` and `hint` without a traceback, and exits with `e
 
 
 class StartError(Exception):
-    """A command cannot run, and the user can change that.
+    """A command failed for a reason that the user can correct.
 
     text: what happened and why, in one sentence. hint: what to do about it; may be empty.
     """

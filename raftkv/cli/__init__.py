@@ -1,5 +1,6 @@
-"""The command line: one module for each sub-command; `main` has the table of them.
+"""The command line.
 
-Owns the texts for the terminal and the exit codes. `local` holds the parts of `raftkv cluster`. Commands import the
-server only if they need it, and only when they run, so that --help stays fast.
+`main` runs a command line, and `drop_in` does so under the names of etcd's programs. `commands/tables` declares every
+command and `commands` implements them. `framework` parses flags, prints help and connects to a cluster; `output`
+formats results. A command's module is imported only when the command runs, which keeps startup fast.
 """

@@ -1,6 +1,6 @@
-"""Durations, in settings and in the flags of commands. Parsers raise ValueError with a sentence about the value.
+"""The duration syntax of all settings and flags. Parsers raise ValueError with a sentence about the value.
 
-Every command may load this module, so it imports nothing that is slow to load.
+Every command imports this module, so it must not import anything that is slow to load.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ _NS_PER_WORD: Final[Mapping[str, int]] = dict(NS_PER_UNIT) | {
         ("min mins minute minutes", 1, "m"),
         ("hr hrs hour hours", 1, "h"),
         ("d day days", 24, "h"),
+        ("w week weeks", 7 * 24, "h"),
     )
     for word in words.split()
 }
-"""Also the unit names of systemd and Ansible, and days, which Go does not have."""
+"""Also the unit names of systemd and Ansible, and days and weeks, which Go does not have."""
 _DURATION_PART: Final = re.compile(r"\s*(?P<whole>[0-9]*)(?:\.(?P<fraction>[0-9]*))?\s*(?P<unit>[a-zµμ]+)")
 _MAX_NS: Final = 2**63 - 1
 
@@ -41,12 +42,12 @@ def parse_duration(text: str) -> int:
     """Nanoseconds of a Go duration: "100ms", "1m30s", "1.5h", "-2s", "0". Also "7d", "5 min", "20sec"."""
     ns = _unbounded_ns(text)
     if abs(ns) > _MAX_NS:
-        raise ValueError(f"{text!r} is longer than 290 years, the longest duration there is")
+        raise ValueError(f"{text!r} is longer than the maximum of 290 years")
     return ns
 
 
 def parse_seconds(text: str) -> float:
-    """The same syntax for how long a command waits or keeps something: never negative, and too long means for ever."""
+    """The same syntax, in seconds, for timeouts and retention. Rejects negative values, and clamps huge ones."""
     ns = _unbounded_ns(text)
     if ns < 0:
         raise ValueError(f"{text!r} is negative")

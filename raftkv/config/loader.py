@@ -49,16 +49,19 @@ def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupp
 
     Reads no file but --config-file. The caller must log the notices of the result.
     """
-    return load_from(read_flags(argv), environ, unsupported=unsupported)
+    return build_config(gather_inputs(read_flags(argv), environ), unsupported)
 
 
-def load_from(
-    line: FlagLine, environ: Mapping[str, str], *, defaults: Sequence[str] = (), unsupported: Unsupported = UNSUPPORTED
-) -> Config:
-    """`load` for a command line that is already parsed. `defaults`: flags with the lowest precedence."""
+def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence[str] = ()) -> Inputs:
+    """The first half of `load`: merges all sources. `defaults`: flags with the lowest precedence."""
     inputs = _pick_source(line.inputs, environ)
     _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
     _add_defaults(inputs, defaults, "default for this program name")
+    return inputs
+
+
+def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Config:
+    """The second half of `load`: adds the built-in defaults, and validates the result."""
     values = {name: setting.default_value() for name, setting in SETTINGS.items()}
     values |= {name: given.value for name, given in inputs.values.items()}
     unparsed = dict(values)

@@ -24,6 +24,7 @@ class Target(NamedTuple):
     cert: str | None = None
     key: str | None = None
     verify: bool = True
+    token: str | None = None
 
     def client(self, timeout_s: float) -> AsyncClient:
         """Raises UsageError."""
@@ -39,6 +40,7 @@ class Target(NamedTuple):
                 cert=self.cert,
                 key=self.key,
                 verify=self.verify,
+                token=self.token,
                 timeout=timeout_s,
                 connect_timeout=self.dial_timeout_s,
             )

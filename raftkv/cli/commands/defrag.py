@@ -1,37 +1,27 @@
-"""`defrag --data-dir`: defragments the store of a stopped member."""
+"""`defrag --data-dir`: defragments the database of a stopped member."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from raftkv.cli.arguments import Parser
-from raftkv.cli.commands.snapshot import OFFLINE_IGNORED, explained
-from raftkv.cli.framework.program import EXIT_OK, program_name
-from raftkv.cli.output import gotext
+from raftkv.cli.framework.failures import translating_storage_errors
+from raftkv.cli.framework.flags import see_help
+from raftkv.display.units import size
+from raftkv.errors import UsageError
+from raftkv.tools.snapshot.defragment import defragment_offline
 
-
-def make_parser() -> Parser:
-    """For etcdutl. Under the other names this is the verb `defrag`, which can also call running members."""
-    parser = Parser(prog=f"{program_name()} defrag", description="Defragments the store of a stopped member.")
-    parser.add_argument("--data-dir", type=Path, required=True, metavar="DIR", help="its data directory")
-    parser.add_argument("--wal-dir", type=Path, metavar="DIR", help="its log directory, if not in --data-dir")
-    parser.ignore(OFFLINE_IGNORED)
-    return parser
+if TYPE_CHECKING:
+    from raftkv.cli.framework.session import Session
 
 
-def run(argv: Sequence[str]) -> int:
-    arguments = make_parser().read(argv)
-    if arguments is not None:
-        defragment(arguments.data_dir, arguments.wal_dir)
-    return EXIT_OK
-
-
-def defragment(data_dir: Path, wal_dir: Path | None) -> None:
+def run(session: Session) -> None:
     """Raises StartError."""
-    from raftkv.tools.snapshot.defragment import defragment_offline
-
-    with explained(f"cannot defragment {data_dir}"):
+    args = session.args
+    if not args.has("data-dir"):
+        raise UsageError("--data-dir is required", see_help("defrag"))
+    data_dir, wal_dir = Path(args["data-dir"]), Path(args["wal-dir"]) if args["wal-dir"] else None
+    with translating_storage_errors(f"cannot defragment {data_dir}"):
         before_bytes, after_bytes = defragment_offline(data_dir, wal_dir)
-    sys.stderr.write(f"Defragmented {data_dir}: from {gotext.size(before_bytes)} to {gotext.size(after_bytes)}.\n")
+    sys.stderr.write(f"Defragmented {data_dir}: from {size(before_bytes)} to {size(after_bytes)}.\n")

@@ -1,127 +1,38 @@
-"""`raftkv doctor`: checks whether a disk or a network is fit for a member. Owns the sub-commands and their output.
-
-`doctor_disk` and `doctor_network` measure and judge.
-"""
+"""`raftkv doctor`: checks whether a disk or a network is suitable for a member. `raftkv.tools.doctor` measures."""
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import signal
 import ssl
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.arguments import Parser
+from raftkv.cli.framework.connection import tls_flags_set, tls_for
 from raftkv.cli.framework.program import EXIT_OK
 from raftkv.cli.output import gotext
 from raftkv.cli.output.progress import progress_bar
-from raftkv.cli.tls import add_tls_flags, given_tls_flags, tls_for
-from raftkv.config.durations import parse_duration
 from raftkv.config.urls import Url, with_scheme
 from raftkv.errors import StartError, UsageError
 from raftkv.system.paths import exists, is_directory
 from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
 
 if TYPE_CHECKING:
+    from raftkv.cli.framework.flags import ParsedArgs
+    from raftkv.cli.framework.session import Session
     from raftkv.storage.backend.space.volume import Volume
     from raftkv.tools.doctor.disk import Timing
     from raftkv.tools.doctor.network import NoResponse, RoundTrips
 
 EXIT_UNFIT: Final = 1
-MAX_DURATION_S: Final = 3600.0
-
-_DESCRIPTION = """\
-Checks a disk or a network before a member uses it. Exit code: 0 if it is fit, 1 if it is not or cannot be measured.
-
-  raftkv doctor disk --dir=/var/lib/raftkv
-  raftkv doctor network http://10.0.0.2:2380 http://10.0.0.3:2380
-"""
-_DISK = """\
-Writes and syncs in --dir as a member's log does, measures how long each fsync takes, and checks the volume.
-
-The disk is fit if
-- p99 of fsync is less than 10 ms, as etcd recommends,
-- the file system is local and keeps its files over a restart,
-- no cache seems to ignore fsync. Only a real power cut can prove this.
-
-Name the directory that will hold the data, or the log if it gets a disk of its own, and run this as the user that will
-run the member. A member that is already working on the disk slows the measurement, and is slowed by it. The check needs
-32 MiB in a temporary directory raftkv-doctor-*, which is removed at the end and on Ctrl-C.
-"""
-_NETWORK = """\
-Measures round trips to each ENDPOINT, one endpoint after the other, with GET /version. Members of raftkv and of etcd
-answer it on client URLs and on peer URLs.
-
-The network is fit if p99 of a round trip is less than 10 ms: the default timeouts are made for that. Without http:// or
-https:// an ENDPOINT is called with http, or with https if a TLS flag is given.
-"""
-
-
-def make_parser() -> Parser:
-    parser = Parser(prog="raftkv doctor", description=_DESCRIPTION)
-    verbs = parser.add_subparsers(dest="verb", metavar="COMMAND", title="commands")
-
-    def add(name: str, help_: str, description: str, duration: str) -> Parser:
-        verb = verbs.add_parser(name, help=help_, description=description)
-        verb.add_argument(
-            "--duration",
-            type=_duration_s,
-            default=_duration_s(duration),
-            metavar="TIME",
-            help=f"how long to measure, such as 30s or 5m ({duration})",
-        )
-        verb.add_argument("-o", "--output", choices=("text", "json"), default="text", help="output format (text)")
-        return verb
-
-    disk = add("disk", "measure how fast writes become durable", _DISK, "10s")
-    disk.add_argument("--dir", type=Path, default=Path(), help="directory to measure in (the current one)")
-    size = "bytes in each write (2300, as etcd recommends for this test)"
-    disk.add_argument("--size", type=_write_bytes, default=2300, metavar="BYTES", help=size)
-    network = add("network", "measure round trips to other members", _NETWORK, "10s")
-    network.add_argument("endpoints", nargs="+", metavar="ENDPOINT", help="URL or HOST:PORT of a member")
-    add_tls_flags(network)
-    return parser
-
-
-def _duration_s(text: str) -> float:
-    """A duration in the syntax of the settings; a plain number counts seconds."""
-    try:
-        seconds = float(text) if text.replace(".", "", 1).isdecimal() else parse_duration(text) / 1e9
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-    if not 0 < seconds <= MAX_DURATION_S:
-        raise argparse.ArgumentTypeError(f"{text!r} is not between 0 and an hour")
-    return seconds
-
-
-def _write_bytes(text: str) -> int:
-    from raftkv.tools.doctor.disk import MAX_WRITE_BYTES
-
-    if not (text.isascii() and text.isdigit() and 0 < int(text) <= MAX_WRITE_BYTES):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of bytes from 1 to {MAX_WRITE_BYTES:,}")
-    return int(text)
-
-
-def usage() -> str:
-    return make_parser().format_help()
-
-
-def run(argv: Sequence[str]) -> int:
-    """The exit code. Raises StartError if nothing can be measured."""
-    arguments = make_parser().read_verb(argv)
-    if isinstance(arguments, int):
-        return arguments
-    with _ended_in_order():
-        return _VERBS[arguments.verb](arguments)
 
 
 @contextmanager
-def _ended_in_order() -> Iterator[None]:
+def _signals_as_interrupts() -> Iterator[None]:
     """Turns SIGTERM and SIGHUP into KeyboardInterrupt, so that the temporary files are removed."""
     # A signal that is already ignored, for example by nohup, stays ignored.
     handlers = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGHUP)}
@@ -138,28 +49,32 @@ def _ended_in_order() -> Iterator[None]:
 # --- disk -------------------------------------------------------------------------------------------------------------
 
 
-def _disk(arguments: argparse.Namespace) -> int:
-    # Imported late: --help must not load the log.
+@_signals_as_interrupts()
+def disk(session: Session) -> int:
+    """Raises StartError if nothing can be measured."""
     from raftkv.storage.backend.space.volume import volume_of
     from raftkv.storage.wal import WalError
-    from raftkv.tools.doctor.disk import findings, measure
+    from raftkv.tools.doctor.disk import MAX_WRITE_BYTES, findings, measure
 
-    directory: Path = arguments.dir
+    args = session.args
+    if not 0 < args["size"] <= MAX_WRITE_BYTES:
+        raise UsageError(f"--size: {args['size']} is not a number of bytes from 1 to {MAX_WRITE_BYTES:,}")
+    directory: Path = args["dir"] or Path()
     try:
         _reject_unusable(directory)
         volume = volume_of(directory)
         _reject_full(directory, volume)
         with progress_bar("measuring", of_bytes=False) as progress:
-            timing = measure(directory, arguments.size, arguments.duration, progress)
+            timing = measure(directory, args["size"], args["duration"], progress)
     except BrokenPipeError:
         raise
     except (OSError, WalError) as failure:
         raise StartError(f"{directory} cannot be measured: {failure}") from failure
     found = findings(volume, timing)
-    if arguments.output == "json":
-        _say(json.dumps(_disk_json(directory, arguments.size, volume, timing) | _verdict_json(found)))
+    if args["output"] == "json":
+        _say(json.dumps(_disk_json(directory, args["size"], volume, timing) | _verdict_json(found)))
     else:
-        _say(_disk_text(directory, arguments.size, volume, timing))
+        _say(_disk_text(directory, args["size"], volume, timing))
         _say(_verdict_text(found, f"fit for a member: p99 of fsync is {milliseconds(timing.fsync.p99_s)}"))
     return _exit_code(found)
 
@@ -241,17 +156,19 @@ def _disk_json(directory: Path, write_bytes: int, volume: Volume, timing: Timing
 # --- network ----------------------------------------------------------------------------------------------------------
 
 
-def _network(arguments: argparse.Namespace) -> int:
+@_signals_as_interrupts()
+def network(session: Session) -> int:
     from raftkv.tools.doctor.network import findings, measure
 
-    scheme = "https" if given_tls_flags(arguments) else "http"
-    calls = [(url, _tls_context(url, arguments)) for url in (_url(text, scheme) for text in arguments.endpoints)]
+    args = session.args
+    scheme = "https" if tls_flags_set(args) else "http"
+    calls = [(url, _tls_context(url, args)) for url in (_url(text, scheme) for text in args.positional)]
     measured = []
     for url, context in calls:
         with progress_bar(str(url), of_bytes=False) as progress:
-            measured.append(measure(url, arguments.duration, context, progress))
+            measured.append(measure(url, args["duration"], context, progress))
     found = findings(measured)
-    if arguments.output == "json":
+    if args["output"] == "json":
         _say(json.dumps({"endpoints": [_endpoint_json(each) for each in measured]} | _verdict_json(found)))
     else:
         _say(_rows_text({str(each.url): _endpoint_text(each) for each in measured}))
@@ -270,8 +187,8 @@ def _url(text: str, scheme: str) -> Url:
     return url
 
 
-def _tls_context(url: Url, arguments: argparse.Namespace) -> ssl.SSLContext | None:
-    tls = tls_for(url, arguments)
+def _tls_context(url: Url, args: ParsedArgs) -> ssl.SSLContext | None:
+    tls = tls_for(url, args)
     if tls is None:
         return None
     context = tls.current().context
@@ -339,6 +256,3 @@ def _exit_code(found: Sequence[Finding]) -> int:
 
 def _say(text: str) -> None:
     sys.stdout.write(f"{text}\n")
-
-
-_VERBS: Final[Mapping[str, Callable[[argparse.Namespace], int]]] = {"disk": _disk, "network": _network}

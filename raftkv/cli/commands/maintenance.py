@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.cli.commands.members import member_id
 from raftkv.cli.framework.connection import endpoints_of_member
-from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, complain, exit_code
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, exit_code, print_error
 from raftkv.cli.framework.session import call
 from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
 from raftkv.cli.output.stream import Format
@@ -54,7 +54,7 @@ def _ask_each(session: Session, what: str, ask: Callable[[str], T]) -> tuple[lis
             found.append((endpoint, ask(endpoint)))
         except EtcdError as failure:
             code = max(code, exit_code(str(failure), EXIT_FAILED))
-            complain(f"{endpoint}: cannot {what}: {described(failure)}", remedy(str(failure)))
+            print_error(f"{endpoint}: cannot {what}: {described(failure)}", remedy(str(failure)))
     return found, code
 
 
@@ -94,7 +94,7 @@ def health(session: Session) -> int:
     if not sick:
         return 0
     session.out.flush()
-    complain("unhealthy cluster", remedy(sick[0].error))
+    print_error("unhealthy cluster", remedy(sick[0].error))
     return EXIT_FAILED
 
 
@@ -332,14 +332,11 @@ def _print_alarms(session: Session, response: rpc_pb2.AlarmResponse) -> None:
 
 
 def _defragment_stopped(session: Session) -> None:
-    from pathlib import Path
-
     from raftkv.cli.commands import defrag
 
-    data_dir, wal_dir = session.flag("data-dir"), session.flag("wal-dir")
-    if not data_dir or session.flag("cluster"):
+    if not session.flag("data-dir") or session.flag("cluster"):
         raise CommandError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
-    defrag.defragment(Path(data_dir), Path(wal_dir) if wal_dir else None)
+    defrag.run(session)
 
 
 def defragment(session: Session) -> int:

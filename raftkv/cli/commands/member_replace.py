@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, read_to_the_end
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, failing_on_closed_output
 from raftkv.cli.framework.stdin import can_ask, is_agreed
 from raftkv.cli.output.native_json import hex_id
 from raftkv.cli.output.stream import Format
@@ -44,7 +44,7 @@ def replace(session: Session) -> int:
     if not _is_confirmed(session, plan):
         notify("Nothing was changed.")
         return EXIT_FAILED
-    with read_to_the_end(_RESUME), session.client_of(*plan.endpoints) as client:
+    with failing_on_closed_output(_RESUME), session.client_of(*plan.endpoints) as client:
         new_id = swap_members(client, plan, notify)
         try:
             if how_to_start:

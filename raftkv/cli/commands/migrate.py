@@ -9,8 +9,8 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
-from raftkv.cli.framework.connection import Login, client_arguments, login_of, password_in
-from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, read_to_the_end
+from raftkv.cli.framework.connection import Login, client_arguments, login_of, read_password_file
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.program import EXIT_INTERRUPTED
 from raftkv.cli.output.import_progress import display_for, show
 from raftkv.cli.output.stream import Format
@@ -47,19 +47,19 @@ def import_cluster(session: Session) -> int:
     password = _from_password(session)
     from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
     to_arguments = client_arguments(session.args, session.endpoints, _login(session))
-    with read_to_the_end(RESUME_HINT):
+    with failing_on_closed_output(RESUME_HINT):
         return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
 
 
 def _login(session: Session) -> Login:
     file = session.flag("password-file")
     name = session.flag("user").partition(":")[0]
-    return Login(name or None, password_in(file)) if file else login_of(session.args)
+    return Login(name or None, read_password_file(file)) if file else login_of(session.args)
 
 
 def _from_password(session: Session) -> str | None:
     file = session.flag("from-password-file")
-    return password_in(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
+    return read_password_file(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
 
 
 async def _run(

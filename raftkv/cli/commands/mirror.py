@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
-from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, read_to_the_end
+from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
 from raftkv.client import Client, Op
 
@@ -30,7 +30,9 @@ def make_mirror(session: Session) -> None:
     new_prefix = new_prefix_of(session)
     end_at_interrupt()
     with (
-        read_to_the_end("Start it again: it copies all keys anew. A key that is deleted meanwhile stays in the copy"),
+        failing_on_closed_output(
+            "Start it again: it copies all keys anew. A key that is deleted meanwhile stays in the copy"
+        ),
         failing_together(),
         _destination(session, target) as destination,
     ):

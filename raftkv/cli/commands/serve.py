@@ -1,8 +1,9 @@
-"""`raftkv serve`: reads the configuration, sets up the log and runs the server."""
+"""`raftkv serve`: loads the configuration, sets up logging and runs the server."""
 
 from __future__ import annotations
 
 import importlib.util
+import json
 import logging
 import os
 import resource
@@ -11,11 +12,15 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftkv.cli.commands import version
-from raftkv.cli.commands.serve_flags import serve_help
+from raftkv.cli.commands.tables.local import SERVE
+from raftkv.cli.framework.command import Command
+from raftkv.cli.framework.help import command_help
 from raftkv.cli.framework.program import EXIT_OK
 from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.config.effective import effective_settings
 from raftkv.config.flags import read_flags
-from raftkv.config.loader import load_from
+from raftkv.config.inputs import Inputs
+from raftkv.config.loader import build_config, gather_inputs
 from raftkv.config.model import Config
 from raftkv.errors import StartError
 from raftkv.observability.logging import setup
@@ -25,30 +30,31 @@ from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 _log: Final = logging.getLogger(__name__)
 
 OPEN_FILES: Final = 65536
-"""Files and connections that a member asks the system for, as in deploy/systemd/raftkv.service."""
+"""The limit on file descriptors that a member requests, as in deploy/systemd/raftkv.service."""
 
 
-def usage() -> str:
-    return serve_help()
+def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] = ()) -> int:
+    """Blocks until the member stops, and returns the exit code. Raises StartError if it cannot start.
 
-
-def run(argv: Sequence[str], defaults: Sequence[str] = ()) -> int:
-    """Blocks until the member has stopped. Returns the exit code. Raises StartError if it cannot start.
-
-    `defaults`: flags that yield to everything the user sets.
+    `command`: for the help. `defaults`: flags with the lowest precedence.
     """
     line = read_flags(argv)
     if line.help or line.version:
         line.inputs.problems.raise_any()
-        sys.stdout.write(usage() if line.help else version.as_text())
+        sys.stdout.write(command_help(command, command.name) if line.help else version.as_text())
         return EXIT_OK
-    config = load_from(line, os.environ, defaults=defaults)
+    inputs = gather_inputs(line, os.environ, defaults)
+    config = build_config(inputs)
+    if line.print_config:
+        _check_before_start(config)
+        _print_config(inputs, config, line.print_config)
+        return EXIT_OK
     handlers = setup.setup(config.log)
     try:
         return _start(config)
     except Exception as failure:
-        if "stderr" not in config.log.outputs:  # there the command line says it
-            _log.critical("raftkv ends with an error", extra={"kv": {"reason": str(failure) or repr(failure)}})
+        if "stderr" not in config.log.outputs:  # `main` prints it to stderr
+            _log.critical("raftkv exited with an error", extra={"kv": {"reason": str(failure) or repr(failure)}})
         raise
     finally:
         setup.teardown(handlers)
@@ -56,30 +62,50 @@ def run(argv: Sequence[str], defaults: Sequence[str] = ()) -> int:
 
 def _start(config: Config) -> int:
     versions = {"raftkv": RAFTKV_VERSION, "compiled": IS_COMPILED, "etcd": ETCD_VERSION, "pid": os.getpid()}
-    _log.info("raftkv starts", extra={"kv": versions})
-    _log.info("settings given", extra={"kv": {"settings": dict(config.given)}})
+    _log.info("starting raftkv", extra={"kv": versions})
+    _log.info("configured settings", extra={"kv": {"settings": dict(config.given)}})
     for notice in config.notices:
         _log.warning(notice.text, extra={"kv": notice.fields})
+    _check_before_start(config)
+    _raise_open_file_limit()
+    return _load_node()(config)
+
+
+def _check_before_start(config: Config) -> None:
+    """Raises StartError."""
     if not config.has_data():
         verify_bootstrap(config)
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")
-    _allow_open_files()
-    return _load_node()(config)
 
 
-def _allow_open_files() -> None:
-    """Most systems allow a process 1024 open files, and more if it asks. Clients could use them all up, and then the
-    log could not open its next file, which ends the member."""
+def _print_config(inputs: Inputs, config: Config, format_: str) -> None:
+    for notice in config.notices:
+        fields = " ".join(f"{name}={json.dumps(value, default=str)}" for name, value in notice.fields.items())
+        sys.stderr.write(f"raftkv: warning: {notice.text}: {fields}\n")
+    settings = effective_settings(inputs, config)
+    if format_ == "json":
+        sys.stdout.write(json.dumps({name: each._asdict() for name, each in settings.items()}, indent=2) + "\n")
+        return
+    rows = [("SETTING", "SOURCE", "VALUE")]
+    rows += [(name, f"{each.source} {each.origin}".strip(), each.value) for name, each in settings.items()]
+    name_width, source_width = (max(len(row[column]) for row in rows) for column in (0, 1))
+    for name, source, value in rows:
+        sys.stdout.write(f"{name:<{name_width}}  {source:<{source_width}}  {value}".rstrip() + "\n")
+
+
+def _raise_open_file_limit() -> None:
+    """The soft limit is usually 1024. Client connections could exhaust it, and a member that cannot open its next WAL
+    segment must stop."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft < min(hard, OPEN_FILES):
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, OPEN_FILES), hard))
 
 
 def _load_node() -> Callable[[Config], int]:
-    """The server's entry point. Imported late: --help must not load a server."""
+    """The server's entry point. Imported lazily, so that --help and --print-config stay fast."""
     try:
         from raftkv.daemon import run as run_node
     except ImportError as why:
-        raise StartError(f"cannot load the server: {why}", "Install raftkv again, with its dependencies.") from why
+        raise StartError(f"cannot load the server: {why}", "Reinstall raftkv with its dependencies.") from why
     return run_node

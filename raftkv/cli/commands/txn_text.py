@@ -38,8 +38,8 @@ _NUMBERS: Final = {
     "mod": ("mod_revision", rpc_pb2.Compare.MOD),
 }
 _FLAGS: Final = {
-    verb.name: by_name(flag for flag in verb.flags if flag.name != "at")  # a time must be looked up before
-    for verb in (GET, PUT, DEL)
+    command.name: by_name(flag for flag in command.flags if flag.name != "at")  # --at needs a request of its own
+    for command in (GET, PUT, DEL)
 }
 _EXAMPLE: Final = 'Write for example: mod("key") > "0". You can compare version, create, mod, value and lease'
 

@@ -13,10 +13,10 @@ from raftkv.cli.commands.txn_text import words_of
 from raftkv.cli.framework.failures import (
     EXIT_BAD_ARGUMENTS,
     EXIT_BAD_INPUT,
-    EXIT_ENDED,
+    EXIT_WATCH_CANCELED,
     CommandError,
-    complain,
     exit_code,
+    print_error,
 )
 from raftkv.cli.framework.flags import ParsedArgs, by_name, read
 from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
@@ -55,8 +55,10 @@ def watch(session: Session) -> None:
 
 def _wanted(args: ParsedArgs) -> Wanted:
     """Raises CommandError. ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may name what to watch."""
-    words, command = args.positional[: args.before_dashes], args.positional[args.before_dashes :]
-    if args.has_dashes and not command:
+    words, command = args.positional, args.positional[:0]
+    if args.dashes_at is not None:
+        words, command = words[: args.dashes_at], words[args.dashes_at :]
+    if args.dashes_at is not None and not command:
         raise CommandError("there is no command after --", code=EXIT_BAD_ARGUMENTS)
     key, end = os.environ.get("ETCDCTL_WATCH_KEY", ""), os.environ.get("ETCDCTL_WATCH_RANGE_END", "")
     if end and not key:
@@ -92,12 +94,12 @@ def _begun(session: Session, args: ParsedArgs, wanted: Wanted) -> Watch:
 
 def _ended(failure: EtcdError) -> CommandError:
     text = described(failure)
-    return CommandError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_ENDED))
+    return CommandError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_WATCH_CANCELED))
 
 
 def _follow(session: Session, args: ParsedArgs, wanted: Wanted, changes: Watch, is_asked: bool = False) -> None:
-    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises CommandError if the server has ended
-    the watch."""
+    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises CommandError if the server has
+    ended the watch."""
     try:
         while True:
             response = changes.next_answer(LOOK_S if is_asked else None)
@@ -173,7 +175,7 @@ def _interactive(session: Session) -> None:
         line = os.fsdecode(data.rstrip(b"\n"))
         words = words_of(line)
         if words == ["watch"] and not os.environ.get("ETCDCTL_WATCH_KEY"):
-            complain(_NO_KEY)
+            print_error(_NO_KEY)
         elif words[:1] == ["watch"]:
             try:
                 args = read(words[1:], by_name(WATCH.flags), "watch")
@@ -183,7 +185,7 @@ def _interactive(session: Session) -> None:
             try:
                 changes = _begun(session, args, wanted)
             except CommandError as why:
-                complain(why.text, why.hint)
+                print_error(why.text, why.hint)
                 continue
             watches.append(changes)
             start_beside(_follow_typed, session, args, wanted, changes)
@@ -191,7 +193,7 @@ def _interactive(session: Session) -> None:
             for changes in watches:
                 changes.request_progress()
         else:
-            complain(f"{line.strip()!r} is no command. Write watch or progress")
+            print_error(f"{line.strip()!r} is no command. Write watch or progress")
     raise CommandError("stdin has ended", code=EXIT_BAD_INPUT)
 
 
@@ -200,4 +202,4 @@ def _follow_typed(session: Session, args: ParsedArgs, wanted: Wanted, changes: W
     try:
         _follow(session, args, wanted, changes, is_asked=True)
     except CommandError as why:
-        complain(why.text, why.hint)
+        print_error(why.text, why.hint)

@@ -1,4 +1,4 @@
-"""What a verb reports when it fails: the exit codes of etcdctl, and what to do about each error."""
+"""Command errors and etcdctl's exit codes."""
 
 from __future__ import annotations
 
@@ -14,58 +14,81 @@ from raftkv.tools.remedies import described, remedy
 EXIT_FAILED: Final = 1
 EXIT_BAD_CONNECTION: Final = 2
 EXIT_BAD_INPUT: Final = 3
-"""What was typed into `txn` or `watch -i`."""
+"""The input of `txn` or `watch -i` is invalid."""
 EXIT_BAD_VALUE: Final = 4
-"""A flag has a value that does not exist."""
-EXIT_ENDED: Final = 5
-"""The server has ended a watch."""
+"""A flag has an unsupported value."""
+EXIT_WATCH_CANCELED: Final = 5
 EXIT_BAD_ARGUMENTS: Final = 128
 
 
 class CommandError(StartError):
+    """An error with one of etcdctl's exit codes."""
+
     def __init__(self, text: str, hint: str = "", code: int = EXIT_FAILED) -> None:
         super().__init__(text, hint)
         self.exit_code = code
 
 
-_UNKNOWN_OUTCOME: Final = "It is not known whether this was done. Look before you repeat it"
+class ArgumentError(CommandError):
+    """The framework rejects the command line. `code` is etcdctl's; an admin command exits with 2 instead."""
 
 
-def complain(text: str, hint: str = "") -> None:
-    """For a failure after which the command goes on, also when stderr has no reader."""
+def print_error(text: str, hint: str = "") -> None:
+    """Report an error after which the command continues, even if stderr is closed."""
     with suppress(BrokenPipeError):
         sys.stderr.write(error_text(text, hint))
 
 
 def exit_code(text: str, otherwise: int) -> int:
-    """What a command exits with after an error with this text. A wrong password counts as a bad connection, because
-    etcdctl logs in when it connects."""
+    """The exit code for a client error. A wrong password is a bad connection: etcdctl logs in as it connects."""
     return EXIT_BAD_CONNECTION if "authentication failed" in text else otherwise
 
 
 @contextmanager
-def read_to_the_end(hint: str) -> Iterator[None]:
-    """For work in several steps. When its output is closed, as by `| head`, it stops, and that is no success."""
+def failing_on_closed_output(hint: str) -> Iterator[None]:
+    """For work that is left incomplete if its output is closed, as by `| head`. Other commands exit with 0 then."""
     try:
         yield
     except BrokenPipeError:
-        raise CommandError("the output has no reader any more, so this has stopped", hint) from None
+        raise CommandError("stopped because the output was closed", hint) from None
 
 
 @contextmanager
-def explained(code: int) -> Iterator[None]:
-    """Turns errors of the client into a CommandError."""
+def translating_client_errors(code: int) -> Iterator[None]:
+    """Turn the client's errors into a CommandError with this exit code and a hint."""
     try:
         yield
     except (StartError, OSError):
         raise
     except UnicodeEncodeError:
-        raise CommandError("an argument is not UTF-8", "Only keys and values may have other bytes", code) from None
+        raise CommandError("an argument is not UTF-8", "Only keys and values may contain other bytes", code) from None
     except Exception as failure:
         from raftkv.client import EtcdError, OutcomeUnknown
 
         if not isinstance(failure, EtcdError):
             raise
         text = described(failure)
-        hint = _UNKNOWN_OUTCOME if isinstance(failure, OutcomeUnknown) else remedy(text)
+        unknown = "The request may or may not have been applied. Check before you retry"
+        hint = unknown if isinstance(failure, OutcomeUnknown) else remedy(text)
         raise CommandError(text, hint, exit_code(text, code)) from failure
+
+
+@contextmanager
+def translating_storage_errors(failed: str, hint: str = "") -> Iterator[None]:
+    """Turn disk, backend, WAL and decryption errors into a StartError. `failed` is the prefix for an OSError."""
+    from raftkv.storage.backend import BackendError
+    from raftkv.storage.encryption import CorruptCiphertext, EncryptionError
+    from raftkv.storage.wal import WalError
+    from raftkv.system.remedies import remedy_for
+
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except (OSError, BackendError, WalError) as failure:
+        text = f"{failed}: {failure}" if isinstance(failure, OSError) else str(failure)
+        raise StartError(text, ". ".join(filter(None, (remedy_for(failure), hint)))) from failure
+    except EncryptionError as failure:
+        raise StartError(failure.text, failure.hint) from failure
+    except CorruptCiphertext as failure:
+        raise StartError(str(failure), "Use another snapshot") from failure

@@ -1,57 +1,66 @@
-"""Flags of the verbs, read as etcdctl reads them: anywhere among the arguments, until `--`.
+"""Flag declarations and their parser. As in etcdctl, flags may appear anywhere among the arguments until `--`.
 
-A verb has a table of its flags. Reading, help and completion all use that table.
+Parsing, help and completion all use the same declarations.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.cli.framework.failures import EXIT_FAILED, CommandError
+from raftkv.cli.framework.failures import ArgumentError
 from raftkv.cli.framework.program import program_name
+from raftkv.config.argv import Token, tokenize
 from raftkv.config.durations import parse_seconds
 from raftkv.config.nearest import nearest
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 class Kind(NamedTuple):
-    """What the value of a flag is."""
+    """The type of a flag's value."""
 
     metavar: str
-    """Empty: a switch, whose value may only follow after `=`."""
+    """Empty for a boolean flag."""
     parse: Callable[[str], Any]
-    unset: Any
+    """Raises ValueError. If it returns tuples, a repeated flag accumulates its values; otherwise the last wins."""
+    default: Any
 
 
-_TRUE: Final = frozenset({"1", "t", "true"})
-_FALSE: Final = frozenset({"0", "f", "false"})
-
-
-def _switch(text: str) -> bool:
-    if text.lower() not in _TRUE | _FALSE:
+def _boolean(text: str) -> bool:
+    if text.lower() not in ("1", "t", "true", "0", "f", "false"):
         raise ValueError(f"{text!r} is neither true nor false")
-    return text.lower() in _TRUE
+    return text.lower() in ("1", "t", "true")
 
 
-def _number(text: str) -> int:
+def _int64(text: str) -> int:
     digits = text[1:] if text[:1] in ("-", "+") else text
     if not (digits.isascii() and digits.isdigit()):
-        raise ValueError(f"{text!r} is not a whole number")
+        raise ValueError(f"{text!r} is not an integer")
     value = int(text)
     if not -(2**63) <= value < 2**63:
         raise ValueError(f"{text!r} is too large")
     return value
 
 
-def _list(text: str) -> tuple[str, ...]:
+def _comma_separated(text: str) -> tuple[str, ...]:
     return tuple(each.strip() for each in text.split(",") if each.strip())
 
 
-SWITCH: Final = Kind("", _switch, False)
+def _path(text: str) -> Path:
+    from pathlib import Path  # slow to import, and most commands do not need it
+
+    return Path(text)
+
+
+SWITCH: Final = Kind("", _boolean, False)
 TEXT: Final = Kind("TEXT", str, "")
-NUMBER: Final = Kind("N", _number, 0)
+NUMBER: Final = Kind("N", _int64, 0)
 DURATION: Final = Kind("TIME", parse_seconds, 0.0)
-LIST: Final = Kind("TEXT,...", _list, ())
+LIST: Final = Kind("TEXT,...", _comma_separated, ())
+REPEATED: Final = Kind("TEXT", lambda text: (text,), ())
+DIRECTORY: Final = Kind("DIR", _path, None)
 
 
 class Flag(NamedTuple):
@@ -60,132 +69,125 @@ class Flag(NamedTuple):
     kind: Kind = SWITCH
     short: str = ""
     default: Any = None
-    """None: what the kind has if nothing is given."""
+    """None: the default of the kind."""
     choices: tuple[str, ...] = ()
-    """For the completion. The verb checks the value."""
+    """For help and completion. Only the flags of `choice_flag` are checked against them by the parser."""
     metavar: str = ""
+    """FILE and DIR also make the shell complete paths."""
     completes: str = ""
-    """What the value names, such as "file"; empty: nothing that can be completed."""
+    """What the shell should fetch from the server to complete the value: "key", "lease" and so on."""
     is_hidden: bool = False
-    """Accepted for scripts that were written for etcdctl; the help leaves it out."""
+    """Left out of help and completion."""
+    is_ignored: bool = False
+    """Accepted for compatibility, but without effect on this command."""
+    negates: str = ""
+    """The boolean flag that this one turns off."""
 
     @property
     def unset(self) -> Any:
-        return self.kind.unset if self.default is None else self.default
+        return self.kind.default if self.default is None else self.default
 
     @property
     def value_name(self) -> str:
         return self.metavar or "|".join(self.choices) or self.kind.metavar
 
 
+def choice_flag(name: str, help_: str, choices: tuple[str, ...], short: str = "") -> Flag:
+    """A flag that accepts only these values. It is empty by default."""
+
+    def check(text: str) -> str:
+        if text not in choices:
+            raise ValueError(f"{text!r} is not one of {', '.join(choices)}")
+        return text
+
+    return Flag(name, help_, Kind("TEXT", check, ""), short, choices=choices)
+
+
+def ignored(flags: Iterable[Flag]) -> tuple[Flag, ...]:
+    """These flags, hidden and accepting any value. Scripts for etcdctl pass the same flags to every command."""
+    return tuple(
+        Flag(flag.name, "", TEXT if flag.kind.metavar else SWITCH, flag.short, is_hidden=True, is_ignored=True)
+        for flag in flags
+    )
+
+
+def by_name(*tables: Iterable[Flag]) -> dict[str, Flag]:
+    """If a name occurs twice, the later flag wins."""
+    return {flag.name: flag for table in tables for flag in table}
+
+
 class ParsedArgs:
-    """A command line that was read."""
+    """A parsed command line."""
 
     def __init__(
-        self,
-        arguments: tuple[str, ...],
-        before_dashes: int,
-        has_dashes: bool,
-        values: Mapping[str, Any],
-        table: Mapping[str, Flag],
+        self, positional: tuple[str, ...], dashes_at: int | None, values: Mapping[str, Any], table: Mapping[str, Flag]
     ) -> None:
-        self.positional: Final = arguments
-        """All that is no flag."""
-        self.before_dashes: Final = before_dashes
-        """How many of these came before `--`; all if there is none."""
-        self.has_dashes: Final = has_dashes
+        self.positional: Final = positional
+        self.dashes_at: Final = dashes_at
+        """The number of positional arguments before `--`, or None without `--`."""
         self.values: Final = values
-        """Name of a flag -> its value. It has only the flags that were given."""
-        self._table: Final = table
+        """Flag name -> value, only for the flags that were set."""
+        self.table: Final = table
 
     def __getitem__(self, name: str) -> Any:
-        """The value of a flag, given or not."""
-        return self.values[name] if name in self.values else self._table[name].unset
+        """The value of a flag, or its default."""
+        return self.values[name] if name in self.values else self.table[name].unset
 
     def has(self, name: str) -> bool:
         return name in self.values
 
     def with_values(self, values: Mapping[str, Any]) -> ParsedArgs:
-        return ParsedArgs(self.positional, self.before_dashes, self.has_dashes, values, self._table)
+        return ParsedArgs(self.positional, self.dashes_at, values, self.table)
 
 
-def by_name(*tables: Iterable[Flag]) -> dict[str, Flag]:
-    return {flag.name: flag for table in tables for flag in table}
+def tokens_of(argv: Sequence[str], table: Mapping[str, Flag]) -> Iterator[Token]:
+    takes_value = {name: bool(flag.kind.metavar) for name, flag in table.items()}
+    return tokenize(argv, takes_value, {flag.short: name for name, flag in table.items() if flag.short})
 
 
-def read(argv: Sequence[str], table: Mapping[str, Flag], command: str) -> ParsedArgs:
-    """Raises CommandError. `command`: how messages call it."""
-    shorts = {flag.short: flag for flag in table.values() if flag.short}
-    arguments: list[str] = []
+def read(argv: Sequence[str], table: Mapping[str, Flag], command: str, *, is_strict: bool = False) -> ParsedArgs:
+    """Raises ArgumentError.
+
+    command: its name for error messages.
+    is_strict: do not take a following flag as a value, as in `--data-dir $EMPTY --name=m1`. etcdctl does.
+    """
+    positional: list[str] = []
     values: dict[str, Any] = {}
-    words = list(argv)
-    while words:
-        word = words.pop(0)
-        if word == "--":
-            return ParsedArgs((*arguments, *words), len(arguments), True, values, table)
-        if not word.startswith("-") or word == "-":
-            arguments.append(word)
-            continue
-        if word.startswith("--"):
-            name, equals, text = word[2:].partition("=")
-            flag = table.get(name)
-            if flag is None:
-                raise _unknown(f"--{name}", name, table, command)
+    dashes_at = None
+    for token in tokens_of(argv, table):
+        if token.kind == "positional":
+            positional.append(token.word)
+        elif token.kind == "--":
+            dashes_at = len(positional)
+        elif token.kind == "unknown":
+            match = nearest(token.name, [each.name for each in table.values() if not each.is_hidden])
+            shown = token.word.partition("=")[0]  # the value may be a secret
+            hint = f"Did you mean --{match}?" if match else see_help(command)
+            raise ArgumentError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
+        elif token.value is None or (is_strict and token.value.startswith("--") and "=" not in token.word):
+            example = f"--{token.name}={table[token.name].value_name}"
+            raise ArgumentError(f"--{token.name} needs a value: {example}", see_help(command))
         else:
-            flag = shorts.get(word[1])
-            if flag is None:
-                raise _unknown(word, word[1:].partition("=")[0], table, command)
-            equals, text = word[2:3], word[2:].removeprefix("=")
-            if flag.kind is SWITCH and equals not in ("", "="):
-                words.insert(0, f"-{word[2:]}")  # several switches in one word
-                equals = text = ""
-        if flag.kind is SWITCH and not equals:
-            text = "true"
-        elif not equals:
-            if not words:
-                raise CommandError(f"--{flag.name} needs a value: --{flag.name}={flag.value_name}", _see(command))
-            text = words.pop(0)
-        store(values, flag, text, f"--{flag.name}")
-    return ParsedArgs(tuple(arguments), len(arguments), False, values, table)
-
-
-def are_flags(words: Sequence[str], table: Mapping[str, Flag]) -> bool:
-    """Whether the words are nothing but flags of the table, with valid values."""
-    try:
-        return not read(words, table, "").positional
-    except CommandError:
-        return False
+            store(values, table[token.name], token.value, f"--{token.name}")
+    return ParsedArgs(tuple(positional), dashes_at, values, table)
 
 
 def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:
-    """Raises CommandError."""
+    """Parse the value of a flag into `values`. Raises ArgumentError."""
     try:
         value = flag.kind.parse(text)
     except ValueError as error:
-        raise CommandError(f"{origin}: {error}", code=EXIT_FAILED) from None
-    if flag.kind is LIST:
-        value = (*values.get(flag.name, ()), *value)
-    values[flag.name] = value
+        raise ArgumentError(f"{origin}: {error}") from None
+    if flag.negates:
+        values[flag.negates] = not value
+    else:
+        values[flag.name] = (*values.get(flag.name, ()), *value) if isinstance(value, tuple) else value
 
 
-def _unknown(shown: str, name: str, table: Mapping[str, Flag], command: str) -> CommandError:
-    match = nearest(name, [each.name for each in table.values() if not each.is_hidden])
-    hint = f"Did you mean --{match}?" if match else _see(command)
-    return CommandError(f"unknown flag {shown} for `{program_name()} {command}`", hint)
+def first_positional(argv: Sequence[str], table: Mapping[str, Flag]) -> int | None:
+    """The index of the first word that is neither a flag nor the value of one."""
+    return next((token.at for token in tokens_of(argv, table) if token.kind in ("positional", "--")), None)
 
 
-def _see(command: str) -> str:
+def see_help(command: str) -> str:
     return f"See `{program_name()} {command} --help`"
-
-
-def first_argument(argv: Sequence[str], flags: Mapping[str, Flag]) -> int | None:
-    """Where the first word is that is neither a flag nor the value of one."""
-    shorts = {flag.short: flag for flag in flags.values() if flag.short}
-    at = 0
-    while at < len(argv):
-        word = argv[at]
-        if not word.startswith("-") or word in ("-", "--"):
-            return at
-        flag = flags.get(word[2:]) if word.startswith("--") else shorts.get(word[1:])
-        at += 2 if flag is not None and flag.kind.metavar else 1
-    return None

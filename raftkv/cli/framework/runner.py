@@ -1,54 +1,159 @@
-"""Runs a verb: reads its command line, and turns its failures into messages and exit codes."""
+"""Finds the command that a command line names, parses its flags and runs it."""
 
 from __future__ import annotations
 
 import importlib
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
 
-from raftkv.cli.framework.command import Group, Verb, flags_of
-from raftkv.cli.framework.connection import show_settings, with_environment
-from raftkv.cli.framework.failures import CommandError, explained
-from raftkv.cli.framework.flags import first_argument, read
+from raftkv.cli.framework.command import Command, Group, Program, find, flags_of
+from raftkv.cli.framework.connection import GLOBAL, print_global_flags, with_environment
+from raftkv.cli.framework.failures import ArgumentError, translating_client_errors
+from raftkv.cli.framework.flags import Flag, ParsedArgs, first_positional, read, see_help
+from raftkv.cli.framework.help import command_help, program_help
 from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.framework.session import Session
 from raftkv.config.nearest import nearest
+from raftkv.errors import StartError, UsageError
+
+_SHORTHANDS: Final = {"-h": "help", "-help": "help", "--help": "help", "--version": "version"}
 
 
-def run(command: Verb | Group, argv: Sequence[str], words: str = "") -> int:
-    """The exit code. `words`: the names of the groups that the verb is in. Raises StartError."""
-    words = f"{words} {command.name}".strip()
+def dispatch(program: Program, argv: Sequence[str]) -> int:
+    """Run a command line and return its exit code. Raises StartError."""
+    if not argv:
+        sys.stderr.write(program_help(program))
+        return UsageError.exit_code
+    name, rest = _split_command(program, argv)
+    if name == "help":
+        sys.stdout.write(_help_topic(program, rest))
+        return EXIT_OK
+    command = _top_level(program, name)
+    with _usage_exit_code(command):
+        return _run(command, rest, command.name)
+
+
+def _split_command(program: Program, argv: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """The name of the command, and the other words. As in etcdctl, flags may come before the name."""
+    if not argv[0].startswith("-") or argv[0] in _SHORTHANDS:
+        return _SHORTHANDS.get(argv[0], argv[0]), argv[1:]
+
+    # Only a command's own flags decide whether a word is its name or a value, as in `--data-dir backup snapshot`.
+    def is_name(at: int) -> bool:
+        command = find(argv[at], program.commands)
+        return _are_flags(argv[:at], {**GLOBAL, **(flags_of(command) if command else {})})
+
+    at = next((at for at, word in enumerate(argv) if not word.startswith("-") and is_name(at)), None)
+    if at is None and argv[0].lstrip("-").partition("=")[0] in (*GLOBAL, "w", "o", "d"):
+        at = first_positional(argv, GLOBAL)  # the command will report the invalid flag
+    return (argv[0], argv[1:]) if at is None else (argv[at], [*argv[:at], *argv[at + 1 :]])
+
+
+def _are_flags(words: Sequence[str], table: Mapping[str, Flag]) -> bool:
+    try:
+        return not read(words, table, "").positional
+    except ArgumentError:
+        return False
+
+
+def _top_level(program: Program, name: str) -> Command | Group:
+    """Raises StartError."""
+    if name in program.unsupported:
+        raise StartError(f"this {program_name()} is raftkv, which does not support `{name}`", program.unsupported[name])
+    command = find(name, program.commands)
+    if command is not None:
+        return command
+    if not name.startswith("-"):
+        match = nearest(name, [each.name for each in program.listed], 0.6)
+        raise UsageError(f"unknown command {name!r}", f"Did you mean {match}?" if match else "")
+    hint = f"To start a member, write: raftkv serve {name} …" if program_name() == "raftkv" else ""
+    raise UsageError(f"unknown flag {name}, or no command follows it", hint)
+
+
+def _subcommand(group: Group, name: str) -> Command | Group:
+    """Raises ArgumentError."""
+    command = find(name, group.commands)
+    if command is None:
+        match = nearest(name, [each.name for each in group.commands], 0.6)
+        hint = f"Did you mean {match}?" if match else see_help(group.name)
+        raise ArgumentError(f"unknown command {name!r} for `{program_name()} {group.name}`", hint)
+    return command
+
+
+@contextmanager
+def _usage_exit_code(command: Command | Group) -> Iterator[None]:
+    try:
+        yield
+    except ArgumentError as error:
+        if command.is_admin:
+            raise UsageError(error.text, error.hint) from None
+        raise
+
+
+def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
+    """`path`: the full name of the command, such as "member add"."""
+    table = flags_of(command)
     if isinstance(command, Group):
-        return _run_group(command, argv, words)
-    args = read(argv, flags_of(command), words)
+        at = first_positional(argv, table)
+        if at is not None:
+            subcommand = _subcommand(command, argv[at])
+            return _run(subcommand, [*argv[:at], *argv[at + 1 :]], f"{path} {subcommand.name}")
+        is_error = command.is_admin and not _asks_for_help(argv)
+        (sys.stderr if is_error else sys.stdout).write(command_help(command, path))
+        return UsageError.exit_code if is_error else EXIT_OK
+    if command.is_raw:
+        return _load(command)(argv) or EXIT_OK
+    if command.is_admin and _asks_for_help(argv):
+        argv = ["--help"]  # even if the rest is invalid
+    args = read(argv, table, path, is_strict=command.is_admin)
     if args["help"]:
-        return _explain(command, words)
-    args = with_environment(args, os.environ)
-    if args["debug"]:
-        show_settings(args)
-    session = Session(args, command.formats)
-    with explained(command.failure_code):
-        module, function = command.run.split(":")
-        code = getattr(importlib.import_module(f"raftkv.cli.commands.{module}"), function)(session)
-    return code or EXIT_OK
+        sys.stdout.write(command_help(command, path))
+        return EXIT_OK
+    if command.is_admin:
+        _check_argument_count(command, args, path)
+        session = Session(args, frozenset())
+    else:
+        args = with_environment(args, os.environ)
+        if args["debug"]:
+            print_global_flags(args)
+        session = Session(args, command.formats)
+    with translating_client_errors(command.failure_code):
+        return _load(command)(session) or EXIT_OK
 
 
-def _run_group(group: Group, argv: Sequence[str], words: str) -> int:
-    """Flags may come before the name of the verb."""
-    at = first_argument(argv, flags_of(group))
-    if at is None:
-        return _explain(group, words)
-    verb = group.find(argv[at])
-    if verb is None:
-        match = nearest(argv[at], [each.name for each in group.verbs], 0.6)
-        hint = f"Did you mean {match}?" if match else f"See `{program_name()} {words} --help`"
-        raise CommandError(f"unknown command {argv[at]!r} of `{program_name()} {words}`", hint)
-    return run(verb, [*argv[:at], *argv[at + 1 :]], words)
+def _asks_for_help(argv: Sequence[str]) -> bool:
+    flags = argv[: argv.index("--")] if "--" in argv else argv
+    return "-h" in flags or "--help" in flags
 
 
-def _explain(command: Verb | Group, words: str) -> int:
-    from raftkv.cli.framework.help import usage
+def _check_argument_count(command: Command, args: ParsedArgs, path: str) -> None:
+    """In `usage`, [NAME] is optional and NAME... may be repeated. Raises ArgumentError."""
+    names, count = command.usage.split(), len(args.positional)
+    required = [name for name in names if not name.startswith("[")]
+    if count < len(required):
+        raise ArgumentError(f"missing argument {required[count].removesuffix('...')}", see_help(path))
+    # `version --debug true`: a command without arguments tolerates values after the boolean flags that it ignores.
+    switches = [flag for flag in command.flags if flag.is_ignored and not flag.kind.metavar and args.has(flag.name)]
+    if count > (len(names) or len(switches)) and "..." not in command.usage:
+        raise ArgumentError(f"unexpected argument {args.positional[len(names)]!r}", see_help(path))
 
-    sys.stdout.write(usage(command, words))
-    return EXIT_OK
+
+def _load(command: Command) -> Any:
+    module, function = command.run.split(":")
+    return getattr(importlib.import_module(f"raftkv.cli.commands.{module}"), function)
+
+
+def _help_topic(program: Program, words: Sequence[str]) -> str:
+    """The output of `help WORDS...`. Raises StartError."""
+    if not words or words[0].startswith("-") or words[0] == "help":
+        return program_help(program)
+    command = _top_level(program, words[0])
+    at = first_positional(words[1:], flags_of(command))
+    if not isinstance(command, Group) or at is None:
+        return command_help(command, command.name)
+    with _usage_exit_code(command):
+        subcommand = _subcommand(command, words[1 + at])
+    return command_help(subcommand, f"{command.name} {subcommand.name}")

@@ -1,7 +1,8 @@
-"""One run of a verb: its command line, its client and its output."""
+"""One run of a command: its arguments, its client and its output."""
 
 from __future__ import annotations
 
+import sys
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -23,9 +24,9 @@ if TYPE_CHECKING:
 
 class Session:
     def __init__(self, args: ParsedArgs, formats: frozenset[str]) -> None:
-        """Raises CommandError for a format that the verb does not have."""
+        """`formats`: the supported values of --write-out; empty for an admin command. Raises CommandError."""
         self.args: Final = args
-        self.out: Final = Output(_form(args, formats), args["hex"])
+        self.out: Final = Output(_format(args, formats), args["hex"]) if formats else Output(Format.SIMPLE, False)
 
     @property
     def arguments(self) -> tuple[str, ...]:
@@ -37,13 +38,13 @@ class Session:
     def one_argument(self, what: str) -> str:
         """Raises CommandError."""
         if len(self.arguments) != 1:
-            raise CommandError(f"one argument is needed: {what}", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"expected one argument: {what}", code=EXIT_BAD_ARGUMENTS)
         return self.arguments[0]
 
     def no_arguments(self) -> None:
         """Raises CommandError."""
         if self.arguments:
-            raise CommandError(f"{self.arguments[0]!r} is one argument too many", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"unexpected argument {self.arguments[0]!r}", code=EXIT_BAD_ARGUMENTS)
 
     @cached_property
     def endpoints(self) -> tuple[str, ...]:
@@ -71,19 +72,15 @@ def call(client: Client, method: Method[R], request: Message) -> R:
     return client.call(method.name, request, method.response, repeatable=method.repeatable)
 
 
-def _form(args: ParsedArgs, formats: frozenset[str]) -> Format:
-    import sys
-
+def _format(args: ParsedArgs, formats: frozenset[str]) -> Format:
     output, wanted = args["output"], args["write-out"]
     if output not in ("", "text", "json"):
-        raise CommandError(f"-o {output}: there is no such format", "Choose text or json", EXIT_BAD_VALUE)
+        raise CommandError(f"-o {output}: unknown format", "Choose text or json", EXIT_BAD_VALUE)
     if output == "json":
         return Format.NATIVE_JSON
     if not args.has("write-out"):
         return Format.PRETTY if sys.stdout.isatty() and program_name() == "raftkv" else Format.SIMPLE
     if wanted not in formats:
-        known = ", ".join(sorted(formats))
-        raise CommandError(
-            f"-w {wanted}: this command does not have this format", f"Choose one of {known}", EXIT_BAD_VALUE
-        )
+        hint = f"Choose one of {', '.join(sorted(formats))}"
+        raise CommandError(f"-w {wanted}: this command does not support that format", hint, EXIT_BAD_VALUE)
     return Format(wanted)

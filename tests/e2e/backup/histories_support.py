@@ -10,13 +10,12 @@ import threading
 from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
 
-from raftkv.cli.commands import backup as backup_command
-from raftkv.cli.commands import snapshot as snapshot_command
 from raftkv.client import AsyncClient, Client
 from raftkv.tools.backup.health import Health
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets.directory import DirectoryTarget
 from raftkv.tools.snapshot.save import snapshot_hash
+from tests.support.cli import run_raising
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -48,7 +47,7 @@ class Lives:
         shutil.rmtree(self.server.data_dir)
         if snapshot is not None:
             flags = [each for each in self.server.command() if each.startswith(("--name", "--data-dir", "--initial-"))]
-            assert snapshot_command.run(["restore", str(snapshot), *flags]) == 0
+            assert run_raising("snapshot", "restore", str(snapshot), *flags) == 0
         self.server.start()
         self._begin(hashes or {})
 
@@ -152,7 +151,7 @@ class LocalBackup:
     def command(self, verb: str, *flags: str) -> str:
         """Its output. Raises StartError."""
         with redirect_stdout(io.StringIO()) as output:
-            assert backup_command.run([verb, str(self.path), *flags]) == 0
+            assert run_raising("backup", verb, str(self.path), *flags) == 0
         return output.getvalue()
 
     def listed(self) -> list[dict]:

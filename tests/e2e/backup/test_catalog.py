@@ -29,7 +29,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.cli.commands import backup as backup_command
 from raftkv.client import Code, Unavailable
 from raftkv.errors import StartError
 from raftkv.pb import backup_pb2, peer_pb2
@@ -49,6 +48,7 @@ from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets import Target, open_target
 from raftkv.tools.backup.verify import verify
 from tests.support.async_waiting import WAIT_TIMEOUT_S, until
+from tests.support.cli import run_raising
 
 DAY_S = 86400
 GENERATION = "20261221T000000Z-00000000"
@@ -386,9 +386,9 @@ def test_a_wrong_clock_makes_no_old_backup_new(tmp_path: Path) -> None:
     target, now_s = open_target(str(tmp_path)), int(time.time())
     for index, age_s, why in ((1, 0, ""), (2, DAY_S, "s old"), (3, -DAY_S, "in the future")):
         _put_base(target, index, now_s - age_s)
-        assert backup_command.run(["verify", str(tmp_path)]) == 0
+        assert run_raising("backup", "verify", str(tmp_path)) == 0
         with pytest.raises(StartError, match=why) if why else nullcontext():
-            assert backup_command.run(["verify", str(tmp_path), "--max-age=5m"]) == 0
+            assert run_raising("backup", "verify", str(tmp_path), "--max-age=5m") == 0
 
 
 def test_verify_reads_a_file_into_which_others_were_joined_meanwhile(tmp_path: Path) -> None:
@@ -446,10 +446,10 @@ def test_a_list_names_a_gap_in_the_log(tmp_path: Path, capsys: pytest.CaptureFix
     _put_base(target, 1)
     for first, last in ((2, 5), (6, 7), (8, 9)):
         target.put(_log(first, last), b"log")
-    assert backup_command.run(["list", str(tmp_path)]) == 0
+    assert run_raising("backup", "list", str(tmp_path)) == 0
     assert capsys.readouterr().err == ""
     target.delete([_log(6, 7)])
-    assert backup_command.run(["list", str(tmp_path)]) == 0
+    assert run_raising("backup", "list", str(tmp_path)) == 0
     assert f"{GENERATION} has a gap in its log" in capsys.readouterr().err
 
 

@@ -13,8 +13,6 @@ from typing import NamedTuple
 
 import pytest
 
-from raftkv.cli.commands import backup as backup_command
-from raftkv.cli.commands import snapshot as snapshot_command
 from raftkv.client import Client
 from raftkv.errors import UsageError
 from raftkv.storage.encryption import (
@@ -27,6 +25,7 @@ from raftkv.storage.encryption import (
 )
 from raftkv.tools.backup import logfile
 from tests.support.backup_service import Backup
+from tests.support.cli import run_raising
 from tests.support.forked_cli import ForkedCli
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
@@ -153,12 +152,12 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
         ((*status, "--identity=missing"), "cannot read 'missing'"),
         ((*run, key.identity), "only for --verify-every"),
         (("backup", "run", ".", key.encrypt_to, "--verify-every=1h"), "needs --identity"),
-        (("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"), "each drill reads --identity"),
+        (("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"), "each verification reads --identity"),
         (("backup", "verify", ".", key.identity), "only for --full"),
         (("backup", "restore", ".", key.encrypt_to), "only for --snapshot"),
     ]:
         with pytest.raises(UsageError, match=expected) as rejected:
-            {"snapshot": snapshot_command, "backup": backup_command}[words[0]].run(words[1:])
+            run_raising(*words)
         assert key.private[20:-1] not in str(rejected.value)
     os.close(piped)
 

@@ -26,6 +26,7 @@ from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.e2e.backup.histories_support import Lives, LocalBackup
+from tests.support.cli import parse, run_raising
 from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import Server, clean_environment
 from tests.support.waiting import wait_until
@@ -275,14 +276,14 @@ def test_a_snapshot_goes_to_standard_output_and_nothing_else_does(local_backup, 
 
 def test_flags_that_could_have_no_effect_are_rejected(tmp_path, monkeypatch):
     with pytest.raises(UsageError, match="--verify-every needs"):
-        backup_command.run(["run", str(tmp_path), "--once", "--verify-every=1d"])
+        run_raising("backup", "run", str(tmp_path), "--once", "--verify-every=1d")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     with pytest.raises(UsageError, match="is a terminal"):
-        backup_command.run(["restore", str(tmp_path), "--snapshot=-"])
+        run_raising("backup", "restore", str(tmp_path), "--snapshot=-")
 
 
 def test_the_timeout_and_the_window_reach_the_service(monkeypatch):
     monkeypatch.setattr("raftkv.client.AsyncClient", dict)
-    arguments = backup_command.make_parser().read(["run", "target", "--command-timeout=90s", "--keep=7d"])
+    arguments = parse("backup", "run", "target", "--command-timeout=90s", "--keep=7d")
     assert backup_command._client(arguments)["timeout"] == 90
-    assert arguments.keep == 7 * 86400
+    assert arguments["keep"] == 7 * 86400

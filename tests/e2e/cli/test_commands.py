@@ -11,12 +11,9 @@ from pathlib import Path
 import pytest
 
 from raftkv.cli.commands import serve
-from raftkv.cli.main import COMMANDS, run
+from raftkv.cli.main import run
 from raftkv.config import Config
-from raftkv.config.capabilities import UNSUPPORTED
-from raftkv.config.settings import Group
-from raftkv.config.tables import FEATURE_GATES, SETTINGS
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError
 from raftkv.system.compiled import IS_COMPILED
 
 Capture = pytest.CaptureFixture[str]
@@ -76,36 +73,11 @@ def test_version_of_the_package_is_the_same() -> None:
     assert version("raftkv") == RAFTKV_VERSION, "run: make setup"
 
 
-@pytest.mark.parametrize("argv", [["--help"], ["-h"], ["help"], ["help", "--help"]])
-def test_overview(argv: list[str], capsys: Capture) -> None:
-    assert run(argv) == 0
-    text = capsys.readouterr().out
-    assert all(name in text and command.summary in text for name, command in COMMANDS.items())
-
-
 def test_no_command_is_a_usage_error(capsys: Capture) -> None:
     assert run([]) == 2
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert "Commands:" in captured.err
-
-
-@pytest.mark.parametrize("command", ["serve", "cluster", "kv", "snapshot", "rebuild", "doctor", "version"])
-def test_help_of_a_command(command: str, capsys: Capture) -> None:
-    assert run(["help", command]) == 0
-    by_help = capsys.readouterr().out
-    assert run([command, "--help"]) == 0
-    assert capsys.readouterr().out == by_help
-    assert f"raftkv {command}" in by_help
-
-
-def test_help_has_no_colours(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    """It goes to stderr if the verb is missing, and that may be a file when stdout is a terminal."""
-    monkeypatch.setenv("FORCE_COLOR", "1")  # as on a terminal
-    assert run(["cluster"]) == UsageError.exit_code
-    said = capsys.readouterr().err
-    assert "cluster start" in said
-    assert "\x1b" not in said
+    assert "Run members:" in captured.err
 
 
 def test_a_server_does_not_import_the_other_commands() -> None:
@@ -115,31 +87,18 @@ def test_a_server_does_not_import_the_other_commands() -> None:
     assert done.stdout == "[]\n"
 
 
-def test_serve_help_lists_all_settings(capsys: Capture) -> None:
-    assert run(["serve", "-h"]) == 0
-    text = capsys.readouterr().out
-    for group in Group:
-        assert f"\n{group.value}:\n" in text
-    for setting in SETTINGS.values():
-        assert f"\n  --{setting.name} " in text
-        assert f"[{setting.env}]" in text
-        assert setting.default in text
-    assert all(f"\n  {gate}\n" in text for gate in FEATURE_GATES)
-    assert "\x1b" not in text
-    assert any(capability.value in text for capability in UNSUPPORTED)
-
-
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
         (["serv"], "raftkv: unknown command 'serv'\n        Did you mean serve?\n"),
         (["help", "x"], "raftkv: unknown command 'x'\n"),
-        (
-            ["--name=x"],
-            ("raftkv: --name=x is given before a command\n        To start a member, write: raftkv serve --name=x …\n"),
-        ),
-        (["version", "-o", "xml"], "raftkv: argument -o/--output: invalid choice: 'xml'"),
-        (["serve", "--nmae=x"], "raftkv: unknown flag --nmae\n        Did you mean --name?\nUsage: "),
+        (["--name=x"], "raftkv: unknown flag --name=x, or no command follows it\n        To start a member, write: "),
+        (["--name=x", "serve"], "raftkv: unknown flag --name=x, or no command follows it\n"),
+        (["version", "x"], "raftkv: unexpected argument 'x'\n"),
+        (["completion", "csh"], "raftkv: unknown shell 'csh'\n"),
+        (["help", "cluster", "x"], "raftkv: unknown command 'x' for `raftkv cluster`\n"),
+        (["version", "-o", "xml"], "raftkv: --output: 'xml' is not one of text, json"),
+        (["serve", "--nmae=x"], "raftkv: unknown flag --nmae\n        Did you mean --name?\nSee `raftkv serve --help`"),
     ],
 )
 def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
@@ -162,8 +121,8 @@ def test_serve_hands_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPat
     assert seen[0].name == "n1"
     lines = [json.loads(line) for line in capsys.readouterr().err.splitlines()]
     assert [line["msg"] for line in lines] == [
-        "raftkv starts",
-        "settings given",
+        "starting raftkv",
+        "configured settings",
         "settings are accepted but have no effect",
     ]
     assert lines[2]["max-wals"]
@@ -179,7 +138,7 @@ def test_serve_hands_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPat
             OSError(errno.EMFILE, "Too many open files"),
             1,
             (
-                "raftkv: the operating system refused a request: [Errno 24] Too many open files\n"
+                "raftkv: operating system error: [Errno 24] Too many open files\n"
                 "        Raise `ulimit -n` for this process. The data is not corrupt\n"
             ),
         ),

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands.completion.command import _lines, split
+from raftkv.cli.commands.completion.shells import _lines, split
 from tests.support.forked_cli import ForkedCli, raftkv_script
 from tests.support.processes import Server, clean_environment
 from tests.support.terminal import on_terminal
@@ -53,6 +53,8 @@ def completed(cli: ForkedCli, member: Server, *words: str) -> list[str]:
         (("cluster", "start", "--size", ""), ["3", "5"]),
         (("serve", "--auto-compaction-m"), ["--auto-compaction-mode"]),
         (("serve", "--auto-compaction-mode="), ["--auto-compaction-mode=periodic", "--auto-compaction-mode=revision"]),
+        (("serve", "--pre-vote=f"), ["--pre-vote=false"]),
+        (("snapshot", "save", "--format", "e"), ["etcd"]),
         (("help", "def"), ["defrag"]),
         (("completion", ""), ["bash", "zsh", "fish"]),
         (("role", "grant-permission", "r", "re"), ["read", "readwrite"]),
@@ -113,9 +115,9 @@ def test_bash_runs_nothing_that_a_key_holds(quote: str, left_out: str, monkeypat
     """It inserts what it gets as it is, and Enter would run what is in $(...)."""
     names = ["a$(echo x)", "a`echo x`", "a$HOME", 'a"b', r"a\b", "a'b", "a!b"]
     monkeypatch.setattr(
-        "raftkv.cli.commands.completion.candidates.candidates", lambda _commands, _words: [(name, "") for name in names]
+        "raftkv.cli.commands.completion.shells.candidates", lambda _words: [(name, "") for name in names]
     )
-    words = [f"{quote}{name}{quote}" for name in _lines({}, "bash", f"raftkv get {quote}a", ":=")]
+    words = [f"{quote}{name}{quote}" for name in _lines("bash", f"raftkv get {quote}a", ":=")]
     script = f"printf '%s\\n' {' '.join(words)}"
     done = subprocess.run(("bash", "-c", script), capture_output=True, text=True, check=True)
     assert done.stdout.splitlines() == [name for name in names if name != left_out]

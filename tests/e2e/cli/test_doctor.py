@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from raftkv.cli.commands import doctor
 from raftkv.cli.main import run
 from raftkv.config.urls import Url
 from raftkv.storage.backend.space.volume import Mount, Volume
@@ -25,6 +24,7 @@ from raftkv.tools.doctor import disk as doctor_disk
 from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Latencies
 from raftkv.tools.doctor.network import NoResponse, RoundTrips
+from tests.support.cli import parse
 from tests.support.processes import RAFTKV
 from tests.support.secure import SecureServer, ctl_flags
 from tests.support.small_disk import small_file_system
@@ -42,20 +42,20 @@ SLOW = Timing(Latencies(400, 0.008, 0.012, 0.024, 0.118), 10.0)
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (["frobnicate"], "argument COMMAND: invalid choice: 'frobnicate'"),
-        (["disk", "--duration=0"], "argument --duration: '0' is not between 0 and an hour"),
-        (["disk", "--duration=2h"], "argument --duration: '2h' is not between 0 and an hour"),
-        (["disk", "--duration=-1s"], "argument --duration: '-1s' is not between 0 and an hour"),
-        (["disk", "--duration=soon"], "argument --duration: 'soon' is not a duration; write numbers with units"),
-        (["disk", "--size=0"], "argument --size: '0' is not a number of bytes from 1 to 4,194,304"),
-        (["disk", "--size=2k"], "argument --size: '2k' is not a number of bytes"),
-        (["disk", "-o", "xml"], "argument -o/--output: invalid choice: 'xml'"),
-        (["disk", "x"], "unrecognized arguments: x"),
-        (["network"], "the following arguments are required: ENDPOINT\n        See `raftkv doctor network --help`"),
+        (["frobnicate"], "unknown command 'frobnicate'"),
+        (["disk", "--duration=0"], "--duration: '0' is not between 0 and an hour"),
+        (["disk", "--duration=2h"], "--duration: '2h' is not between 0 and an hour"),
+        (["disk", "--duration=-1s"], "--duration: '-1s' is negative"),
+        (["disk", "--duration=soon"], "--duration: 'soon' is not a duration; write numbers with units"),
+        (["disk", "--size=0"], "--size: 0 is not a number of bytes from 1 to 4,194,304"),
+        (["disk", "--size=2k"], "--size: '2k' is not an integer"),
+        (["disk", "-o", "xml"], "--output: 'xml' is not one of"),
+        (["disk", "x"], "unexpected argument 'x'"),
+        (["network"], "missing argument ENDPOINT\n        See `raftkv doctor network --help`"),
         (["network", "h"], "URL 'http://h' must have the form scheme://host:port; the port is missing"),
         (["network", "unix:///run/x"], "unix:///run/x is a socket on this machine\n        Name an http:// or"),
         (["network", "http://h:1", "--cert=c"], "--cert needs an https:// URL, not http://h:1"),
-        (["network", "h:1", "--key=k"], "one of --cert and --key is given without the other"),
+        (["network", "h:1", "--key=k"], "--cert and --key must be given together"),
     ],
 )
 def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
@@ -64,23 +64,10 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
     assert capsys.readouterr().err.startswith(f"raftkv: {message}")
 
 
-def test_without_a_command(capsys: Capture) -> None:
-    assert run(["doctor"]) == 2
-    assert "raftkv doctor disk --dir=" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize("verb", ["disk", "network"])
-def test_help_has_examples(verb: str, capsys: Capture) -> None:
-    assert run(["doctor", verb, "--help"]) == 0
-    text = capsys.readouterr().out
-    assert f"usage: raftkv doctor {verb}" in text
-    assert "less than 10 ms" in text
-
-
 @pytest.mark.parametrize(("text", "seconds"), [("5", 5), ("0.5", 0.5), ("30s", 30), ("1m30s", 90), ("200ms", 0.2)])
 def test_durations(text: str, seconds: float) -> None:
     """A plain number counts seconds."""
-    assert doctor._duration_s(text) == seconds
+    assert parse("doctor", "disk", f"--duration={text}")["duration"] == seconds
 
 
 # --- disk -------------------------------------------------------------------------------------------------------------
@@ -283,7 +270,7 @@ def test_answers(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
 
 def test_a_host_name_with_an_empty_part(capsys: Capture) -> None:
     assert run(network("http://db1..example:2380")) == 1
-    assert "PROBLEM: http://db1..example:2380: this is no host name" in capsys.readouterr().out
+    assert "PROBLEM: http://db1..example:2380: invalid host name" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

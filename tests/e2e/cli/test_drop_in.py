@@ -53,12 +53,12 @@ def test_versions(names):
     ("command", "has", "lacks"),
     [
         ("etcd --help", "etcd [flags]", "raftkv serve"),
-        ("etcd -h", "--log-format=json and --convert-etcd-data=true", "all defaults"),
+        ("etcd -h", "--log-format=json and --convert-etcd-data=true", "except for the default"),
         ("etcdctl", "  member ", "  serve "),
         ("etcdctl help member add", "Usage: etcdctl member add", "raftkv member"),
-        ("etcdctl snapshot --help", "usage: etcdctl snapshot", "raftkv snapshot"),
+        ("etcdctl snapshot --help", "Usage: etcdctl snapshot", "raftkv snapshot"),
         ("etcdutl --help", "  hashkv ", "  get "),
-        ("etcdutl defrag -h", "usage: etcdutl defrag", "--endpoints"),
+        ("etcdutl defrag -h", "Usage: etcdutl defrag", "--endpoints"),
     ],
 )
 def test_help_fits_the_name(names, command, has, lacks):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.framework.failures import complain
+from raftkv.cli.framework.failures import print_error
 
 
 def raftkv(*argv: str, cwd: Path, **environ: str) -> subprocess.CompletedProcess[str]:
@@ -79,7 +79,7 @@ def test_a_complaint_without_a_reader_ends_nothing(monkeypatch: pytest.MonkeyPat
     os.close(reader)
     with open(writer, "w", buffering=1) as stderr:
         monkeypatch.setattr("sys.stderr", stderr)
-        complain("cannot defragment")
+        print_error("cannot defragment")
         os.dup2(os.open(os.devnull, os.O_WRONLY), writer)  # closing writes what is left
 
 

@@ -1,14 +1,12 @@
-"""Command lines of the verbs are read as etcdctl reads them."""
+"""Command lines are parsed as etcdctl parses them."""
 
-from argparse import Namespace
 from pathlib import Path
 
 import pytest
 
-from raftkv.cli.framework.connection import GLOBAL, login_of, password_in, with_environment
+from raftkv.cli.framework.connection import GLOBAL, login_of, read_password_file, with_environment
 from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, ParsedArgs, by_name, read
-from raftkv.cli.target import credentials_of
 
 TABLE = by_name(
     (
@@ -24,7 +22,7 @@ TABLE = by_name(
 
 
 def given(*words: str) -> ParsedArgs:
-    return read(words, TABLE, "verb")
+    return read(words, TABLE, "cmd")
 
 
 def test_flags_may_stand_anywhere() -> None:
@@ -54,7 +52,7 @@ def test_the_value_of_a_switch_needs_an_equals_sign() -> None:
 
 def test_after_two_dashes_nothing_is_a_flag() -> None:
     read_ = given("a", "--", "--prefix", "-x")
-    assert (read_.positional, read_.before_dashes, read_.has_dashes) == (("a", "--prefix", "-x"), 1, True)
+    assert (read_.positional, read_.dashes_at) == (("a", "--prefix", "-x"), 1)
     assert not read_["prefix"]
 
 
@@ -73,6 +71,7 @@ def test_lists_grow() -> None:
         ("2us", 2e-6),
         (".5s", 0.5),
         ("7d", 604800),
+        ("1w", 604800),
         ("1d12h", 129600),
         ("5 min", 300),
         ("9999999h", 2**63 / 1e9),
@@ -85,11 +84,11 @@ def test_durations(text: str, seconds: float) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (("--prefx",), "unknown flag --prefx for `raftkv verb`. Did you mean --prefix?"),
-        (("-x",), "unknown flag -x for `raftkv verb`. See `raftkv verb --help`"),
-        (("--rev",), "--rev needs a value: --rev=N. See `raftkv verb --help`"),
-        (("--rev=x",), "--rev: 'x' is not a whole number"),
-        (("--rev=1_000",), "--rev: '1_000' is not a whole number"),
+        (("--prefx",), "unknown flag --prefx for `raftkv cmd`. Did you mean --prefix?"),
+        (("-x",), "unknown flag -x for `raftkv cmd`. See `raftkv cmd --help`"),
+        (("--rev",), "--rev needs a value: --rev=N. See `raftkv cmd --help`"),
+        (("--rev=x",), "--rev: 'x' is not an integer"),
+        (("--rev=1_000",), "--rev: '1_000' is not an integer"),
         (("--rev=9223372036854775808",), "--rev: '9223372036854775808' is too large"),
         (("--prefix=maybe",), "--prefix: 'maybe' is neither true nor false"),
         (("--wait=5",), "--wait: '5' is not a duration: the unit is missing; write 5s for seconds"),
@@ -128,13 +127,11 @@ def test_control_d_instead_of_a_password(monkeypatch: pytest.MonkeyPatch) -> Non
 
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("getpass.getpass", end)
-    with pytest.raises(CommandError, match="or write --user NAME:PASSWORD"):
+    with pytest.raises(CommandError, match=r"no password was entered.* or write --user ann:PASSWORD"):
         login_of(read(["--user=ann"], GLOBAL, "get"))
-    with pytest.raises(CommandError, match="no password was typed"):
-        credentials_of(Namespace(user="ann", password=None))
 
 
 def test_a_password_file_of_a_windows_editor(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("\ufeffpässword\r\n".encode())
-    assert password_in(str(file)) == "pässword"
+    assert read_password_file(str(file)) == "pässword"

@@ -81,7 +81,7 @@ def test_what_has_changed(run: Run, member: Server) -> None:
 @pytest.mark.parametrize(
     ("argv", "code", "message"),
     [
-        ("history", 128, "one argument is needed: the key"),
+        ("history", 128, "expected one argument: the key"),
         ("history a --limit=-1", 4, "--limit=-1 is less than 0"),
         ("history a --audit-log=/nowhere", 128, "--audit-log: cannot read /nowhere: No such file or directory"),
         ("diff", 128, "diff needs a key"),

@@ -35,46 +35,22 @@ def made() -> LocalCluster:
     return cluster
 
 
-def test_help_has_examples(capsys: Capture) -> None:
-    assert run(["cluster", "--help"]) == 0
-    text = capsys.readouterr().out
-    assert all(f"\n    {verb} " in text for verb in VERBS)
-    assert "raftkv cluster kill leader" in text
-    assert run(["help", "cluster"]) == 0
-    assert capsys.readouterr().out == text
-
-
-@pytest.mark.parametrize("verb", VERBS)
-def test_help_of_a_verb(verb: str, capsys: Capture) -> None:
-    """Also if a required argument is missing."""
-    assert run(["cluster", verb, "--help"]) == 0
-    text = capsys.readouterr().out
-    assert text.startswith(f"usage: raftkv cluster {verb} [-h] [--dir DIR]")
-
-
-def test_no_verb(capsys: Capture) -> None:
-    assert run(["cluster"]) == 2
-    captured = capsys.readouterr()
-    assert captured.out == ""
-    assert captured.err.startswith("usage: raftkv cluster")
-
-
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (["frob"], "raftkv: argument COMMAND: invalid choice: 'frob'"),
-        (["kill"], "raftkv: the following arguments are required: MEMBER\n        See `raftkv cluster kill --help`"),
-        (["start", "--size=4"], "raftkv: argument --size: invalid choice: '4' (choose from '3', '5')"),
-        (["start", "--base-port=x"], "raftkv: argument --base-port: invalid int value: 'x'"),
-        (["status", "-o", "xml"], "raftkv: argument -o/--output: invalid choice: 'xml'"),
-        (["status", "--wat"], "raftkv: unrecognized arguments: --wat"),
+        (["frob"], "raftkv: unknown command 'frob'"),
+        (["kill"], "raftkv: missing argument MEMBER\n        See `raftkv cluster kill --help`"),
+        (["start", "--size=4"], "raftkv: --size: '4' is not one of 3, 5"),
+        (["start", "--base-port=x"], "raftkv: --base-port: 'x' is not an integer"),
+        (["status", "-o", "xml"], "raftkv: --output: 'xml' is not one of"),
+        (["status", "--wat"], "raftkv: unknown flag --wat"),
     ],
 )
 def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
     """F-02."""
     assert run(["cluster", *argv]) == 2
     captured = capsys.readouterr()
-    assert captured.err.replace("'", "").startswith(message.replace("'", ""))  # they depend on the version of Python
+    assert captured.err.startswith(message)
     assert captured.out == ""
 
 
@@ -82,7 +58,7 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
 def test_no_cluster_there(argv: list[str], capsys: Capture) -> None:
     assert run(["cluster", *argv, "--dir", "elsewhere"]) == 1
     error = capsys.readouterr().err
-    assert error.startswith("raftkv: there is no cluster in elsewhere\n        Make one: ")
+    assert error.startswith("raftkv: there is no cluster in elsewhere\n        Create one: ")
     assert "cluster start --dir elsewhere; or name its directory with --dir\n" in error
     assert not Path("elsewhere").exists()
 
@@ -106,7 +82,7 @@ def test_status_of_stopped_members_says_how_to_start_them(made: LocalCluster, ca
 
 def test_no_leader_to_kill(made: LocalCluster, capsys: Capture) -> None:
     assert run(["cluster", "kill", "leader"]) == 1
-    assert capsys.readouterr().err.startswith("raftkv: the cluster has no leader at the moment\n        See ")
+    assert capsys.readouterr().err.startswith("raftkv: the cluster has no leader right now\n        See ")
 
 
 @pytest.mark.parametrize("verb", ["kill", "pause", "resume"])
@@ -182,7 +158,7 @@ def test_logs(made: LocalCluster, capsys: Capture) -> None:
 @pytest.mark.parametrize(("flag", "made_with"), [("--size=5", "--size 3"), ("--base-port=5000", "--base-port 4000")])
 def test_a_cluster_keeps_its_shape(flag: str, made_with: str, made: LocalCluster, capsys: Capture) -> None:
     assert run(["cluster", "start", flag]) == 1
-    assert capsys.readouterr().err.startswith(f"raftkv: the cluster in raftkv.cluster was made with {made_with}\n")
+    assert capsys.readouterr().err.startswith(f"raftkv: the cluster in raftkv.cluster was created with {made_with}\n")
 
 
 @pytest.mark.parametrize("port", ["0", "-1", "65531", "70000"])

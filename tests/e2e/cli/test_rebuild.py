@@ -19,8 +19,8 @@ Capture = pytest.CaptureFixture[str]
         (["--data-dir=/x"], "raftkv: --from must be given\n"),
         (["--data-dir=/x", "--from=peer:2380"], "raftkv: --from: URL 'peer:2380' must start with http://"),
         (["--data-dir=/x", "--from=http://p:1", "--cacert=c"], "raftkv: --cacert needs an https:// URL, not"),
-        (["--data-dir=/x", "--from=https://p:1", "--key=k"], "raftkv: one of --cert and --key is given without"),
-        (["--data-dir=/x", "--from=http://p:1", "y"], "raftkv: unrecognized arguments: y\n"),
+        (["--data-dir=/x", "--from=https://p:1", "--key=k"], "raftkv: --cert and --key must be given together"),
+        (["--data-dir=/x", "--from=http://p:1", "y"], "raftkv: unexpected argument 'y'\n"),
     ],
 )
 def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
@@ -56,7 +56,7 @@ def test_report(rebuilt: Rebuilt, log: str, monkeypatch: pytest.MonkeyPatch, cap
         asked.append(args)
         return rebuilt
 
-    monkeypatch.setattr("raftkv.tools.snapshot.rebuild.rebuild", rebuild)
+    monkeypatch.setattr("raftkv.cli.commands.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--from=http://Peer:2380/"]) == 0
     assert asked == [(Path("/d"), Path("/d/member/wal"), "http://Peer:2380", None, None)]
     out = capsys.readouterr().out
@@ -71,6 +71,6 @@ def test_a_log_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
         asked.append(args)
         return KEPT
 
-    monkeypatch.setattr("raftkv.tools.snapshot.rebuild.rebuild", rebuild)
+    monkeypatch.setattr("raftkv.cli.commands.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--wal-dir=/w", "--from=http://p:2380"]) == 0
     assert asked[0][:2] == (Path("/d"), Path("/w"))

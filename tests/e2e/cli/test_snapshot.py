@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from raftkv.cli.commands import backup
-from raftkv.cli.commands.snapshot import _describe_offline, _describe_restored, make_parser
+from raftkv.cli.commands.snapshot import _describe_offline, _describe_restored, targets_of
+from raftkv.cli.framework.connection import GLOBAL, with_environment
 from raftkv.cli.main import run
-from raftkv.cli.target import _urls_of, credentials_of, targets_of, use_environment
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.membership import Member
 from raftkv.testing import Cluster
@@ -27,6 +27,8 @@ from raftkv.tools.backup.replay import Replayed
 from raftkv.tools.backup.verify import Verified
 from raftkv.tools.snapshot.restore import Restored
 from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
+from raftkv.tools.target import Target
+from tests.support.cli import parse
 from tests.support.processes import free_port
 
 if TYPE_CHECKING:
@@ -38,6 +40,12 @@ Capture = pytest.CaptureFixture[str]
 STATUS = SnapshotStatus(0xFAF7B940, 8, -1, 4, 20480, "3.6.0", verified=True)
 
 
+def target_of(flags: Sequence[str], **variables: str) -> Target:
+    args = parse("snapshot", "save", "f", *flags)
+    (target,) = targets_of(args, with_environment(args, {f"ETCDCTL_{name}": each for name, each in variables.items()}))
+    return target
+
+
 def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "raftkv", "snapshot", *map(str, argv)]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -46,30 +54,28 @@ def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (["save"], "the following arguments are required: FILE\n        See `raftkv snapshot save --help`"),
+        (["save"], "missing argument FILE\n        See `raftkv snapshot save --help`"),
         (["save", "f", "--wal-dir=w"], "--wal-dir needs --data-dir"),
         (["save", "f", "--data-dir=d", "--user=root:x"], "--data-dir is for a stopped member, --user for"),
         (["save", "f", "--data-dir=d", "--endpoints=h:1"], "--data-dir is for a stopped member, --endpoints"),
         (["save", "f", "--password=x"], "--password needs --user"),
         (["save", "f", "--user=\udcff:x"], "--user: the name or the password is not UTF-8"),
-        (["save", "f", "--command-timeout=5x"], "argument --command-timeout: '5x' is not a duration"),
-        (
-            ["save", "f", "--identity", "AGE-SECRET-KEY-1", "--auth-jwt-token=secret"],
-            "unrecognized arguments: --identity --auth-jwt-token\n",
-        ),
-        (["save", "f", "--dial-timeout=-1s"], "argument --dial-timeout: '-1s' is negative"),
+        (["save", "f", "--command-timeout=5x"], "--command-timeout: '5x' is not a duration"),
+        (["save", "f", "--identity=AGE-SECRET-KEY-1"], "unknown flag --identity for"),
+        (["restore", "f", "--data-dir", "--name=m1"], "--data-dir needs a value"),
+        (["save", "f", "--dial-timeout=-1s"], "--dial-timeout: '-1s' is negative"),
         (["save", "f", "--data-dir=d", "--cacert=c"], "--data-dir is for a stopped member, --cacert for"),
         (["save", "f", "--endpoints=http://a:1", "--cert=c"], "--cert needs an https:// URL, not http://a:1"),
-        (["save", "f", "--endpoints=a:1", "--cert=c"], "one of --cert and --key is given without the other"),
+        (["save", "f", "--endpoints=a:1", "--cert=c"], "--cert and --key must be given together"),
         (["save", "f", "--endpoints="], "--endpoints is empty"),
         (["save", "f", "--endpoints=a"], "--endpoints: URL 'http://a' must have the form scheme://host:port"),
-        (["status"], "the following arguments are required: FILE"),
-        (["status", "f", "-w", "xml"], "argument -w/-o/--write-out/--output: invalid choice: 'xml'"),
-        (["restore"], "the following arguments are required: FILE"),
+        (["status"], "missing argument FILE"),
+        (["status", "f", "-w", "xml"], "--write-out: 'xml' is not one of"),
+        (["restore"], "missing argument FILE"),
         (["restore", "f", "--bump-revision=5"], "--bump-revision and --mark-compacted must be given together"),
         (["restore", "f", "--mark-compacted"], "--bump-revision and --mark-compacted must be given together"),
-        (["restore", "f", "--bump-revision=-5", "--mark-compacted"], "argument --bump-revision: '-5' is not a number"),
-        (["frobnicate"], "argument COMMAND: invalid choice: 'frobnicate'"),
+        (["restore", "f", "--bump-revision=-5", "--mark-compacted"], "--bump-revision: '-5' is not a number"),
+        (["frobnicate"], "unknown command 'frobnicate'"),
     ],
 )
 def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
@@ -84,19 +90,14 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
         (["--user=root"], {"PASSWORD": "p"}, ("root", "p")),
         (["--user=root:own"], {"PASSWORD": "p"}, ("root", "own")),
         ([], {"USER": "root", "PASSWORD": "p"}, ("root", "p")),
-        ([], {"USER": "root:own"}, ("root", "own")),
+        ([], {"USER": "root:own", "PASSWORD": "p"}, ("root", "own")),
         ([], {"PASSWORD": "p"}, None),
     ],
 )
 def test_the_password_may_come_from_the_environment(
-    flags: list[str], environ: dict[str, str], login: tuple[str, str] | None, monkeypatch: pytest.MonkeyPatch
+    flags: list[str], environ: dict[str, str], login: tuple[str, str] | None
 ) -> None:
-    for name in ("USER", "PASSWORD"):
-        monkeypatch.setenv(f"ETCDCTL_{name}", environ.get(name, ""))
-    arguments = make_parser().read_verb(["save", "f", *flags])
-    assert not isinstance(arguments, int)
-    use_environment(arguments)
-    assert credentials_of(arguments) == login
+    assert target_of(flags, **environ).credentials == login
 
 
 @pytest.mark.parametrize(
@@ -119,15 +120,9 @@ def test_the_password_may_come_from_the_environment(
 def test_tls_from_the_environment_as_for_other_commands(
     endpoint: str, environ: dict[str, str], expected: tuple[object, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in environ.items():
-        monkeypatch.setenv(f"ETCDCTL_{name}", value)
-    for argv, variable in ((["--endpoints", endpoint], ""), ([], endpoint)):
-        monkeypatch.setenv("ETCDCTL_ENDPOINTS", variable)
-        arguments = make_parser().read_verb(["save", "f", *argv])
-        assert not isinstance(arguments, int)
-        use_environment(arguments)
-        files = (arguments.cacert, arguments.cert, arguments.key, arguments.insecure_skip_tls_verify)
-        assert (*map(str, _urls_of(arguments)), *files) == expected
+    monkeypatch.setattr("raftkv.rpc.tls.contexts.client_tls", lambda _settings: None)  # the files do not exist
+    for target in (target_of(["--endpoints", endpoint], **environ), target_of([], ENDPOINTS=endpoint, **environ)):
+        assert (str(target.url), target.cacert, target.cert, target.key, not target.verify) == expected
 
 
 @pytest.mark.parametrize(
@@ -136,17 +131,23 @@ def test_tls_from_the_environment_as_for_other_commands(
         ("--insecure-skip-tls-verify=true", "https://m:1", True),
         ("--insecure-skip-tls-verify=false", "http://m:1", False),
         ("--insecure-transport=false --hex", "https://m:1", False),
+        ("--no-insecure-transport", "https://m:1", False),
         ("--insecure-transport=F", "https://m:1", False),
         ("--insecure-transport --insecure-discovery=false", "http://m:1", False),
         ("--user= --password= --debug=true --max-recv-bytes=9 --max-request-bytes 9", "http://m:1", False),
     ],
 )
 def test_flags_that_scripts_give_to_every_command(flags: str, url: str, skips: bool) -> None:
-    arguments = make_parser().read_verb(["save", "f", "--endpoints=m:1", *flags.split()])
-    assert not isinstance(arguments, int)
-    assert [str(each.url) for each in targets_of(arguments)] == [url]
-    assert arguments.insecure_skip_tls_verify == skips
-    assert credentials_of(arguments) is None
+    target = target_of(["--endpoints=m:1", *flags.split()])
+    assert (str(target.url), not target.verify, target.credentials) == (url, skips, None)
+
+
+def test_save_accepts_every_connection_flag_of_get() -> None:
+    assert parse("snapshot", "save").table.keys() >= GLOBAL.keys()
+    assert target_of(["--auth-jwt-token=t", "--dial-timeout=7d"]) == target_of(
+        [], AUTH_JWT_TOKEN="t", DIAL_TIMEOUT="1w"
+    )
+    assert target_of(["--auth-jwt-token=t"]).token == "t"
 
 
 def test_a_snapshot_while_the_first_member_is_down(
@@ -172,7 +173,7 @@ def test_a_certificate_that_cannot_be_verified_has_its_own_advice(tmp_path: Path
 def test_timeouts_that_earlier_releases_accepted_still_save(member, tmp_path, capsys, timeout, warns) -> None:
     flags = (f"--endpoints={member.endpoint}", f"--command-timeout={timeout}")
     assert run(["snapshot", "save", str(tmp_path / "f"), *flags]) == 0
-    assert ("has no unit, and so no effect" in capsys.readouterr().err) is warns
+    assert ("has no unit and is ignored" in capsys.readouterr().err) is warns
 
 
 def test_flags_without_effect_say_so(member: Server, tmp_path: Path, capsys: Capture) -> None:
@@ -182,7 +183,7 @@ def test_flags_without_effect_say_so(member: Server, tmp_path: Path, capsys: Cap
     assert run(["snapshot", "restore", file, f"--data-dir={tmp_path / 'new'}", "--etcd-wal-dir=w"]) == 0
     assert run(["snapshot", "save", file, f"--data-dir={tmp_path / 'new'}", "--dial-timeout=1s"]) == 0
     assert capsys.readouterr().err.splitlines() == [
-        "raftkv: -w has no effect on this command",
+        "raftkv: --write-out has no effect on this command",
         "raftkv: --command-timeout has no effect on this command",
         "raftkv: --hex has no effect on this command",
         "raftkv: --etcd-wal-dir has no effect on a file",
@@ -212,20 +213,33 @@ def test_standard_output_and_input(form: str, member: Server, cli: ForkedCli, tm
     assert snapshot("hashkv", "-", stdin=again.stdout).stdout == snapshot("hashkv", "./-").stdout
 
 
-def test_a_backup_without_a_password_says_where_to_write_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--user=root", "the password is missing\n        Write it to ETCDCTL_PASSWORD or --password-file"),
+        ("--user=root:p", "could read the password"),
+        ("--user=root --password=p", "could read the password"),
+        ("--auth-jwt-token=t", "Set ETCDCTL_AUTH_JWT_TOKEN"),
+        ("--password-file=/nonexistent", "cannot read the password"),
+        ("--endpoints=", "--endpoints is empty"),  # as with an unset variable in a script
+        ("--endpoints=ftp://a:1", "endpoint 'ftp://a:1'"),
+        ("--keep=0", "must be longer than 0"),
+    ],
+)
+def test_backup_usage_errors(
+    flags: str, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     monkeypatch.delenv("ETCDCTL_PASSWORD", raising=False)
-    assert run(["backup", "run", str(tmp_path), "--user=root"]) == 2
-    assert "Write it to ETCDCTL_PASSWORD or --password-file" in capsys.readouterr().err
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "127.0.0.1:1")
+    assert run(["backup", "run", str(tmp_path), "--once", *flags.split()]) == 2
+    assert message in capsys.readouterr().err
 
 
 def test_a_password_file_wins_over_the_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_USER", "root:old")
     monkeypatch.setattr("raftkv.client.AsyncClient", dict)
     (tmp_path / "password").write_text("new\n")
-    arguments = backup.make_parser().read_verb(["run", "b", f"--password-file={tmp_path / 'password'}"])
-    assert not isinstance(arguments, int)
+    arguments = parse("backup", "run", "b", f"--password-file={tmp_path / 'password'}")
     client = dict(backup._client(arguments))  # type: ignore[call-overload]
     assert (client["user"], client["password"]) == ("root", "new")
 
@@ -233,17 +247,8 @@ def test_a_password_file_wins_over_the_variables(tmp_path: Path, monkeypatch: py
 def test_a_backup_in_plain_text_needs_no_files_for_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_CACERT", str(tmp_path / "ca.pem"))
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://127.0.0.1:1,http://127.0.0.1:2")
-    arguments = backup.make_parser().read_verb(["run", str(tmp_path)])
-    assert not isinstance(arguments, int)
+    arguments = parse("backup", "run", str(tmp_path))
     assert backup._client(arguments).endpoints == ("http://127.0.0.1:1", "http://127.0.0.1:2")
-
-
-def test_a_backup_with_an_empty_address_does_not_use_the_default_one(tmp_path: Path) -> None:
-    """As `--endpoints=$MEMBERS` in a script that has not set the variable."""
-    arguments = backup.make_parser().read_verb(["run", str(tmp_path), "--endpoints="])
-    assert not isinstance(arguments, int)
-    with pytest.raises(UsageError, match="--endpoints is empty"):
-        backup._client(arguments)
 
 
 def test_a_backup_is_as_old_as_it_was_when_verify_began(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -294,19 +299,6 @@ def test_a_file_of_a_moment_says_that_it_has_its_own_revisions(
     assert capsys.readouterr().err == ""
     assert run([*command, "--bump-revision=1000", "--mark-compacted"]) == 0
     assert "give --bump-revision and --mark-compacted to `raftkv snapshot restore`" in capsys.readouterr().err
-
-
-def test_without_a_command(capsys: Capture) -> None:
-    assert run(["snapshot"]) == 2
-    assert "snapshot restore backup.db" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize("verb", ["save", "status", "hashkv", "restore"])
-def test_help_has_examples(verb: str, capsys: Capture) -> None:
-    assert run(["snapshot", verb, "--help"]) == 0
-    text = capsys.readouterr().out
-    assert f"usage: raftkv snapshot {verb}" in text
-    assert len(text) > 500
 
 
 # --- status -----------------------------------------------------------------------------------------------------------
@@ -414,7 +406,7 @@ def test_output_of_an_offline_save(saved: SavedOffline, lines: list[str]) -> Non
 
 
 _MISS_CHANGES = (
-    "Clients that have seen revisions after 8 would miss changes, above all those of Kubernetes. For them, delete this "
+    "Clients that have seen revisions after 8 would miss changes, Kubernetes in particular. For them, delete this "
     "directory and restore with --bump-revision=1000000000 --mark-compacted."
 )
 

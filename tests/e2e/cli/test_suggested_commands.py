@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 import re
 import shlex
@@ -10,18 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands.tables import VERBS
-from raftkv.cli.framework.command import Group, flags_of
 from raftkv.cli.framework.connection import with_environment
-from raftkv.cli.framework.flags import read
 from raftkv.cli.framework.session import Session
-from raftkv.cli.main import COMMANDS
 from raftkv.cli.status.caller import caller_of
 from raftkv.cli.status.report import as_text
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import Alarm, ClusterView
+from tests.support.cli import command_of, parse
 from tests.support.health_views import NOW_S, down, healthy, view
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -66,18 +62,15 @@ def troubled(supervisor: str | None, scheme: str) -> list[ClusterView]:
     return views
 
 
-def check_raftkv(name: str, *argv: str) -> None:
-    if name in COMMANDS:
-        parsed = importlib.import_module(f"raftkv.cli.commands.{name}").make_parser().parse_args(argv)
-        if any(word.startswith("https://") for word in argv):
-            assert all((parsed.cacert, parsed.cert, parsed.key))
-        return
-    verb = VERBS[name]
-    if isinstance(verb, Group):
-        verb, argv = verb.find(argv[0]), argv[1:]
-    given = read(argv, flags_of(verb), name)
-    assert (given["endpoints"], given["cacert"], given["user"]) == (("https://a:1",), "my ca.pem", "root")
-    assert len(verb.usage.split()) - verb.usage.count("[") <= len(given.positional) <= len(verb.usage.split())
+def check_raftkv(*argv: str) -> None:
+    command, args = command_of(*argv)[0], parse(*argv)
+    names = command.usage.split()
+    assert len(names) - command.usage.count("[") <= len(args.positional)
+    assert len(args.positional) <= len(names) or "..." in command.usage
+    if not command.is_admin:
+        assert (args["endpoints"], args["cacert"], args["user"]) == (("https://a:1",), "my ca.pem", "root")
+    elif any(word.startswith("https://") for word in argv):
+        assert all((args["cacert"], args["cert"], args["key"]))
 
 
 def check(line: str, supervisor: str | None) -> None:
@@ -140,5 +133,5 @@ def test_a_malformed_supervisor_is_unknown(text: object) -> None:
 )
 def test_connection_flags_are_repeated_without_secrets(argv, environ, flags, monkeypatch) -> None:
     monkeypatch.setattr(os, "environ", environ)
-    given = with_environment(read(argv.split(), flags_of(VERBS["status"]), "status"), environ)
+    given = with_environment(parse("status", *argv.split()), environ)
     assert caller_of(Session(given, frozenset())).flags == tuple(flags.split())

@@ -68,7 +68,7 @@ def test_an_import_without_a_reader_is_not_complete(sides: tuple[str, ...]) -> N
     finally:
         os.close(writer)
     assert done.returncode == 1
-    assert b"the output has no reader any more" in done.stderr
+    assert b"the output was closed" in done.stderr
 
 
 @pytest.mark.parametrize("data", [b"", b"[" * 100_000, b"7", b'{"format": 1, "source_id": 5}', b'{"format": 2}'])
@@ -130,7 +130,7 @@ def test_a_target_without_space(source: Client, target: Client, sides: tuple[str
     [
         ((), "--from is missing"),
         (("--from", "ftp://a"), "must start with http://"),
-        (("--from", "127.0.0.1:1", "--from-password-file", "/nowhere"), "the password cannot be read from /nowhere"),
+        (("--from", "127.0.0.1:1", "--from-password-file", "/nowhere"), "cannot read the password from /nowhere"),
         (("--from", "127.0.0.1:1", "--from-user", "ann"), "the password is missing"),
         (("--from", "127.0.0.1:1", "--dest-prefix", "a", "--no-dest-prefix"), "exclude each other"),
         (("--from", "127.0.0.1:1", "--max-txn-ops", "1"), "--max-txn-ops"),

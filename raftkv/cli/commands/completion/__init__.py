@@ -1,5 +1,5 @@
-"""Completion in bash, zsh and fish.
+"""Shell completion for bash, zsh and fish.
 
-`command` prints the script for a shell. At each Tab the script runs `raftkv __complete`; then `candidates` finds what
-may come next. `stored` asks the server for keys and ids.
+On each Tab, a script from `scripts` runs `raftkv __complete` (`shells`). `candidates` finds the possible next words,
+and `stored` fetches keys and ids from the server.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.framework.command import EVERY_FORMAT, TABLES, WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.command import EVERY_FORMAT, SIMPLE_ONLY, TABLES, WITHOUT_FIELDS, Command, Group
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag
 
 _PEER_URLS: Final = Flag("peer-urls", "where the other members reach it", TEXT, metavar="URL,...")
@@ -15,7 +15,7 @@ MEMBER: Final = Group(
     "member",
     "See and change which members a cluster has",
     (
-        Verb(
+        Command(
             "list",
             "",
             "Print the members",
@@ -23,7 +23,7 @@ MEMBER: Final = Group(
             (Flag("consistency", "s: ask one member alone", TEXT, "", "l", ("l", "s")),),
             formats=EVERY_FORMAT,
         ),
-        Verb(
+        Command(
             "add",
             "NAME",
             "Add a member, before it is started",
@@ -33,8 +33,8 @@ MEMBER: Final = Group(
             ("raftkv member add m4 --peer-urls http://10.0.0.4:2380 --learner",),
             WITHOUT_FIELDS,
         ),
-        Verb("remove", "ID", "Remove a member", "members:remove", formats=WITHOUT_FIELDS, takes=_ID),
-        Verb(
+        Command("remove", "ID", "Remove a member", "members:remove", formats=WITHOUT_FIELDS, takes=_ID),
+        Command(
             "update",
             "ID",
             "Change the peer URLs of a member",
@@ -43,8 +43,8 @@ MEMBER: Final = Group(
             formats=WITHOUT_FIELDS,
             takes=_ID,
         ),
-        Verb("promote", "ID", "Let a learner vote", "members:promote", formats=WITHOUT_FIELDS, takes=_ID),
-        Verb(
+        Command("promote", "ID", "Let a learner vote", "members:promote", formats=WITHOUT_FIELDS, takes=_ID),
+        Command(
             "replace",
             "LOST NEW-PEER-URL",
             "Put a new machine in the place of a lost member",
@@ -63,9 +63,9 @@ MEMBER: Final = Group(
             "command prints how to start that, waits until it has caught up, and lets it vote. After an interruption "
             "the same command goes on. It refuses what would cost the majority.",
             ("raftkv member replace n3 http://10.0.0.4:2380",),
-            frozenset({"simple"}),
+            SIMPLE_ONLY,
             _ID,
-            is_own=True,
+            is_extension=True,
         ),
     ),
 )
@@ -73,7 +73,7 @@ ENDPOINT: Final = Group(
     "endpoint",
     "Ask members one by one how they are",
     (
-        Verb(
+        Command(
             "health",
             "",
             "Check that members answer, and that no alarm is raised",
@@ -81,7 +81,7 @@ ENDPOINT: Final = Group(
             (_WHOLE_CLUSTER,),
             formats=TABLES,
         ),
-        Verb(
+        Command(
             "status",
             "",
             "Print role, term, size and version of members",
@@ -89,7 +89,7 @@ ENDPOINT: Final = Group(
             (_WHOLE_CLUSTER,),
             formats=TABLES,
         ),
-        Verb(
+        Command(
             "hashkv",
             "",
             "Print a hash of all keys and revisions, to compare members",
@@ -103,23 +103,23 @@ ALARM: Final = Group(
     "alarm",
     "See and clear alarms, which stop writes",
     (
-        Verb("list", "", "Print the alarms that are raised", "maintenance:list_alarms"),
-        Verb("disarm", "", "Clear all alarms", "maintenance:disarm"),
+        Command("list", "", "Print the alarms that are raised", "maintenance:list_alarms"),
+        Command("disarm", "", "Clear all alarms", "maintenance:disarm"),
     ),
 )
-DEFRAG: Final = Verb(
+DEFRAG: Final = Command(
     "defrag",
     "",
     "Give free space in the stores back to the disk",
     "maintenance:defragment",
     (
         _WHOLE_CLUSTER,
-        Flag("data-dir", "instead, the stopped member with this data directory", TEXT, metavar="DIR", completes="file"),
-        Flag("wal-dir", "its log directory, if not in --data-dir", TEXT, metavar="DIR", completes="file"),
+        Flag("data-dir", "instead, the stopped member with this data directory", TEXT, metavar="DIR"),
+        Flag("wal-dir", "its log directory, if not in --data-dir", TEXT, metavar="DIR"),
     ),
     formats=EVERY_FORMAT,
 )
-MOVE_LEADER: Final = Verb(
+MOVE_LEADER: Final = Command(
     "move-leader",
     "ID",
     "Let another member lead",
@@ -132,14 +132,16 @@ DOWNGRADE: Final = Group(
     "downgrade",
     "Prepare a cluster for an older version",
     (
-        Verb(
+        Command(
             "validate", "VERSION", "Check if it is possible", "maintenance:validate_downgrade", formats=WITHOUT_FIELDS
         ),
-        Verb("enable", "VERSION", "Begin a downgrade", "maintenance:enable_downgrade", formats=WITHOUT_FIELDS),
-        Verb("cancel", "", "Stop a downgrade that was begun", "maintenance:cancel_downgrade", formats=WITHOUT_FIELDS),
+        Command("enable", "VERSION", "Begin a downgrade", "maintenance:enable_downgrade", formats=WITHOUT_FIELDS),
+        Command(
+            "cancel", "", "Stop a downgrade that was begun", "maintenance:cancel_downgrade", formats=WITHOUT_FIELDS
+        ),
     ),
 )
-MAKE_MIRROR: Final = Verb(
+MAKE_MIRROR: Final = Command(
     "make-mirror",
     "ADDRESS",
     "Copy keys to another cluster, and then every change",
@@ -152,14 +154,14 @@ MAKE_MIRROR: Final = Verb(
         Flag("max-txn-ops", "most changes that are written at once (128)", NUMBER, default=128),
         Flag("dest-user", "log in there", TEXT, metavar="NAME[:PASSWORD]"),
         Flag("dest-password", "password of --dest-user", TEXT),
-        Flag("dest-cacert", "CA certificates to verify the other cluster with", TEXT, "", "", (), "FILE", "file"),
-        Flag("dest-cert", "client certificate for the other cluster", TEXT, "", "", (), "FILE", "file"),
-        Flag("dest-key", "private key of this certificate", TEXT, "", "", (), "FILE", "file"),
+        Flag("dest-cacert", "CA certificates to verify the other cluster with", TEXT, metavar="FILE"),
+        Flag("dest-cert", "client certificate for the other cluster", TEXT, metavar="FILE"),
+        Flag("dest-key", "private key of this certificate", TEXT, metavar="FILE"),
         Flag("dest-insecure-transport", "false: use TLS if ADDRESS has no scheme", default=True, is_hidden=True),
     ),
     examples=("raftkv make-mirror --prefix jobs/ http://10.0.1.1:2379",),
 )
-IMPORT: Final = Verb(
+IMPORT: Final = Command(
     "import",
     "--from HOST:PORT,...",
     "Move a running cluster of etcd or raftkv to this one",
@@ -174,12 +176,12 @@ IMPORT: Final = Verb(
         Flag("no-dest-prefix", "remove --prefix in the copy"),
         Flag("from-user", "log in there; without PASSWORD it is asked for", TEXT, metavar="NAME[:PASSWORD]"),
         Flag("from-password", "password of --from-user, also in the variable RAFTKV_FROM_PASSWORD", TEXT),
-        Flag("from-password-file", "file with this password", TEXT, metavar="FILE", completes="file"),
-        Flag("from-cacert", "CA certificates to verify that cluster with", TEXT, metavar="FILE", completes="file"),
-        Flag("from-cert", "client certificate for that cluster", TEXT, metavar="FILE", completes="file"),
-        Flag("from-key", "private key of this certificate", TEXT, metavar="FILE", completes="file"),
+        Flag("from-password-file", "file with this password", TEXT, metavar="FILE"),
+        Flag("from-cacert", "CA certificates to verify that cluster with", TEXT, metavar="FILE"),
+        Flag("from-cert", "client certificate for that cluster", TEXT, metavar="FILE"),
+        Flag("from-key", "private key of this certificate", TEXT, metavar="FILE"),
         Flag("from-insecure-skip-tls-verify", "accept any certificate of that cluster (for tests only)"),
-        Flag("password-file", "file with the password of --user", TEXT, metavar="FILE", completes="file"),
+        Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
         Flag("max-txn-ops", "most operations that the target takes at once (128)", NUMBER, default=128),
     ),
     "It copies all keys with their leases, then every change, until you press Enter or run the same command with "
@@ -187,9 +189,9 @@ IMPORT: Final = Verb(
     "Exit codes: 0 complete, 1 failed, 6 clients still write to the source, 7 both sides differ, 8 another import "
     "has taken over, 130 stopped. After all but 0 the same command goes on.",
     ("raftkv import --from http://10.0.0.1:2379 --endpoints 10.0.1.1:2379",),
-    frozenset({"simple"}),
+    SIMPLE_ONLY,
 )
-STATUS: Final = Verb(
+STATUS: Final = Command(
     "status",
     "",
     "Say how the cluster is, and what to do about it",
@@ -197,10 +199,10 @@ STATUS: Final = Verb(
     details="It asks every member, also those that --endpoints does not name. Exit codes: 0 healthy, 6 it works but "
     "needs attention, 7 it takes no writes, 1 no member answers.",
     examples=("raftkv status", "raftkv status -o json --endpoints 10.0.0.1:2379"),
-    formats=frozenset({"simple"}),
-    is_own=True,
+    formats=SIMPLE_ONLY,
+    is_extension=True,
 )
-DU: Final = Verb(
+DU: Final = Command(
     "du",
     "[PREFIX]",
     "Print which prefixes fill the store",
@@ -212,11 +214,11 @@ DU: Final = Verb(
     "SIZE is what the revisions that are not compacted take, before compression. Many revisions of few keys mean that "
     "these are written often. In a pipe the columns are: bytes, keys, revisions, prefix; the last line is the total.",
     ("raftkv du", "raftkv du /registry/ --depth 1 --sort revisions"),
-    frozenset({"simple"}),
+    SIMPLE_ONLY,
     ("key",),
-    is_own=True,
+    is_extension=True,
 )
-TOP: Final = Verb(
+TOP: Final = Command(
     "top",
     "",
     "Show live which prefixes and which clients cause most requests",
@@ -230,10 +232,10 @@ TOP: Final = Verb(
     "IN are keys and values that clients write, OUT are the answers to reads. With authentication it is for root. In a "
     "pipe the columns are: prefix or client, writes, reads, bytes in, bytes out, all a second, and its name.",
     ("raftkv top", "raftkv top --depth 3 --interval 10s"),
-    frozenset({"simple"}),
-    is_own=True,
+    SIMPLE_ONLY,
+    is_extension=True,
 )
-WATCHERS: Final = Verb(
+WATCHERS: Final = Command(
     "watchers",
     "",
     "Print which clients watch which keys, and how far behind they are",
@@ -241,20 +243,6 @@ WATCHERS: Final = Verb(
     (Flag("limit", "only those that are farthest behind, so many", NUMBER),),
     "With authentication it is for root. In a pipe the columns are: member, client, keys, revisions behind, bytes that "
     "wait for the client.",
-    formats=frozenset({"simple"}),
-    is_own=True,
-)
-COMMANDS: Final = (
-    STATUS,
-    DU,
-    TOP,
-    WATCHERS,
-    MEMBER,
-    ENDPOINT,
-    ALARM,
-    DEFRAG,
-    MOVE_LEADER,
-    IMPORT,
-    MAKE_MIRROR,
-    DOWNGRADE,
+    formats=SIMPLE_ONLY,
+    is_extension=True,
 )

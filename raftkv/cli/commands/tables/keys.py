@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.framework.command import WITHOUT_PROTOBUF, Group, Verb
+from raftkv.cli.framework.command import SIMPLE_ONLY, WITHOUT_PROTOBUF, Command, Group
 from raftkv.cli.framework.failures import EXIT_BAD_CONNECTION
 from raftkv.cli.framework.flags import LIST, NUMBER, TEXT, Flag
 
@@ -17,7 +17,7 @@ _FROM_KEY: Final = Flag("from-key", "KEY and all keys after it")
 _SHOW_SECRETS: Final = Flag("show-secrets", "do not hide the values of Kubernetes' Secrets")
 _INTERVAL: Final = "With END: all keys from KEY up to, but without, END."
 
-GET: Final = Verb(
+GET: Final = Command(
     "get",
     "KEY [END]",
     "Print keys and their values",
@@ -46,7 +46,7 @@ GET: Final = Verb(
     ("raftkv get greeting", "raftkv get --prefix jobs/ --limit 10", "raftkv get greeting --at '10 minutes ago'"),
     takes=("key",),
 )
-PUT: Final = Verb(
+PUT: Final = Command(
     "put",
     "KEY [VALUE]",
     "Store a value under a key",
@@ -61,7 +61,7 @@ PUT: Final = Verb(
     ("raftkv put greeting hello", "raftkv put config < config.yaml", "raftkv put -- -key- -value-"),
     takes=("key", ""),
 )
-DEL: Final = Verb(
+DEL: Final = Command(
     "del",
     "KEY [END]",
     "Delete keys",
@@ -77,7 +77,7 @@ DEL: Final = Verb(
     ("raftkv del greeting", "raftkv del --prefix jobs/"),
     takes=("key",),
 )
-TXN: Final = Verb(
+TXN: Final = Command(
     "txn",
     "",
     "Compare keys, and then change several at once",
@@ -87,7 +87,7 @@ TXN: Final = Verb(
     "operations if one does not. An operation is written like the command get, put or del.",
     (r"""printf 'value("stock") = "1"\n\nput stock 0\n\nget stock\n\n' | raftkv txn""",),
 )
-WATCH: Final = Verb(
+WATCH: Final = Command(
     "watch",
     "KEY [END] [-- COMMAND ...]",
     "Print changes as they happen",
@@ -104,7 +104,7 @@ WATCH: Final = Verb(
     ("raftkv watch --prefix jobs/", "raftkv watch config -- systemctl reload app"),
     takes=("key",),
 )
-COMPACTION: Final = Verb(
+COMPACTION: Final = Command(
     "compaction",
     "REVISION",
     "Forget what was overwritten or deleted before a revision",
@@ -115,25 +115,23 @@ COMPACTION: Final = Verb(
 
 _ID: Final = ("lease",)
 
-HISTORY: Final = Verb(
+HISTORY: Final = Command(
     "history",
     "KEY",
     "Print every change of a key that is not compacted",
     "history:history",
     (
         Flag("limit", "only the newest changes, so many", NUMBER),
-        Flag(
-            "audit-log", "read these audit logs, not those of the members", LIST, metavar="FILE,...", completes="file"
-        ),
+        Flag("audit-log", "read these audit logs, not those of the members", LIST, metavar="FILE,..."),
     ),
     "It names the client if the members write an audit log, and the program if it is an object of Kubernetes. In a "
     "pipe the columns are: revision, time, put or delete, version, bytes, lease, client or program.",
     ("raftkv history greeting", "raftkv history greeting --audit-log /var/log/raftkv/audit.log"),
-    frozenset({"simple"}),
+    SIMPLE_ONLY,
     ("key",),
-    is_own=True,
+    is_extension=True,
 )
-DIFF: Final = Verb(
+DIFF: Final = Command(
     "diff",
     "KEY [REVISION..REVISION]",
     "Compare two revisions of a key",
@@ -141,11 +139,11 @@ DIFF: Final = Verb(
     (_SHOW_SECRETS,),
     "Without revisions: what the last change has changed. With 5..: all that has changed since revision 5.",
     ("raftkv diff greeting", "raftkv diff greeting 5..9"),
-    frozenset({"simple"}),
+    SIMPLE_ONLY,
     ("key", ""),
-    is_own=True,
+    is_extension=True,
 )
-UNDELETE: Final = Verb(
+UNDELETE: Final = Command(
     "undelete",
     "KEY [END]",
     "Put back keys that were deleted by mistake",
@@ -160,15 +158,15 @@ UNDELETE: Final = Verb(
     "It reads the history, so do it before that is compacted. Keys that exist are not changed. Keys whose lease has "
     "ended stay deleted.",
     ("raftkv undelete --prefix jobs/ --at '10 minutes ago'", "raftkv undelete greeting --rev 48102"),
-    frozenset({"simple"}),
+    SIMPLE_ONLY,
     ("key",),
-    is_own=True,
+    is_extension=True,
 )
 LEASE: Final = Group(
     "lease",
     "Let keys vanish when nothing renews them",
     (
-        Verb(
+        Command(
             "grant",
             "SECONDS",
             "Make a lease, which expires after so many seconds without renewal",
@@ -176,8 +174,8 @@ LEASE: Final = Group(
             examples=("raftkv lease grant 60",),
             formats=WITHOUT_PROTOBUF,
         ),
-        Verb("revoke", "ID", "End a lease, and delete its keys", "leases:revoke", takes=_ID),
-        Verb(
+        Command("revoke", "ID", "End a lease, and delete its keys", "leases:revoke", takes=_ID),
+        Command(
             "timetolive",
             "ID",
             "Print how long a lease still lasts",
@@ -187,7 +185,7 @@ LEASE: Final = Group(
             takes=_ID,
             failure_code=EXIT_BAD_CONNECTION,
         ),
-        Verb(
+        Command(
             "list",
             "",
             "Print all leases",
@@ -195,7 +193,7 @@ LEASE: Final = Group(
             formats=WITHOUT_PROTOBUF,
             failure_code=EXIT_BAD_CONNECTION,
         ),
-        Verb(
+        Command(
             "keep-alive",
             "ID",
             "Renew a lease until it is revoked, or the command is interrupted",
@@ -207,7 +205,7 @@ LEASE: Final = Group(
         ),
     ),
 )
-LOCK: Final = Verb(
+LOCK: Final = Command(
     "lock",
     "NAME [COMMAND ...]",
     "Hold a lock until interrupted, or while a command runs",
@@ -217,7 +215,7 @@ LOCK: Final = Verb(
     "service can refuse a holder that has lost the lock. If the command has flags, write -- before it.",
     ("raftkv lock backup -- tar -czf backup.tgz data",),
 )
-ELECT: Final = Verb(
+ELECT: Final = Command(
     "elect",
     "NAME [VALUE]",
     "Stand for election with a value, or watch the leader",
@@ -225,19 +223,5 @@ ELECT: Final = Verb(
     (Flag("listen", "print the leader, and each new one", short="l"),),
     examples=("raftkv elect scheduler host-1", "raftkv elect scheduler --listen"),
 )
-COMMANDS: Final = (
-    GET,
-    PUT,
-    DEL,
-    TXN,
-    WATCH,
-    HISTORY,
-    DIFF,
-    UNDELETE,
-    LEASE,
-    LOCK,
-    ELECT,
-    COMPACTION._replace(name="compact", examples=("raftkv compact 1000",)),
-    COMPACTION,
-)
+COMPACT: Final = COMPACTION._replace(name="compact", examples=("raftkv compact 1000",))
 KV: Final = Group("kv", "Read and write keys: the same as raftkv get and raftkv put", (GET, PUT))

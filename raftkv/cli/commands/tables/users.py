@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.framework.command import WITHOUT_FIELDS, Group, Verb
+from raftkv.cli.framework.command import WITHOUT_FIELDS, Command, Group
 from raftkv.cli.framework.flags import TEXT, Flag
 
 _INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)
@@ -17,7 +17,7 @@ AUTH: Final = Group(
     "auth",
     "Turn authentication on and off",
     (
-        Verb(
+        Command(
             "enable",
             "",
             "Let in only users who log in",
@@ -25,15 +25,15 @@ AUTH: Final = Group(
             details="The user root must exist. It gets the role root if it does not have it.",
             examples=("raftkv user add root:secret", "raftkv auth enable"),
         ),
-        Verb("disable", "", "Let all clients in", "users:disable"),
-        Verb("status", "", "Print whether authentication is on", "users:auth_status", formats=WITHOUT_FIELDS),
+        Command("disable", "", "Let all clients in", "users:disable"),
+        Command("status", "", "Print whether authentication is on", "users:auth_status", formats=WITHOUT_FIELDS),
     ),
 )
 USER: Final = Group(
     "user",
     "See and change users",
     (
-        Verb(
+        Command(
             "add",
             "NAME[:PASSWORD]",
             "Add a user",
@@ -44,8 +44,8 @@ USER: Final = Group(
                 Flag("no-password", "the user can log in by certificate only"),
             ),
         ),
-        Verb("delete", "NAME", "Delete a user", "users:delete_user", takes=("user",)),
-        Verb(
+        Command("delete", "NAME", "Delete a user", "users:delete_user", takes=("user",)),
+        Command(
             "get",
             "NAME",
             "Print the roles of a user",
@@ -54,23 +54,23 @@ USER: Final = Group(
             formats=WITHOUT_FIELDS,
             takes=("user",),
         ),
-        Verb("list", "", "Print all users", "users:list_users", formats=WITHOUT_FIELDS),
-        Verb(
+        Command("list", "", "Print all users", "users:list_users", formats=WITHOUT_FIELDS),
+        Command(
             "passwd", "NAME", "Change the password of a user", "users:change_password", (_INTERACTIVE,), takes=("user",)
         ),
-        Verb("grant-role", "NAME ROLE", "Give a role to a user", "users:grant_role", takes=("user", "role")),
-        Verb("revoke-role", "NAME ROLE", "Take a role from a user", "users:revoke_role", takes=("user", "role")),
+        Command("grant-role", "NAME ROLE", "Give a role to a user", "users:grant_role", takes=("user", "role")),
+        Command("revoke-role", "NAME ROLE", "Take a role from a user", "users:revoke_role", takes=("user", "role")),
     ),
 )
 ROLE: Final = Group(
     "role",
     "See and change what roles permit",
     (
-        Verb("add", "NAME", "Add a role", "users:add_role"),
-        Verb("delete", "NAME", "Delete a role", "users:delete_role", takes=("role",)),
-        Verb("get", "NAME", "Print what a role permits", "users:get_role", takes=("role",)),
-        Verb("list", "", "Print all roles", "users:list_roles"),
-        Verb(
+        Command("add", "NAME", "Add a role", "users:add_role"),
+        Command("delete", "NAME", "Delete a role", "users:delete_role", takes=("role",)),
+        Command("get", "NAME", "Print what a role permits", "users:get_role", takes=("role",)),
+        Command("list", "", "Print all roles", "users:list_roles"),
+        Command(
             "grant-permission",
             "NAME read|write|readwrite KEY [END]",
             "Permit a role to use a key or an interval",
@@ -79,7 +79,7 @@ ROLE: Final = Group(
             examples=("raftkv role grant-permission workers readwrite --prefix jobs/",),
             takes=("role", "permission", "key"),
         ),
-        Verb(
+        Command(
             "revoke-permission",
             "NAME KEY [END]",
             "Take a permission from a role",
@@ -89,4 +89,3 @@ ROLE: Final = Group(
         ),
     ),
 )
-COMMANDS: Final = (AUTH, USER, ROLE)

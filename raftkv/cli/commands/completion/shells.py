@@ -5,71 +5,48 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.commands.completion.candidates import candidates
 from raftkv.cli.commands.completion.scripts import SCRIPTS
-from raftkv.cli.framework.program import EXIT_OK, Command
 from raftkv.errors import UsageError
 
-_USAGE: Final = """\
-Usage: raftkv completion bash|zsh|fish
-
-Prints a script with which the shell completes commands, flags, keys and ids of raftkv.
-
-For this session:
-  source <(raftkv completion bash)
-  source <(raftkv completion zsh)
-  raftkv completion fish | source
-
-For all sessions, write the line for your shell into ~/.bashrc, ~/.zshrc (after compinit) or
-~/.config/fish/config.fish.
-"""
+if TYPE_CHECKING:
+    from raftkv.cli.framework.session import Session
 
 
-def usage() -> str:
-    return _USAGE
+def print_script(session: Session) -> None:
+    """Raises UsageError."""
+    (shell,) = session.arguments
+    if shell not in SCRIPTS:
+        raise UsageError(f"unknown shell {shell!r}", "Choose bash, zsh or fish")
+    sys.stdout.write(SCRIPTS[shell])
 
 
-def run(argv: Sequence[str]) -> int:
-    """The exit code. Raises UsageError."""
-    if argv and argv[0] in ("-h", "--help"):
-        sys.stdout.write(_USAGE)
-    elif len(argv) != 1 or argv[0] not in SCRIPTS:
-        raise UsageError("name one shell: bash, zsh or fish", "Write for example: source <(raftkv completion bash)")
-    else:
-        sys.stdout.write(SCRIPTS[argv[0]])
-    return EXIT_OK
-
-
-def answer(commands: Mapping[str, Command], argv: Sequence[str]) -> int:
-    """What may come next, one candidate in each line. Says nothing if anything goes wrong: the user is typing."""
+def complete(argv: Sequence[str]) -> None:
+    """Print one candidate per line. Errors are swallowed, because the user is in the middle of typing."""
     try:
-        sys.stdout.write("".join(f"{line}\n" for line in _lines(commands, *argv)))
+        sys.stdout.write("".join(f"{line}\n" for line in _lines(*argv)))
     except Exception:
         if os.environ.get("RAFTKV_COMPLETION_DEBUG"):
             raise
-    return EXIT_OK
 
 
-def _lines(commands: Mapping[str, Command], shell: str, *words: str) -> list[str]:
-    from raftkv.cli.commands.completion.candidates import candidates
-
+def _lines(shell: str, *words: str) -> list[str]:
     if shell == "bash":
         line, breaks = words
         typed, quote, before = split(line)
-        found = [
-            name for name, _about in candidates(commands, typed[1:]) if not quote or _UNQUOTABLE[quote] not in name
-        ]
+        found = [name for name, _about in candidates(typed[1:]) if not quote or _UNQUOTABLE[quote] not in name]
         return [_for_bash(name, typed[-1], quote, before, breaks) for name in found]
-    return [f"{name}\t{about}" if about else name for name, about in candidates(commands, list(words))]
+    return [f"{name}\t{about}" if about else name for name, about in candidates(list(words))]
 
 
 _BASH_SPECIAL: Final = re.compile(r"([^\w@%+=:,./-])")
 _SPECIAL_IN_QUOTES: Final = re.compile(r'(["$`\\])')
-"""In double quotes. bash would run a key such as $(reboot)."""
+"""Characters to escape inside double quotes. Otherwise bash would execute a key such as $(reboot)."""
 _UNQUOTABLE: Final = {"'": "'", '"': "!"}
-"""What cannot be written within these quotes. Such a name can be completed without them."""
+"""Quote -> the character that cannot appear inside it. Names with that character are completed only unquoted."""
 
 
 def _for_bash(name: str, typed: str, quote: str, before: int, breaks: str) -> str:
@@ -83,8 +60,8 @@ def _for_bash(name: str, typed: str, quote: str, before: int, breaks: str) -> st
 
 
 def split(line: str) -> tuple[list[str], str, int]:
-    """The words of a line that is still being typed, the quote that is open at its end, and how much of the last word
-    stands before that quote."""
+    """The words of an unfinished line, the quote that is still open at its end, and the length of the last word before
+    that quote."""
     words, word, quote, before = [], "", "", 0
     has_word = False
     characters = iter(line)

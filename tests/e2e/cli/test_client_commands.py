@@ -80,7 +80,7 @@ def test_beginnings_of_names_as_in_etcdctl(run: Run) -> None:
     assert run("mem", "l").stdout == run("member", "list").stdout
 
 
-_NO_PASSWORD = "the password is missing\n        There is no terminal to ask for it:"
+_NO_PASSWORD = "the password is missing\n        There is no terminal to prompt on:"
 
 
 @pytest.mark.parametrize(
@@ -90,11 +90,11 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to ask for
         ("get a b c", 128, "get needs a key"),
         ("get a --prefix --from-key", 128, "--prefix and --from-key exclude each other"),
         ("get a --order=UP", 4, "--order=UP: there is no such value"),
-        ("get a -w xml", 4, "-w xml: this command does not have this format"),
-        ("get a -o xml", 4, "-o xml: there is no such format"),
+        ("get a -w xml", 4, "-w xml: this command does not support that format"),
+        ("get a -o xml", 4, "-o xml: unknown format"),
         ("get a --prefx", 1, "unknown flag --prefx for `raftkv get`\n        Did you mean --prefix?"),
         ("mebmer list", 2, "unknown command 'mebmer'\n        Did you mean member?"),
-        ("member lsit", 1, "unknown command 'lsit' of `raftkv member`\n        Did you mean list?"),
+        ("member lsit", 1, "unknown command 'lsit' for `raftkv member`\n        Did you mean list?"),
         ("put a b --lease=zz", 128, "'zz' is not the id of a lease"),
         ("put a b --lease=", 128, "'' is not the id of a lease"),
         ("put a b --lease=77777", 1, "etcdserver: requested lease not found\n        It has expired"),
@@ -110,12 +110,12 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to ask for
             f"endpoint '{'é' * 60}:2379': '{'é' * 60}' is not a valid host name",
         ),
         ("member update 1 --peer-urls=http://\udcff:2380", 1, "an argument is not UTF-8"),
-        ("member remove", 128, "one argument is needed: the id of the member"),
+        ("member remove", 128, "expected one argument: the id of the member"),
         ("endpoint status --user=root", 1, "the password is missing"),
         ("get a --cacert=", 128, "--cacert is empty"),
         ("get a --endpoints=", 2, "--endpoints is empty"),
         ("endpoint health --endpoints=", 2, "--endpoints is empty"),
-        ("get a --user=ann", 1, f"{_NO_PASSWORD} write --user NAME:PASSWORD"),
+        ("get a --user=ann", 1, f"{_NO_PASSWORD} write --user ann:PASSWORD"),
         ("user add ann", 1, f"{_NO_PASSWORD} add --interactive=false, and send it to stdin"),
         ("user passwd ann", 1, f"{_NO_PASSWORD} add --interactive=false, and send it to stdin"),
         ("make-mirror 127.0.0.1:1 --dest-user=ann", 1, f"{_NO_PASSWORD} write --dest-user NAME:PASSWORD"),
@@ -152,7 +152,7 @@ def test_a_value_that_no_member_takes(run: Run) -> None:
     for size_bytes in (1_600_000, 3_000_000):  # refused by the store, and before it is read
         refused = run("put", "k", stdin=bytes(size_bytes))
         assert refused.returncode == 1
-        assert b"Store less in one request" in refused.stderr
+        assert b"Send less data per request" in refused.stderr
 
 
 def test_no_answer_in_time() -> None:
@@ -191,7 +191,7 @@ def test_tls_for_a_member_without(cli: ForkedCli, member: Server) -> None:
 def test_the_address_for_members(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("get", "k", f"--endpoints=127.0.0.1:{member.peer_port}"))
     assert (done.returncode, done.stdout) == (1, b"")
-    assert b"That is the address for other members" in done.stderr
+    assert b"That is the peer address" in done.stderr
 
 
 def test_a_misspelt_variable_is_noticed(cli: ForkedCli, member: Server) -> None:

@@ -1,0 +1,289 @@
+"""The commands for snapshots, continuous backups and the data directories of stopped members."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from raftkv.cli.framework.command import OUTPUT, Command, Group
+from raftkv.cli.framework.connection import CONNECTION_FLAGS, GLOBAL, GLOBAL_FLAGS, TLS_FLAGS
+from raftkv.cli.framework.flags import DIRECTORY, REPEATED, TEXT, Flag, Kind, choice_flag, ignored
+from raftkv.config.durations import parse_seconds
+
+
+def _revisions(text: str) -> int:
+    if not (text.isascii() and text.isdigit()):
+        raise ValueError(f"{text!r} is not a number of revisions")
+    return int(text)
+
+
+def _lenient_timeout(text: str) -> float:
+    """Releases before 0.2.0 ignored the timeouts of `snapshot save`, so old scripts may omit the unit or the value."""
+    if text.isdecimal() and int(text):
+        sys.stderr.write(f"raftkv: the timeout {text} has no unit and is ignored; write {text}s\n")
+        return 0.0
+    return parse_seconds(text) if text else 0.0
+
+
+def _positive_duration(text: str) -> float:
+    seconds = parse_seconds(text)
+    if not seconds:
+        raise ValueError("it must be longer than 0")
+    return seconds
+
+
+_REVISIONS: Final = Kind("N", _revisions, 0)
+_LENIENT_TIMEOUT: Final = Kind("TIME", _lenient_timeout, 0.0)
+_INTERVAL: Final = Kind("TIME", _positive_duration, None)
+
+
+def _encrypt_to(what: str) -> Flag:
+    help_ = f"encrypt {what} to this age public key, or to the keys in this file; may be repeated"
+    return Flag("encrypt-to", help_, REPEATED, metavar="KEY|FILE")
+
+
+def _identity(purpose: str = "to decrypt with") -> Flag:
+    return Flag("identity", f"file with an age private key, {purpose}; may be repeated", REPEATED, metavar="FILE")
+
+
+def _etcdutl_formats(default: str) -> tuple[Flag, Flag]:
+    formats = ("simple", "table", "json", "fields")
+    return (
+        choice_flag("write-out", f"output format ({default})", formats, "w"),
+        choice_flag("output", "same as --write-out", formats, "o"),
+    )
+
+
+_OFFLINE_IGNORED: Final = ignored((*GLOBAL_FLAGS, Flag("timeout", "", TEXT), Flag("initial-memory-map-size", "", TEXT)))
+"""For commands that call no server. Runbooks repeat the flags of `save`; the last two are etcdutl's and tune bbolt."""
+_WAL_DIR: Final = Flag("wal-dir", "its WAL directory, if that is not in --data-dir", DIRECTORY)
+
+MEMBER_FLAGS: Final = (
+    Flag("data-dir", "data directory of the new member (NAME.etcd)", TEXT, metavar="DIR"),
+    Flag("wal-dir", "its WAL directory, if that is not in --data-dir; must not exist", TEXT, metavar="DIR"),
+    Flag("name", "name of this member (default)", TEXT, metavar="NAME"),
+    Flag(
+        "initial-cluster", "peer URLs of all members of the new cluster (only this one)", TEXT, metavar="NAME=URL,..."
+    ),
+    Flag("initial-cluster-token", "the same on all members, and never used before (etcd-cluster)", TEXT),
+    Flag("initial-advertise-peer-urls", "peer URLs of this member, as in --initial-cluster", TEXT, metavar="URL,..."),
+)
+"""The settings of `serve` that describe a restored member."""
+RESTORE_FLAGS: Final = (
+    *MEMBER_FLAGS,
+    Flag("bump-revision", "add N to the revision; choose more than the writes since the snapshot", _REVISIONS),
+    Flag("mark-compacted", "reject reads and watches of older revisions; needs --bump-revision"),
+)
+
+# --- snapshot ---------------------------------------------------------------------------------------------------------
+
+
+def _snapshot_command(name: str, summary: str, details: str, *flags: Flag) -> Command:
+    details += "\n\netcdctl's other global flags are accepted and ignored."
+    return Command(name, "FILE", summary, f"snapshot:{name}", flags, details, takes=("file",), is_admin=True)
+
+
+_SAVE: Final = _snapshot_command(
+    "save",
+    "Save a snapshot of a running or stopped member",
+    """It writes a consistent snapshot to FILE, followed by a SHA-256 checksum. The cluster keeps serving requests.
+
+The snapshot contains every write that was acknowledged before the command started, because it comes from one of
+--endpoints that has confirmed with a quorum that it is up to date. If none can, the command fails; with --allow-stale
+it saves from the member with the highest revision, and prints a warning. With authentication enabled it needs the user
+root.
+
+The data goes to FILE.part, which replaces FILE once it is complete, verified and synced. If FILE is -, the data goes to
+standard output, and only the exit code shows whether it is complete.
+
+With --data-dir it saves the store of a stopped member, including entries that a crash left only in the WAL if they are
+known to be committed. If the cluster has a quorum, save from a running member instead: it has the newer data.""",
+    *ignored(GLOBAL_FLAGS),
+    *(flag for flag in CONNECTION_FLAGS if not flag.name.endswith("-timeout")),
+    Flag("command-timeout", "time limit, including the download (none while the member responds)", _LENIENT_TIMEOUT),
+    GLOBAL["dial-timeout"]._replace(kind=_LENIENT_TIMEOUT),
+    Flag("no-insecure-transport", "", is_hidden=True, negates="insecure-transport"),
+    Flag("allow-stale", "save even if no member can confirm that it is up to date (false; as etcdctl: true)"),
+    Flag("no-allow-stale", "", is_hidden=True, negates="allow-stale"),
+    Flag("data-dir", "save the stopped member with this data directory", DIRECTORY),
+    _WAL_DIR,
+    choice_flag(
+        "format", "raftkv is faster; etcd's tools can restore etcd (raftkv; as etcdctl: etcd)", ("raftkv", "etcd")
+    ),
+    _encrypt_to("the snapshot"),
+)
+_STATUS: Final = _snapshot_command(
+    "status",
+    "Verify a snapshot and print its revision, size and number of keys",
+    """It also prints the hash of the content and the storage version. In a pipe the output is one comma-separated line,
+and with -w json an object, both as etcdutl prints them. FILE may be - for standard input.
+
+A file without a trailing SHA-256 is a plain copy of a database file. It is read as far as possible, with a warning.
+Use `snapshot save` for backups.""",
+    *_OFFLINE_IGNORED,
+    *_etcdutl_formats("table on a terminal, otherwise simple"),
+    _identity(),
+)
+HASHKV: Final = _snapshot_command(
+    "hashkv",
+    "Print the HashKV of a snapshot, to compare it with a member's",
+    """It verifies the snapshot and prints a hash of all keys and revisions, the revision of that hash, and the compact
+revision (-1: never compacted). For the same history, `endpoint hashkv --rev=N` prints the same hash. FILE may be - for
+standard input.""",
+    *_OFFLINE_IGNORED,
+    Flag("rev", "revision to compute the hash at (the latest)", _REVISIONS),
+    *_etcdutl_formats("simple"),
+    _identity(),
+)
+_RESTORE: Final = _snapshot_command(
+    "restore",
+    "Create a member of a new cluster from a snapshot",
+    """Run it once for each member, with the same FILE, --initial-cluster and --initial-cluster-token. Then start all
+members.
+
+FILE is a snapshot of raftkv or of etcd 3.4 to 3.7, - for standard input, or the data directory of a stopped etcd. That
+directory is not modified, and entries that are only in its WAL are restored too.
+
+Keys, revisions, leases, alarms and users are kept; members and their ids are new. Data is never overwritten: --data-dir
+must be empty or missing. Choose a token that has never been used, so that members of the old cluster that are still
+running cannot join the new one.
+
+Clients with caches, such as Kubernetes controllers, must find out that the data went back in time. With
+--bump-revision=1000000000 --mark-compacted the revision does not decrease, and reads and watches of older revisions
+fail as compacted, which makes those clients list everything again.""",
+    *_OFFLINE_IGNORED,
+    *RESTORE_FLAGS,
+    Flag("etcd-wal-dir", "WAL directory of the stopped etcd, if it ran with --wal-dir", DIRECTORY),
+    Flag("skip-hash-check", "do not verify the trailing SHA-256; a plain copy of a database file has none"),
+    _identity(),
+)
+SNAPSHOT: Final = Group(
+    "snapshot",
+    "Save, inspect and restore snapshots",
+    (_SAVE, _STATUS, HASHKV, _RESTORE),
+    "`etcdctl snapshot save` and `save --format=etcd` write a file that etcd's tools can read. `status`, `hashkv` and "
+    "`restore` read both formats, whichever program wrote them.",
+    (
+        "raftkv snapshot save backup.db --endpoints=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379",
+        "raftkv snapshot status backup.db",
+        "# on each new machine, with its own name and URL:",
+        "raftkv snapshot restore backup.db --name=m1 --data-dir=/var/lib/raftkv \\",
+        "    --initial-cluster=m1=http://10.0.1.1:2380,m2=http://10.0.1.2:2380,m3=http://10.0.1.3:2380 \\",
+        "    --initial-cluster-token=restored-1 --initial-advertise-peer-urls=http://10.0.1.1:2380",
+        "# from the data directory of a stopped etcd:",
+        "raftkv snapshot restore /var/lib/etcd --data-dir=/var/lib/raftkv",
+    ),
+)
+
+# --- backup -----------------------------------------------------------------------------------------------------------
+
+
+def _backup_command(name: str, function: str, summary: str, details: str, *flags: Flag) -> Command:
+    details += "\n\nTARGET is a directory or s3://BUCKET/PREFIX."
+    return Command(name, "TARGET", summary, f"backup:{function}", flags, details, takes=("file",), is_admin=True)
+
+
+_WORK_DIR: Final = Flag("work-dir", "scratch space for snapshots ($TMPDIR)", DIRECTORY)
+
+BACKUP: Final = Group(
+    "backup",
+    "Back up a cluster continuously, and restore it to any point in time",
+    (
+        _backup_command(
+            "run",
+            "run",
+            "Back up a cluster until stopped",
+            """It starts with a snapshot, writes a member's Raft log to TARGET every second, and takes a new snapshot
+every day. If the member or TARGET fails, it switches to another member or retries.
+
+With authentication enabled it needs the user root. Put the password in ETCDCTL_PASSWORD or in a file: on the command
+line, every user of this machine could read it.""",
+            *CONNECTION_FLAGS,
+            Flag("user", "user to log in as", TEXT, metavar="NAME"),
+            GLOBAL["password"]._replace(is_hidden=True),
+            Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
+            GLOBAL["command-timeout"]._replace(help="timeout of each attempt to reach a member (5s)"),
+            Flag("once", "exit as soon as the backup is up to date, for cron"),
+            Flag("every", "how often to write (1s)", _INTERVAL, default=1.0),
+            Flag("base-every", "how often to take a snapshot (24h)", _INTERVAL, default=86400.0),
+            Flag("keep", "how far back any point in time stays restorable (7d)", _INTERVAL, default=7 * 86400.0),
+            Flag("verify-every", "how often to run `verify --full` (never)", _INTERVAL),
+            _WORK_DIR,
+            Flag("listen-metrics", "serve /metrics and /health on this address", TEXT, metavar="HOST:PORT"),
+            _encrypt_to("the backup"),
+            _identity("only for --verify-every"),
+        ),
+        _backup_command(
+            "list",
+            "list_ranges",
+            "Print the revisions and times that can be restored",
+            """The latest range comes last. If the cluster was recreated or restored, or the log has a gap, there are
+several histories, each with a name for `restore --history`.""",
+            OUTPUT,
+        ),
+        _backup_command(
+            "verify",
+            "verify",
+            "Check that the backup is complete, or that it restores",
+            """It reads all files, verifies their checksums, and checks that each history is an unbroken chain. With
+--full it also restores every snapshot in scratch space, replays the log after it, and compares the state hashes with
+the members'. The exit code is 1 if anything is corrupt or missing, or if the backup is older than --max-age.""",
+            Flag("full", "also restore everything, and compare the state hashes"),
+            _WORK_DIR,
+            Flag("max-age", "fail if the backup is older than this, such as 5m", _INTERVAL),
+            _identity("only for --full"),
+        ),
+        _backup_command(
+            "restore",
+            "restore",
+            "Create a member of a new cluster as of a revision or a time",
+            """The member flags are those of `raftkv snapshot restore`.
+
+With --snapshot=FILE it only writes a snapshot of that point in time. Restore all members of a cluster from one such
+file, with `raftkv snapshot restore`.""",
+            Flag("to", "a revision, '10 minutes ago' or 2026-12-21T14:00Z (the latest)", TEXT, metavar="REVISION|TIME"),
+            Flag("history", "one of the histories that `list` prints, if there are several", TEXT, metavar="NAME"),
+            Flag("snapshot", "only write a snapshot file; - for standard output", TEXT, metavar="FILE"),
+            _identity(),
+            _encrypt_to("the file of --snapshot"),
+            *RESTORE_FLAGS,
+        ),
+    ),
+    "The backup is at most seconds old. Its TARGET is a directory or s3://BUCKET/PREFIX. For S3, set "
+    "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL for a provider other than Amazon. "
+    "See docs/operations/s3.md for roles and other settings.",
+    (
+        "raftkv backup run /backup/raftkv --endpoints=10.0.0.1:2379,10.0.0.2:2379",
+        "raftkv backup list /backup/raftkv",
+        "raftkv backup restore /backup/raftkv --to='2026-12-21 14:00' --data-dir=restored",
+    ),
+)
+
+# --- stopped members --------------------------------------------------------------------------------------------------
+
+_DATA_DIR: Final = Flag("data-dir", "data directory of the member", DIRECTORY)
+
+REBUILD: Final = Command(
+    "rebuild",
+    "",
+    "Replace a stopped member's corrupt store with a peer's snapshot",
+    "rebuild:run",
+    (_DATA_DIR, _WAL_DIR, Flag("from", "peer URL of another member", TEXT, metavar="URL"), *TLS_FLAGS),
+    """Use it if the member stopped because its state diverged from its peers' (it logs that, and the cluster raises the
+CORRUPT alarm), or if its store is corrupt but its WAL is intact. The member keeps its Raft log, its vote and its
+identity, so Raft's safety guarantees hold. It gets the entries after the snapshot from its WAL and from its peers. If
+the command is interrupted, run it again.
+
+Afterwards start the member as usual, and clear the alarm with `raftkv alarm disarm`.""",
+    ("raftkv rebuild --data-dir=/var/lib/raftkv --from=http://10.0.0.2:2380",),
+    is_admin=True,
+)
+OFFLINE_DEFRAG: Final = Command(
+    "defrag",
+    "",
+    "Defragment the database of a stopped member",
+    "defrag:run",
+    (*_OFFLINE_IGNORED, _DATA_DIR, _WAL_DIR),
+    is_admin=True,
+)
+"""etcdutl's `defrag`. Under the other names it is a client command, which also has --data-dir."""
