@@ -1,4 +1,4 @@
-"""The command line. Exit codes: 0 measured, 1 a measurement failed, 2 wrong usage, 130 interrupted."""
+"""The command line. Exit codes: 0 measured, 1 a measurement failed, 2 usage error, 130 interrupted."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bench.scenarios.registry import command as registry
 
 
 def build_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m bench", description="Measures raftkv beside etcd.")
+    parser = argparse.ArgumentParser(prog="python -m bench", description="Benchmarks raftkv against etcd.")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for module in (reference, large, overload, registry):
         module.add_commands(commands)

@@ -49,11 +49,11 @@ class Module(NamedTuple):
             raise BuildError("Go is not installed")
         try:
             program.parent.mkdir(parents=True, exist_ok=True)
-            with (program.parent / "lock").open("w") as held:
-                fcntl.flock(held, fcntl.LOCK_EX)
+            with (program.parent / "lock").open("w") as lock_file:
+                fcntl.flock(lock_file, fcntl.LOCK_EX)
                 if not program.exists():
-                    told = f"Building {program_name} {self.version}, which takes {self.takes} the first time ..."
-                    print(told, file=sys.stderr)
+                    notice = f"Building {program_name} {self.version}, which takes {self.takes} the first time ..."
+                    print(notice, file=sys.stderr)
                     self._go_build(package, program)
         except OSError as failure:
             raise BuildError(str(failure)) from failure

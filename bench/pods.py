@@ -10,7 +10,6 @@ from random import Random
 from typing import Final
 
 PREFIX: Final = b"/registry/pods/"
-"""Of all keys."""
 _WORDS: Final = (
     *("app.kubernetes.io/name", "kube-api-access", "RollingUpdate", "status.podIP", "f:metadata", "f:ownerReferences"),
     *("f:containers", "f:terminationMessagePath", "/dev/termination-log", "File", "IfNotPresent", "Always"),
@@ -19,7 +18,7 @@ _WORDS: Final = (
     *("v1", "BestEffort", "registry.example/team/app"),
 )
 _HEAD: Final = b"k8s\0\n\t\n\x02v1\x12\x03Pod\x12"
-_HEAD_ROOM: Final = 18
+_ASSUMED_HEAD_BYTES: Final = 18
 """The assumed length of the head. The real one is two bytes less, so an object may be a byte or two short. Do not
 correct it: the objects must stay the same."""
 _FIELDS: Final = tuple(b"\n" + bytes((len(word),)) + word.encode() for word in _WORDS)
@@ -44,7 +43,7 @@ def pod(number: int, size_bytes: int, version: int = 0) -> bytes:
     fixed, moving = Random(number), Random(f"{number}/{version}")
     share, fixed_bits, moving_bits = fixed.random, fixed.getrandbits, moving.getrandbits
     word_bits = len(_FIELDS).bit_length()
-    parts, length = [_HEAD], _HEAD_ROOM
+    parts, length = [_HEAD], _ASSUMED_HEAD_BYTES
     while length < size_bytes:
         at = share()
         if at < _WORD_SHARE:

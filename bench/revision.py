@@ -1,4 +1,4 @@
-"""Names the sources that a recorded result comes from."""
+"""Identifies the commit that a recorded result comes from."""
 
 from __future__ import annotations
 

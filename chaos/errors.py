@@ -2,4 +2,4 @@
 
 
 class CannotRunError(Exception):
-    """Something that a run needs is missing or broken. The text says what, why, and what to do."""
+    """Something that a run needs is missing or broken. The message says how to fix it."""

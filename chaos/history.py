@@ -1,7 +1,7 @@
-"""The recorded calls of the clients, which the checkers judge.
+"""The history of client calls, which the checkers verify.
 
-A call has one of three outcomes. `ok`: answered. `failed`: it had no effect. `unknown`: it may have had an effect at
-any time since the call, or may still have one; such a call ends at infinity.
+A call has one of three outcomes. `ok`: it succeeded. `failed`: it had no effect. `unknown`: it may have taken effect at
+any time since it started, or may still do so; its return time is infinity.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Outcome(StrEnum):
 
 
 class Kind(StrEnum):
-    """What a call does to its key."""
+    """The operation on the key."""
 
     READ = "read"
     WRITE = "write"
@@ -38,7 +38,7 @@ class Kind(StrEnum):
 
 @dataclass(slots=True)
 class Op:
-    """One call of one client on one key. Times in seconds since the run began."""
+    """One call of one client on one key. Times are in seconds since the start of the run."""
 
     number: int
     workload: str
@@ -65,7 +65,7 @@ class Op:
 
 
 Result = PutResult | DeleteResult | RangeResult | TxnResult
-"""A TxnResult must be of a write, or else of a read of the same key."""
+"""A transaction must write on success, and read the same key on failure."""
 
 
 class Counts(NamedTuple):
@@ -115,7 +115,7 @@ class History:
                 op.outcome, op.returned_s = Outcome.FAILED, self.clock()
             return op
         op.outcome, op.returned_s, op.revision = Outcome.OK, self.clock(), result.revision
-        op.took, found = _answer(result)
+        op.took, found = _effect(result)
         for kv in found[:1]:
             op.seen, op.seen_revision = kv.value.decode("utf-8", "replace"), kv.mod_revision
         return op
@@ -124,7 +124,7 @@ class History:
         return count(self.ops)
 
 
-def _answer(result: Result) -> tuple[bool, tuple[KeyValue, ...]]:
+def _effect(result: Result) -> tuple[bool, tuple[KeyValue, ...]]:
     """Whether the call wrote, and what it saw."""
     if isinstance(result, RangeResult):
         return False, result
@@ -137,11 +137,11 @@ def _answer(result: Result) -> tuple[bool, tuple[KeyValue, ...]]:
     return True, ()
 
 
-class _Ended(Protocol):
+class _HasOutcome(Protocol):
     outcome: Outcome
 
 
-def count(calls: Iterable[_Ended]) -> Counts:
+def count(calls: Iterable[_HasOutcome]) -> Counts:
     found = Counter(call.outcome for call in calls)
     return Counts(found[Outcome.OK], found[Outcome.FAILED], found[Outcome.UNKNOWN])
 
@@ -155,7 +155,7 @@ def by_key(ops: Iterable[Op]) -> dict[str, list[Op]]:
 
 
 def write_jsonl(path: Path, ops: Iterable[Op]) -> None:
-    """One call in each line. `returned_s` is null if the outcome is unknown."""
+    """One call per line. `returned_s` is null if the outcome is unknown."""
     with path.open("w", encoding="utf-8") as file:
         for op in ops:
             fields = asdict(op)

@@ -1,6 +1,6 @@
-"""One round: clients work while faults happen; then everything is repaired, and the histories are judged.
+"""One round: clients work while faults happen; then everything is healed, and the histories are checked.
 
-A long run has many rounds on the same members, so that its histories need no more memory than those of one round.
+A long run has many rounds on the same members, so only one round's histories are in memory at a time.
 """
 
 from __future__ import annotations
@@ -17,46 +17,46 @@ from chaos.checkers.verdict import Result, Verdict
 from chaos.errors import CannotRunError
 from chaos.faults import plan
 from chaos.faults.nemesis import Nemesis
-from chaos.faults.operator import Upkeep
+from chaos.faults.operator import Operator
 from chaos.harness.admin import Admin, GaveUpError
 from chaos.harness.cluster import Cluster
 from chaos.report.results import Report
 from chaos.workloads import WORKLOADS, Visitor, Workload, World
 from chaos.workloads.base import Connect
 
-CALM_S: Final = 1.0
-"""How long clients continue after the faults, so that the histories do not end with the last one."""
-LAST_CALLS_S: Final = 25.0
-"""Longer than any timeout of a client. A workload that has not ended by then hangs."""
-UPKEEP_WITHIN_S: Final = 25.0
-"""How long the last operation may go on after the faults."""
-JUDGE_WITHIN_S: Final = 60.0
+QUIET_PERIOD_S: Final = 1.0
+"""How long clients continue after the faults, so that the histories extend beyond the last fault."""
+CLIENT_EXIT_TIMEOUT_S: Final = 25.0
+"""Longer than any timeout of a client. A workload that has not finished by then is stuck."""
+LAST_OPERATION_TIMEOUT_S: Final = 25.0
+"""How long the last operation may continue after the faults."""
+CHECK_TIMEOUT_S: Final = 60.0
 """Time limit for checking all histories. Checks that take longer are undecided."""
-TOO_BUSY: Final = 0.4
-"""If members had to wait for a processor for more than this part of the time, being late is no fault of theirs."""
-SWEEP_WITHIN_S: Final = 30.0
+MAX_CPU_WAIT_FRACTION: Final = 0.4
+"""If members waited for a CPU for more than this fraction of the time, a missed deadline is not their fault."""
+CLEAR_TIMEOUT_S: Final = 30.0
 
 
-class Stage(NamedTuple):
-    """What all rounds of a run share."""
+class Harness(NamedTuple):
+    """The objects that all rounds of a run share."""
 
     cluster: Cluster
     nemesis: Nemesis
-    upkeep: Upkeep
+    operator: Operator
     admin: Admin
     connect: Connect
     connect_as_root: Connect
     connect_as_visitor: Connect | None
     clock: Callable[[], float]
     fair_clock: Callable[[], float]
-    say: Callable[[str], None]
+    log: Callable[[str], None]
 
 
 class Round:
-    """`go`, then `write` if the histories should be kept."""
+    """Call `run`, then `write` to keep the histories."""
 
-    def __init__(self, stage: Stage, seed: str, number: int, workloads: Sequence[str]) -> None:
-        self._stage = stage
+    def __init__(self, harness: Harness, seed: str, number: int, workloads: Sequence[str]) -> None:
+        self._harness = harness
         self._seed = seed
         self._number = number
         self._names = workloads
@@ -64,22 +64,22 @@ class Round:
         self._stopping = asyncio.Event()
 
     def needed(self) -> int:
-        """The oldest revision that a client of this round still has to read. 0 before it has begun."""
+        """The oldest revision that a client of this round still has to read. 0 before the round starts."""
         return min((each.needed() for each in self._workloads), default=0)
 
-    async def go(self, seconds: float, faults: Sequence[str], report: Report) -> list[Verdict]:
-        stage = self._stage
-        steps = plan.draw(self._seed, seconds, faults)
-        operations = plan.draw_operations(self._seed, seconds, faults)
-        since = await self._sweep()
-        visitor = None if stage.connect_as_visitor is None else Visitor(stage.connect_as_visitor, stage.admin)
+    async def run(self, seconds: float, faults: Sequence[str], report: Report) -> list[Verdict]:
+        harness = self._harness
+        steps = plan.generate(self._seed, seconds, faults)
+        operations = plan.generate_operations(self._seed, seconds, faults)
+        since = await self._clear_store()
+        visitor = None if harness.connect_as_visitor is None else Visitor(harness.connect_as_visitor, harness.admin)
         world = World(
-            [place.name for place in stage.cluster.places],
-            lambda: stage.cluster.names,
-            stage.connect,
+            [slot.name for slot in harness.cluster.slots],
+            lambda: harness.cluster.names,
+            harness.connect,
             self._seed,
-            stage.clock,
-            stage.fair_clock,
+            harness.clock,
+            harness.fair_clock,
             self._stopping,
             f"{self._number}.",
             since,
@@ -87,90 +87,92 @@ class Round:
         )
         self._workloads = [WORKLOADS[name](world) for name in self._names]
         planned = f"{len(steps)} faults and {sum(map(len, operations))} operations are planned"
-        stage.say(f"{len(stage.cluster.members)} members serve; {planned}")
-        settled, after = await self._suffer(steps, operations, seconds)
+        harness.log(f"{len(harness.cluster.members)} members serve; {planned}")
+        settled, after = await self._run_faults(steps, operations, seconds)
         verdicts = [settled, after.verdict]
         if after.alive:
-            stage.say(f"writes again ({after.took}); final reads")
+            harness.log(f"members accept writes again ({after.took}); running final reads")
             await asyncio.gather(*(each.finish(after.alive) for each in self._workloads))
-            verdicts.append(await aftermath.same_hashes(after.alive, stage.connect_as_root, now_s=stage.fair_clock))
+            verdicts.append(await aftermath.same_hashes(after.alive, harness.connect_as_root, now_s=harness.fair_clock))
         else:
-            stage.say("no member accepts writes again: skipping the final reads")
-        stage.say("judging")
+            harness.log("no member accepts writes; skipping the final reads")
+        harness.log("checking histories")
         for each in self._workloads:
-            report.count(each.name, each.counts())
-            report.see(each.ops())
-        return [*verdicts, *stage.upkeep.backups(), *await asyncio.to_thread(self._judge)]
+            report.add_counts(each.name, each.counts())
+            report.add_calls(each.ops())
+        return [*verdicts, *harness.operator.backups(), *await asyncio.to_thread(self._check)]
 
-    async def _sweep(self) -> int:
-        """Deletes what the last round has left. Returns the revision after that."""
-        admin = self._stage.admin
+    async def _clear_store(self) -> int:
+        """Deletes the keys of the previous round. Returns the resulting revision."""
+        admin = self._harness.admin
         try:
-            revision = await admin.delete_all("", SWEEP_WITHIN_S)
+            revision = await admin.delete_all("", CLEAR_TIMEOUT_S)
             if self._number:
-                await admin.compact(revision, SWEEP_WITHIN_S)
+                await admin.compact(revision, CLEAR_TIMEOUT_S)
             return revision
         except GaveUpError as error:
-            raise CannotRunError(f"the members do not delete what was there before this round: {error}") from error
+            raise CannotRunError(f"cannot delete the keys of the previous round: {error}") from error
 
-    async def _suffer(
+    async def _run_faults(
         self, steps: Sequence[plan.Step], operations: Sequence[Sequence[plan.Step]], seconds: float
     ) -> tuple[Verdict, Aftermath]:
-        """Runs clients and faults, then repairs everything. Returns whether members recovered."""
-        stage = self._stage
+        """Runs clients and faults, then heals everything. Returns whether members recovered."""
+        harness = self._harness
         clients = asyncio.gather(*(each.run() for each in self._workloads))
-        nemesis = asyncio.create_task(stage.nemesis.run(steps))
-        stage.upkeep.stopping = False
-        upkeep = asyncio.gather(*(stage.upkeep.run(each) for each in operations))
+        nemesis = asyncio.create_task(harness.nemesis.run(steps))
+        harness.operator.stopping = False
+        operator = asyncio.gather(*(harness.operator.run(each) for each in operations))
         try:
-            await self._either(nemesis, clients)
-            await self._either(asyncio.create_task(stage.nemesis.sleep_until(seconds)), clients)
-            stage.say("repairing everything")
-            healed_s, fair_s = stage.clock(), stage.fair_clock()
-            await stage.nemesis.heal()
-            stage.upkeep.stopping = True
-            await self._either(asyncio.create_task(self._end_of(upkeep)), clients)
-            settled = await stage.upkeep.settle()
-            after = await aftermath.writes_again(stage.cluster.names, stage.connect_as_root, now_s=stage.fair_clock)
-            passed_s = stage.clock() - healed_s
-            busy = (passed_s, passed_s - (stage.fair_clock() - fair_s))
-            settled, recovered = _excused(settled, *busy), _excused(after.verdict, *busy)
-            await self._either(asyncio.create_task(asyncio.sleep(CALM_S)), clients)
+            await self._wait_for(nemesis, clients)
+            await self._wait_for(asyncio.create_task(harness.nemesis.sleep_until(seconds)), clients)
+            harness.log("healing all faults")
+            healed_s, fair_s = harness.clock(), harness.fair_clock()
+            await harness.nemesis.heal()
+            harness.operator.stopping = True
+            await self._wait_for(asyncio.create_task(self._finish_operations(operator)), clients)
+            settled = await harness.operator.settle()
+            after = await aftermath.writes_again(
+                harness.cluster.names, harness.connect_as_root, now_s=harness.fair_clock
+            )
+            elapsed_s = harness.clock() - healed_s
+            busy = (elapsed_s, elapsed_s - (harness.fair_clock() - fair_s))
+            settled, recovered = _undecided_if_starved(settled, *busy), _undecided_if_starved(after.verdict, *busy)
+            await self._wait_for(asyncio.create_task(asyncio.sleep(QUIET_PERIOD_S)), clients)
             self._stopping.set()
-            if not await self._ends_within(clients, LAST_CALLS_S):
-                raise RuntimeError(f"a client has not ended {LAST_CALLS_S:g} s after it was told to")
+            if not await self._completes_within(clients, CLIENT_EXIT_TIMEOUT_S):
+                raise RuntimeError(f"a client did not stop within {CLIENT_EXIT_TIMEOUT_S:g} s")
             clients.result()
         finally:
             clients.cancel()
             nemesis.cancel()
-            upkeep.cancel()
-            await asyncio.gather(nemesis, upkeep, clients, return_exceptions=True)
+            operator.cancel()
+            await asyncio.gather(nemesis, operator, clients, return_exceptions=True)
         return settled, after._replace(verdict=recovered)
 
-    async def _end_of(self, upkeep: asyncio.Future[list[None]]) -> None:
-        """Lets the last operation end; `settle` does what is left."""
-        if await self._ends_within(upkeep, UPKEEP_WITHIN_S):
-            upkeep.result()
+    async def _finish_operations(self, operator: asyncio.Future[list[None]]) -> None:
+        """Waits for the current operations; `settle` completes whatever remains."""
+        if await self._completes_within(operator, LAST_OPERATION_TIMEOUT_S):
+            operator.result()
         else:
-            upkeep.cancel()
+            operator.cancel()
 
-    async def _ends_within(self, future: asyncio.Future[list[None]], seconds: float) -> bool:
-        """`seconds`: on the fair clock."""
-        give_up_s = self._stage.fair_clock() + seconds
-        while not future.done() and self._stage.fair_clock() < give_up_s:
+    async def _completes_within(self, future: asyncio.Future[list[None]], seconds: float) -> bool:
+        """`seconds` is measured on the fair clock."""
+        give_up_s = self._harness.fair_clock() + seconds
+        while not future.done() and self._harness.fair_clock() < give_up_s:
             await asyncio.wait((future,), timeout=0.2)
         return future.done()
 
-    async def _either(self, task: asyncio.Task[None], clients: asyncio.Future[list[None]]) -> None:
-        """Waits for the task. Raises the error of the clients if they end too early."""
+    async def _wait_for(self, task: asyncio.Task[None], clients: asyncio.Future[list[None]]) -> None:
+        """Waits for the task. Raises the error of the clients if they stop first."""
         await asyncio.wait((task, clients), return_when=asyncio.FIRST_COMPLETED)
         if clients.done():
             task.cancel()
             clients.result()
         await task
 
-    def _judge(self) -> list[Verdict]:
-        give_up_at = time.monotonic() + JUDGE_WITHIN_S
+    def _check(self) -> list[Verdict]:
+        give_up_at = time.monotonic() + CHECK_TIMEOUT_S
         found = [revisions.check("all", (op for each in self._workloads for op in each.ops()))]
         for each in self._workloads:
             found += each.verdicts(give_up_at)
@@ -183,9 +185,9 @@ class Round:
             each.write(directory)
 
 
-def _excused(found: Verdict, passed_s: float, waited_s: float) -> Verdict:
-    """Members that were late because they had no processor prove nothing."""
-    if found.result is not Result.FAILED or waited_s < TOO_BUSY * passed_s:
+def _undecided_if_starved(found: Verdict, elapsed_s: float, waited_s: float) -> Verdict:
+    """A deadline that members missed because they were starved of CPU proves nothing."""
+    if found.result is not Result.FAILED or waited_s < MAX_CPU_WAIT_FRACTION * elapsed_s:
         return found
-    why = f"the machine was too busy: members waited for a processor for {waited_s:.0f} of {passed_s:.0f} s"
+    why = f"the machine was too busy: members waited for a CPU for {waited_s:.0f} of {elapsed_s:.0f} s"
     return found._replace(result=Result.UNDECIDED, evidence=(why, *found.evidence))

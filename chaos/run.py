@@ -1,6 +1,6 @@
 """One run: start links and members, and let clients work while faults happen, in one or more rounds.
 
-Stops everything that it has started. Prints only through `say`.
+Stops everything that it has started. Prints only through `log`.
 """
 
 from __future__ import annotations
@@ -17,28 +17,27 @@ from typing import Final
 from chaos.checkers.verdict import verdict
 from chaos.errors import CannotRunError
 from chaos.faults.nemesis import Nemesis, leader_of
-from chaos.faults.operations import Site
-from chaos.faults.operator import Upkeep
-from chaos.harness import names, toxiproxy_server
+from chaos.faults.operations import Context
+from chaos.faults.operator import Operator
+from chaos.harness import hosts, toxiproxy_server
 from chaos.harness.access import access_of, connector, make_users
 from chaos.harness.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
-from chaos.harness.certificates import Authority
+from chaos.harness.clock import FairClock
 from chaos.harness.cluster import Cluster
-from chaos.harness.launch import Launch
+from chaos.harness.config import Authority, ClusterConfig
 from chaos.harness.links import Links
-from chaos.harness.machine import FairClock
-from chaos.harness.member import State, free_ports
+from chaos.harness.member import State, free_port
 from chaos.harness.programs import Program
 from chaos.report.results import Report
-from chaos.rounds import Round, Stage
+from chaos.rounds import Harness, Round
 
-START_WITHIN_S: Final = 40.0
-START_ANSWER_S: Final = 5.0
-WATCH_OVER_S: Final = 0.2
+START_TIMEOUT_S: Final = 40.0
+START_STATUS_TIMEOUT_S: Final = 5.0
+MONITOR_INTERVAL_S: Final = 0.2
 ROUND: Final = "round-"
-"""Followed by its number: the directory with the histories of a round."""
+"""The prefix of the directory that holds a round's histories."""
 ROUND_S: Final = 120.0
-"""The longest part of a run that is judged as one. Its history is kept in memory until then."""
+"""The length of a round, whose histories are kept in memory until they are checked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,17 +47,17 @@ class Options:
     seconds: float
     members: int
     faults: tuple[str, ...]
-    """Groups, as in `plan.ABOUT`."""
+    """Groups, as in `plan.DESCRIPTIONS`."""
     workloads: tuple[str, ...]
     directory: Path
     """For data, logs and histories. Must be empty."""
     plain: bool = False
-    """Without TLS and users."""
+    """Disable TLS and authentication."""
     keep: bool = False
     """Write the histories of all rounds, not only of one that failed."""
 
 
-Say = Callable[[str], None]
+Log = Callable[[str], None]
 Publish = Callable[[Report], None]
 """Called with the report after each round."""
 
@@ -69,121 +68,123 @@ def new_report(options: Options) -> Report:
     return report
 
 
-async def run(options: Options, say: Say, report: Report, publish: Publish) -> None:
+async def run(options: Options, log: Log, report: Report, publish: Publish) -> None:
     """Fills the report. Raises CannotRunError if a run is not possible here."""
-    namespace = names.permitted(options.directory)
-    toxiproxy = await asyncio.to_thread(toxiproxy_server.find, say)
+    namespace = hosts.namespace_prefix(options.directory)
+    toxiproxy = await asyncio.to_thread(toxiproxy_server.find, log)
     cluster = Cluster(options.members, options.directory, spare=1)
-    launch = _launch(options, namespace, len(cluster.places))
-    if launch.authority is not None:
-        report.security = f"TLS, users with {'signed' if launch.token_keys else 'simple'} tokens"
-    links = Links(toxiproxy, options.directory / "toxiproxy.log", free_ports(1)[0], options.seed, say)
+    config = _cluster_config(options, namespace, len(cluster.slots))
+    if config.authority is not None:
+        report.security = f"TLS, users with {'signed' if config.token_keys else 'simple'} tokens"
+    links = Links(toxiproxy, options.directory / "toxiproxy.log", free_port(), options.seed, log)
     try:
-        await asyncio.to_thread(links.start, {place.number: place.peer_port for place in cluster.places})
-        cluster.start(launch)
-        await _Run(options, cluster, links, launch, say, report).go(publish)
+        await asyncio.to_thread(links.start, {slot.number: slot.peer_port for slot in cluster.slots})
+        cluster.start(config)
+        await _Run(options, cluster, links, config, log, report).execute(publish)
     finally:
         # Not in a thread: a second Ctrl-C could interrupt that, and leave processes running.
         cluster.stop()
         links.stop()
 
 
-def _launch(options: Options, namespace: tuple[str, ...], places: int) -> Launch:
+def _cluster_config(options: Options, namespace: tuple[str, ...], slots: int) -> ClusterConfig:
     token = f"chaos-{options.seed}"
     if options.plain:
-        return Launch(options.program, namespace, token, places)
+        return ClusterConfig(options.program, namespace, token, slots)
     authority = Authority(options.directory / "pki")
     signed = random.Random(f"{options.seed}/tokens").random() < 0.5
-    return Launch(options.program, namespace, token, places, authority, authority.token_keys() if signed else None)
+    return ClusterConfig(
+        options.program, namespace, token, slots, authority, authority.token_keys() if signed else None
+    )
 
 
 class _Run:
     """The part of a run between the start and the stop of the members."""
 
     def __init__(
-        self, options: Options, cluster: Cluster, links: Links, launch: Launch, say: Say, report: Report
+        self, options: Options, cluster: Cluster, links: Links, config: ClusterConfig, log: Log, report: Report
     ) -> None:
         self._options = options
         self._cluster = cluster
-        self._launch = launch
-        self._say = say
+        self._config = config
+        self._log = log
         self._report = report
-        self._began = monotonic()
+        self._started_s = monotonic()
         self._fair = FairClock()
-        root = access_of(launch, ROOT)
-        endpoints = [place.endpoint for place in cluster.places]
+        root = access_of(config, ROOT)
+        endpoints = [slot.endpoint for slot in cluster.slots]
         self._admin = Admin(root.client(endpoints, TIMEOUT_S), self._fair.now_s)
         self._observer = root._replace(ca=None).client(endpoints, TIMEOUT_S)
-        self._nemesis = Nemesis(cluster, links, self._clock, self._say_timed, self._observer, self._fair.playing_s)
+        self._nemesis = Nemesis(cluster, links, self._clock, self._log_timed, self._observer, self._fair.active_s)
         self._needed: Callable[[], int] = lambda: 0
-        site = Site(
+        context = Context(
             cluster,
-            launch,
+            config,
             self._admin,
             options.members,
-            self._nemesis.turn,
+            self._nemesis.lock,
             options.directory,
             root,
             lambda: self._needed(),
             self._fair.now_s,
         )
-        self._upkeep = Upkeep(site, self._nemesis, self._clock, self._say_timed)
+        self._operator = Operator(context, self._nemesis, self._clock, self._log_timed)
 
     def _clock(self) -> float:
-        return monotonic() - self._began
+        return monotonic() - self._started_s
 
-    def _say_timed(self, text: str) -> None:
-        self._say(f"{self._clock():6.1f} s  {text}")
+    def _log_timed(self, text: str) -> None:
+        self._log(f"{self._clock():6.1f} s  {text}")
 
-    async def go(self, publish: Publish) -> None:
-        watching_over = asyncio.create_task(self._watch_over())
+    async def execute(self, publish: Publish) -> None:
+        monitoring = asyncio.create_task(self._monitor())
         try:
             await self._wait_serving()
-            if self._launch.authority is not None:
+            if self._config.authority is not None:
                 await make_users(self._admin)
-            self._began = monotonic()
+            self._started_s = monotonic()
             self._report.timeline = self._nemesis.timeline
-            noting = asyncio.create_task(self._note_leaders())
+            recording = asyncio.create_task(self._record_leaders())
             try:
                 await self._rounds(publish)
             finally:
-                noting.cancel()
+                recording.cancel()
         except GaveUpError as error:
-            raise CannotRunError(f"no users could be made before the first fault: {error}") from error
+            raise CannotRunError(f"cannot create the users: {error}") from error
         finally:
             self._report.took_s = self._clock()
             self._report.waited_s = self._fair.waited_s
-            watching_over.cancel()
+            monitoring.cancel()
             await self._observer.close()
             await self._admin.client.close()
 
     async def _rounds(self, publish: Publish) -> None:
-        """Ends early if a rule was broken: what comes later would follow from that."""
+        """Stops after the first violation, because later ones would probably follow from it."""
         left_s = self._options.seconds
         number = 0
-        stage = Stage(
+        harness = Harness(
             self._cluster,
             self._nemesis,
-            self._upkeep,
+            self._operator,
             self._admin,
-            connector(self._cluster, self._launch, "client"),
-            connector(self._cluster, self._launch, ROOT),
-            None if self._options.plain else connector(self._cluster, self._launch, "permission"),
+            connector(self._cluster, self._config, "client"),
+            connector(self._cluster, self._config, ROOT),
+            None if self._options.plain else connector(self._cluster, self._config, "permission"),
             self._clock,
             self._fair.now_s,
-            self._say_timed,
+            self._log_timed,
         )
         while left_s > 0 and not self._report.failed:
-            lasts_s = left_s if left_s < 1.5 * ROUND_S else ROUND_S
-            left_s -= lasts_s
-            current = Round(stage, f"{self._options.seed}.{number}", number, self._options.workloads)
+            duration_s = left_s if left_s < 1.5 * ROUND_S else ROUND_S
+            left_s -= duration_s
+            current = Round(harness, f"{self._options.seed}.{number}", number, self._options.workloads)
             self._needed = current.needed
-            verdicts = await current.go(lasts_s, self._options.faults, self._report)
-            self._cluster.look_after()
-            ends = verdict(
-                "cluster", "no member ended by itself", f"{len(self._cluster.names)} members", self._cluster.ends
+            verdicts = await current.run(duration_s, self._options.faults, self._report)
+            self._cluster.detect_crashes()
+            crashes = verdict(
+                "cluster", "no member crashes", f"{len(self._cluster.names)} members", self._cluster.crashes
             )
-            self._report.judge([ends, *verdicts])
+            self._report.add_verdicts([crashes, *verdicts])
             self._report.rounds += 1
             self._report.took_s = self._clock()
             self._report.waited_s = self._fair.waited_s
@@ -192,32 +193,32 @@ class _Run:
             publish(self._report)
             number += 1
             if left_s > 0:
-                state = "a rule was broken: no further round" if self._report.failed else "no rule was broken so far"
-                self._say_timed(f"round {number} is over, {left_s / 60:.0f} minutes to go: {state}")
+                state = "stopping after a violation" if self._report.failed else "no violations so far"
+                self._log_timed(f"round {number} finished, {left_s / 60:.0f} minutes to go: {state}")
 
-    async def _watch_over(self) -> None:
+    async def _monitor(self) -> None:
         while True:
-            self._cluster.look_after()
+            self._cluster.detect_crashes()
             running = [member for member in self._cluster.members if member.state is State.RUNNING]
             self._fair.sample(member.pid for member in running)
-            await asyncio.sleep(WATCH_OVER_S)
+            await asyncio.sleep(MONITOR_INTERVAL_S)
 
-    async def _note_leaders(self) -> None:
+    async def _record_leaders(self) -> None:
         while True:
-            self._report.led_by(leader_of(await self._nemesis.statuses()), self._clock())
-            await asyncio.sleep(WATCH_OVER_S)
+            self._report.add_leader(leader_of(await self._nemesis.statuses()), self._clock())
+            await asyncio.sleep(MONITOR_INTERVAL_S)
 
     async def _wait_serving(self) -> None:
-        """Returns when every member answers and all report the same leader. Raises CannotRunError."""
-        give_up = self._fair.now_s() + START_WITHIN_S
-        while self._fair.now_s() < give_up and not self._cluster.ends:
-            statuses = await self._nemesis.statuses(START_ANSWER_S)
+        """Returns when every member responds and all report the same leader. Raises CannotRunError."""
+        give_up = self._fair.now_s() + START_TIMEOUT_S
+        while self._fair.now_s() < give_up and not self._cluster.crashes:
+            statuses = await self._nemesis.statuses(START_STATUS_TIMEOUT_S)
             leaders = {status.leader for status in statuses.values()}
             if len(statuses) == len(self._cluster.members) and len(leaders) == 1 and 0 not in leaders:
                 return
-            await asyncio.sleep(WATCH_OVER_S)
-        tails = self._cluster.ends or [f"{member.name}:\n{member.log_tail()}" for member in self._cluster.members]
+            await asyncio.sleep(MONITOR_INTERVAL_S)
+        tails = self._cluster.crashes or [f"{member.name}:\n{member.log_tail()}" for member in self._cluster.members]
         raise CannotRunError(
-            f"the members of {self._options.program.subject} did not form a cluster within {START_WITHIN_S:g} s,"
+            f"the members of {self._options.program.subject} did not form a cluster within {START_TIMEOUT_S:g} s,"
             f" before any fault. Their logs are in {self._options.directory}\n" + "\n".join(tails)
         )

@@ -1,1 +1,1 @@
-"""What all benchmarks share: subjects, clusters, readings from /proc, progress and tables."""
+"""Code that all benchmarks share: subjects, clusters, readings from /proc, progress and tables."""

@@ -38,7 +38,7 @@ def allocated_bytes(directory: Path) -> int:
 def check_free(what: str, directory: Path, needed_bytes: int) -> str:
     """A sentence with the needed and the free space. Raises OSError with it if there is too little."""
     free_gb = shutil.disk_usage(directory).free / 1e9
-    said = f"{what} needs about {needed_bytes / 1e9:,.1f} GB of disk in {directory}; {free_gb:,.1f} GB are free"
+    message = f"{what} needs about {needed_bytes / 1e9:,.1f} GB of disk in {directory}; {free_gb:,.1f} GB are free"
     if free_gb * 1e9 < needed_bytes:
-        raise OSError(said)
-    return said
+        raise OSError(message)
+    return message

@@ -2,11 +2,11 @@
 
 
 class BenchError(Exception):
-    """A benchmark cannot do what it was asked to."""
+    """A benchmark cannot run as requested."""
 
 
 class ServerError(BenchError):
-    """A server cannot start, or has exited. The text has the end of its log."""
+    """A server cannot start, or has exited. The message includes the end of its log."""
 
 
 class LoadError(BenchError):

@@ -41,7 +41,7 @@ class Machine(NamedTuple):
         return found
 
 
-def look(directory: Path) -> Machine:
+def describe_machine(directory: Path) -> Machine:
     """This machine, with the file system of `directory`. Measures 50 small writes there."""
     return Machine(
         cores=len(os.sched_getaffinity(0)),
@@ -79,8 +79,8 @@ def _sync_ms(directory: Path) -> float:
     times = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(_SYNCS):
-            began = perf_counter()
+            started = perf_counter()
             file.write(bytes(_SYNC_BYTES))
             os.fdatasync(file.fileno())
-            times.append(perf_counter() - began)
+            times.append(perf_counter() - started)
     return statistics.median(times) * 1000

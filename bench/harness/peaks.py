@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from bench.harness import procfs
 from bench.harness.disk import allocated_bytes
 
-LOOK_S: Final = 0.1
+SAMPLE_INTERVAL_S: Final = 0.1
 
 
 class Peaks(NamedTuple):
@@ -24,28 +24,28 @@ class Sampler:
     """Measures during a `with` block."""
 
     def __init__(self, pids: Callable[[], Iterable[int]], directory: Path | None = None) -> None:
-        """`pids`: the current processes, of which the largest counts."""
+        """`pids` returns the processes to sample. The largest one counts."""
         self.peaks = Peaks()
         self._directory: Final = directory
         self._pids: Final = pids
-        self._ended: Final = threading.Event()
-        self._thread: Final = threading.Thread(target=self._look_on, name="bench-peaks", daemon=True)
+        self._stopped: Final = threading.Event()
+        self._thread: Final = threading.Thread(target=self._run, name="bench-peaks", daemon=True)
 
     def __enter__(self) -> Sampler:
-        self._look()
+        self._sample()
         self._thread.start()
         return self
 
     def __exit__(self, *_failure: object) -> None:
-        self._ended.set()
+        self._stopped.set()
         self._thread.join()
-        self._look()
+        self._sample()
 
-    def _look_on(self) -> None:
-        while not self._ended.wait(LOOK_S):
-            self._look()
+    def _run(self) -> None:
+        while not self._stopped.wait(SAMPLE_INTERVAL_S):
+            self._sample()
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         disk_bytes = allocated_bytes(self._directory) if self._directory else 0
         self.peaks = self.peaks._replace(disk_bytes=max(self.peaks.disk_bytes, disk_bytes))
         for pid in self._pids():

@@ -1,4 +1,4 @@
-"""Shows on stderr how far a run is: a line for each finished step, and on a terminal also a bar."""
+"""Shows a run's progress on stderr: a line for each finished step, and on a terminal also a bar."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Steps:
         self._bar: Final = bar
         self._task: Final = bar.add_task("", total=total)
         self._total: Final = total
-        self._began_s: Final = time.monotonic()
+        self._started_s: Final = time.monotonic()
         self._done = 0
 
     def working(self, activity: str) -> None:
@@ -25,7 +25,7 @@ class Steps:
     def done(self, outcome: str) -> None:
         self._done += 1
         self._bar.advance(self._task)
-        minutes, seconds = divmod(int(time.monotonic() - self._began_s), 60)
+        minutes, seconds = divmod(int(time.monotonic() - self._started_s), 60)
         self._bar.console.out(f"{minutes:2}:{seconds:02} [{self._done}/{self._total}] {outcome}", highlight=False)
 
 

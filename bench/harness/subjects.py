@@ -16,6 +16,7 @@ from bench.harness.disk import DEFAULT_ROOT
 from bench.harness.errors import BenchError
 from bench.harness.servers import REPOSITORY, Program, clean_environment
 from bench.revision import commit_of
+from raftkv.system.launcher.command import SERVE
 
 T = TypeVar("T")
 
@@ -23,8 +24,12 @@ ETCD, PURE, COMPILED = BUILT_IN = ("etcd", "pure", "compiled")
 _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _NAME: Final = re.compile(r"\w[\w.+-]*")
 _PROBE: Final = """
-from raftkv import compiled, version
-print(version.RAFTKV_VERSION, "compiled" if compiled.IS_COMPILED else "pure")
+from raftkv.version import RAFTKV_VERSION
+try:
+    from raftkv.system.compiled import IS_COMPILED
+except ImportError:  # an older checkout
+    from raftkv.compiled import IS_COMPILED
+print(RAFTKV_VERSION, "compiled" if IS_COMPILED else "pure")
 """
 
 
@@ -60,7 +65,7 @@ def chosen(arguments: argparse.Namespace) -> list[Program]:
 
 
 def rotated(subjects: Sequence[T], round_number: int) -> list[T]:
-    """The order of a round. Each round begins with the next subject, so that no position favours one."""
+    """The order of a round. Each round starts with the next subject, so that no position favours one."""
     first = round_number % len(subjects)
     return [*subjects[first:], *subjects[:first]]
 
@@ -104,7 +109,7 @@ def _from_sources(name: str, directory: Path, environment: dict[str, str], flags
     if not (directory / "raftkv/__main__.py").exists():
         raise BenchError(f"subject {name}: {directory} does not contain the package raftkv")
     environment = {**environment, "PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
-    # As pip leaves a package. Where PYTHONDONTWRITEBYTECODE is set, every start would compile it again.
+    # Write bytecode, as pip does. Otherwise, where PYTHONDONTWRITEBYTECODE is set, every start would compile it again.
     subprocess.run([sys.executable, "-m", "compileall", "-q", directory / "raftkv"], check=False)
     probe = subprocess.run(
         [sys.executable, "-c", _PROBE],
@@ -117,4 +122,4 @@ def _from_sources(name: str, directory: Path, environment: dict[str, str], flags
         raise BenchError(f"subject {name} cannot be imported:\n{probe.stderr}")
     release, kind = probe.stdout.split()
     version = f"{'+'.join(filter(None, (release, commit_of(directory))))} ({kind})"
-    return Program(name, version, (sys.executable, "-m", "raftkv", "serve", *flags), environment=environment)
+    return Program(name, version, (*SERVE, *flags), environment=environment)

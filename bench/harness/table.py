@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 
-class Figure(NamedTuple):
+class Series(NamedTuple):
     """One metric of one workload: a line of the table."""
 
     workload: str
@@ -47,13 +47,13 @@ def number(value: float) -> str:
     return f"{round(value, decimals):,.{max(decimals, 0)}f}"
 
 
-def comparison(figures: Iterable[Figure], subjects: Sequence[str]) -> str:
+def comparison(all_series: Iterable[Series], subjects: Sequence[str]) -> str:
     """Ratios are to the first subject."""
     lines, previous = [["workload", "metric", *subjects]], ""
-    for figure in figures:
-        cells = (figure.cell(subject, subjects[0]) for subject in subjects)
-        lines.append([figure.workload if figure.workload != previous else "", figure.metric, *cells])
-        previous = figure.workload
+    for series in all_series:
+        cells = (series.cell(subject, subjects[0]) for subject in subjects)
+        lines.append([series.workload if series.workload != previous else "", series.metric, *cells])
+        previous = series.workload
     return markdown(lines, labels=2)
 
 

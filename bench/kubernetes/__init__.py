@@ -1,5 +1,5 @@
-"""Runs the control plane of a real Kubernetes on raftkv, and breaks raftkv under it.
+"""Runs the control plane of a real Kubernetes on raftkv, and kills raftkv's leader under it.
 
-`programs` builds the control plane, `controlplane` starts it, `client` speaks to its API, `kubelets` stand in for
-nodes, and `check` says what must hold.
+`programs` builds the control plane, `controlplane` starts it, `client` calls its API, `kubelets` simulates
+nodes, and `check` verifies the outcome.
 """

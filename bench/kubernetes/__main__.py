@@ -49,7 +49,7 @@ def main() -> int:
     directory = Path(tempfile.mkdtemp(prefix="raftkv-kubernetes-", dir=arguments.data_root))
     try:
         built = programs.build()
-        _say(f"Kubernetes {programs.VERSION}")
+        _log(f"Kubernetes {programs.VERSION}")
         if arguments.create is None:
             _survive(built, directory, arguments.replicas)
         else:
@@ -64,7 +64,7 @@ def main() -> int:
         return 130
     finally:
         if arguments.keep:
-            _say(f"data and logs are in {directory}")
+            _log(f"data and logs are in {directory}")
         else:
             shutil.rmtree(directory, ignore_errors=True)
     return 0
@@ -73,12 +73,12 @@ def main() -> int:
 def _survive(built: programs.Programs, directory: Path, replicas: int) -> None:
     with running(raftkv_program(), directory / "store", 3) as cluster:
         wait_leader(cluster)
-        _say("three members of raftkv serve")
+        _log("three members of raftkv serve")
         with running_on(built, cluster, directory / "control-plane") as plane:
-            _say("the control plane is ready")
+            _log("the control plane is ready")
             with Kubelets(plane.client, NODES, MAX_PODS):
-                Check(cluster, plane, _say).survive_the_leader(replicas)
-    _say("everything has converged")
+                Check(cluster, plane, _log).survive_the_leader(replicas)
+    _log("everything has converged")
 
 
 def _create(built: programs.Programs, directory: Path, count: int, rounds: int) -> None:
@@ -87,7 +87,7 @@ def _create(built: programs.Programs, directory: Path, count: int, rounds: int) 
         for program in both if number % 2 == 0 else reversed(both):
             created_s, running_s = _create_on(program, built, directory / f"{number}-{program.name}", count)
             took = f"{count:,} pods created in {created_s:.1f} s, running after {running_s:.1f} s"
-            _say(f"{program.name} {program.version}: {took}")
+            _log(f"{program.name} {program.version}: {took}")
 
 
 def _create_on(program: Program, built: programs.Programs, directory: Path, count: int) -> tuple[float, float]:
@@ -104,7 +104,7 @@ def _quiet(_line: str) -> None:
     pass
 
 
-def _say(line: str) -> None:
+def _log(line: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {line}", flush=True)
 
 

@@ -1,4 +1,4 @@
-"""What must hold while members of the store fail: every change that the API accepts comes true, and nothing is lost."""
+"""Checks that every change that the API accepts takes effect, and that nothing is lost, while members fail."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from bench.harness.servers import HOST, Cluster, Server
+from bench.harness.servers import Cluster, Server
 from bench.harness.status import wait_caught_up, wait_leader
 from bench.kubernetes.client import ApiError, Json
 from bench.kubernetes.controlplane import ControlPlane, wait_for
 from bench.load.meter import close, connect
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.ports import HOST
 
 NAMESPACE: Final = "default"
 DEPLOYMENTS: Final = f"/apis/apps/v1/namespaces/{NAMESPACE}/deployments"
@@ -26,57 +27,57 @@ _HASH_PATH: Final = b"/etcdserverpb.Maintenance/HashKV"
 
 
 class CheckError(Exception):
-    """Something did not become true."""
+    """An expected state was not reached."""
 
 
-Say = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 class Check:
     """The steps of `make kubernetes`. All raise CheckError, LoadError and ServerError."""
 
-    def __init__(self, cluster: Cluster, plane: ControlPlane, say: Say) -> None:
+    def __init__(self, cluster: Cluster, plane: ControlPlane, log: Log) -> None:
         self._cluster: Final = cluster
         self._plane: Final = plane
         self._client: Final = plane.client
-        self._say: Final = say
+        self._log: Final = log
 
     def survive_the_leader(self, replicas: int) -> None:
-        """Kills the leader during a rollout, and waits until everything is as it was asked for."""
-        self._must(lambda: self._client.get(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"))
-        self._say(f"creating a deployment of {replicas} pods")
+        """Kills the leader during a rollout, and waits until the desired state is reached."""
+        self._retry(lambda: self._client.get(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"))
+        self._log(f"creating a deployment of {replicas} pods")
         self._client.create(DEPLOYMENTS, _deployment("web", replicas, "example/web:1"))
         self._converge("web", replicas, "example/web:1")
 
         leader = wait_leader(self._cluster).server
-        self._say("rolling out another image, and half as many pods again")
-        self._must(lambda: self._client.patch(f"{DEPLOYMENTS}/web", _change(replicas * 3 // 2, "example/web:2")))
-        time.sleep(RETRY_S)  # so that the rollout is under way
-        self._say(f"killing {leader.name}, the leader of the store")
+        self._log("rolling out another image, and half as many pods again")
+        self._retry(lambda: self._client.patch(f"{DEPLOYMENTS}/web", _change(replicas * 3 // 2, "example/web:2")))
+        time.sleep(RETRY_S)  # so that the rollout is in progress
+        self._log(f"killing {leader.name}, the leader of the store")
         leader.kill()
         self._converge("web", replicas * 3 // 2, "example/web:2")
 
         leader.start()
         successor = wait_leader(self._cluster).server
         wait_caught_up(self._cluster, successor, leader)
-        self._say(f"{leader.name} is back, and has caught up")
+        self._log(f"{leader.name} is back, and has caught up")
 
-        self._must(lambda: self._client.delete(f"{DEPLOYMENTS}/web", {"propagationPolicy": "Foreground"}))
+        self._retry(lambda: self._client.delete(f"{DEPLOYMENTS}/web", {"propagationPolicy": "Foreground"}))
         self._wait("the pods are gone", lambda: not self._client.get(PODS)["items"])
         self._compare_members()
 
     def create_pods(self, count: int) -> tuple[float, float]:
         """Seconds until all pods were created, and until all were running."""
-        self._must(lambda: self._client.get(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"))
-        began_s = time.monotonic()
+        self._retry(lambda: self._client.get(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"))
+        started_s = time.monotonic()
         with ThreadPoolExecutor(CREATORS) as creators:
             list(creators.map(lambda number: self._client.create(PODS, _pod(f"pod-{number}")), range(count)))
-        created_s = time.monotonic() - began_s
+        created_s = time.monotonic() - started_s
         self._wait(f"{count:,} pods run", lambda: self._running() == count)
-        return created_s, time.monotonic() - began_s
+        return created_s, time.monotonic() - started_s
 
     def _running(self) -> int:
-        # Without a revision the answer would be as costly as the pods themselves.
+        # Without a resource version the response would be as costly as the pods themselves.
         listed = self._client.get(f"{PODS}?resourceVersion=0&fieldSelector=status.phase%3DRunning")
         return len(listed["items"])
 
@@ -93,13 +94,13 @@ class Check:
         if images != {image}:
             raise CheckError(f"the pods have the images {images}, and not {image}")
 
-    def _must(self, call: Callable[[], Json]) -> None:
-        """Tries again until the API accepts the call."""
+    def _retry(self, call: Callable[[], Json]) -> None:
+        """Retries until the API accepts the call."""
         self._wait("the API accepts a call", lambda: bool(call()))
 
     def _wait(self, what: str, condition: Callable[[], bool]) -> None:
-        """The API may refuse calls for a moment, while the store has no leader."""
-        began_s = time.monotonic()
+        """The API may briefly reject calls while the store has no leader."""
+        started_s = time.monotonic()
         rejection = ""
 
         def holds() -> bool:
@@ -108,20 +109,20 @@ class Check:
             try:
                 return condition()
             except ApiError as error:
-                rejection = f"; the last answer was {error}"
+                rejection = f"; the last error was {error}"
                 return False
 
         if not wait_for(holds, CONVERGE_TIMEOUT_S):
-            raise CheckError(f"after {CONVERGE_TIMEOUT_S:g} s it is not true that {what}{rejection}")
-        took_s = time.monotonic() - began_s
+            raise CheckError(f"timed out after {CONVERGE_TIMEOUT_S:g} s waiting until {what}{rejection}")
+        took_s = time.monotonic() - started_s
         if took_s > 1:
-            self._say(f"{what} after {took_s:.1f} s")
+            self._log(f"{what} after {took_s:.1f} s")
 
     def _compare_members(self) -> None:
         hashes = asyncio.run(_hashes(self._cluster.servers))
         if len(set(hashes)) != 1:
             raise CheckError(f"the members of the store have different data: {hashes}")
-        self._say(f"all members have the same data, at revision {hashes[0][0]:,}")
+        self._log(f"all members have the same data, at revision {hashes[0][0]:,}")
 
 
 async def _hashes(servers: tuple[Server, ...]) -> list[tuple[int, int]]:

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
-from bench.harness.servers import HOST
+from raftkv.system.launcher.ports import HOST
 
 Json = dict[str, Any]
 MERGE: Final = "application/merge-patch+json"
@@ -20,10 +20,10 @@ TIMEOUT_S: Final = 60.0
 
 
 class ApiError(Exception):
-    """The API server has refused a request, or cannot be reached."""
+    """The API server rejected a request, or cannot be reached."""
 
     def __init__(self, status: int, text: str) -> None:
-        """`status`: 0 if there was no answer."""
+        """`status`: 0 if there was no response."""
         super().__init__(f"{status}: {text}" if status else text)
         self.status: Final = status
 
@@ -33,7 +33,7 @@ class ApiClient:
         self._port: Final = port
         self._tls: Final = ssl.create_default_context(cafile=ca_file)
         self._authorization: Final = f"Bearer {token}"
-        self._own: Final = threading.local()
+        self._local: Final = threading.local()
 
     def get(self, path: str) -> Json:
         return self.call("GET", path)
@@ -53,15 +53,15 @@ class ApiClient:
             response = self._send(self._connection(), method, path, body, kind)
             text = response.read()
         except (OSError, http.client.HTTPException) as error:
-            self._forget()
+            self._disconnect()
             raise ApiError(0, f"{method} {path}: {error!r}") from error
         if response.status >= HTTPStatus.BAD_REQUEST:
             raise ApiError(response.status, f"{method} {path}: {text.decode('utf-8', 'replace').strip()}")
-        said: Json = json.loads(text) if text.startswith(b"{") else {"text": text.decode()}
-        return said
+        decoded: Json = json.loads(text) if text.startswith(b"{") else {"text": text.decode()}
+        return decoded
 
     def watch(self, path: str, revision: str) -> Iterator[Json]:
-        """Events until the API server ends the watch. Raises ApiError."""
+        """Events until the API server closes the watch. Raises ApiError."""
         path = f"{path}?watch=true&allowWatchBookmarks=true&resourceVersion={revision}"
         connection = self._connect()
         try:
@@ -91,11 +91,11 @@ class ApiClient:
         return http.client.HTTPSConnection(HOST, self._port, timeout=TIMEOUT_S, context=self._tls)
 
     def _connection(self) -> http.client.HTTPSConnection:
-        found: http.client.HTTPSConnection | None = getattr(self._own, "connection", None)
+        found: http.client.HTTPSConnection | None = getattr(self._local, "connection", None)
         if found is None:
-            found = self._own.connection = self._connect()
+            found = self._local.connection = self._connect()
         return found
 
-    def _forget(self) -> None:
+    def _disconnect(self) -> None:
         self._connection().close()
-        self._own.connection = None
+        self._local.connection = None

@@ -1,4 +1,4 @@
-"""Stands in for the kubelets of some nodes, without containers: pods that are bound to a node "run" at once."""
+"""Simulates the kubelets of some nodes, without containers: a pod that is bound to a node "runs" immediately."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ _GONE: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
 
 
 class Kubelets:
-    """Nodes during a `with` block."""
+    """The nodes exist for the duration of a `with` block."""
 
     def __init__(self, client: ApiClient, nodes: int, pods_per_node: int) -> None:
         self._client: Final = client
         self._names: Final = [f"node-{number}" for number in range(nodes)]
-        self._room: Final = pods_per_node
-        self._ending: Final = threading.Event()
+        self._max_pods: Final = pods_per_node
+        self._stopping: Final = threading.Event()
         self._workers: Final = ThreadPoolExecutor(WORKERS, "kubelet")
         self._threads: Final = [
-            threading.Thread(target=self._repeat, args=(turn,), name=turn.__name__, daemon=True)
-            for turn in (self._follow_pods, self._beat)
+            threading.Thread(target=self._repeat, args=(loop,), name=loop.__name__, daemon=True)
+            for loop in (self._follow_pods, self._heartbeat)
         ]
 
     def __enter__(self) -> Kubelets:
@@ -48,44 +48,44 @@ class Kubelets:
         return self
 
     def __exit__(self, *_failure: object) -> None:
-        self._ending.set()
+        self._stopping.set()
         self._workers.shutdown(wait=True, cancel_futures=True)
 
-    def _repeat(self, turn: Callable[[], None]) -> None:
-        while not self._ending.is_set():
+    def _repeat(self, loop: Callable[[], None]) -> None:
+        while not self._stopping.is_set():
             try:
-                turn()
+                loop()
             except ApiError:
-                self._ending.wait(RETRY_S)
+                self._stopping.wait(RETRY_S)
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         for name in self._names:
             self._client.patch(f"{_LEASES}/{name}", {"spec": self._lease(name)})
-        self._ending.wait(HEARTBEAT_S)
+        self._stopping.wait(HEARTBEAT_S)
 
     def _follow_pods(self) -> None:
-        """Until the watch ends. What happened meanwhile is in the next list."""
+        """Runs until the watch closes. The next list picks up any changes that were missed."""
         found = self._client.get("/api/v1/pods")
         for pod in found["items"]:
-            self._visit(pod)
+            self._reconcile(pod)
         for event in self._client.watch("/api/v1/pods", found["metadata"]["resourceVersion"]):
-            if self._ending.is_set():
+            if self._stopping.is_set():
                 return
             if event["type"] in ("ADDED", "MODIFIED"):
-                self._visit(event["object"])
+                self._reconcile(event["object"])
 
-    def _visit(self, pod: Json) -> None:
+    def _reconcile(self, pod: Json) -> None:
         if "nodeName" not in pod["spec"]:
             return
         if "deletionTimestamp" in pod["metadata"]:
-            self._workers.submit(self._update, self._end, pod)
+            self._workers.submit(self._update, self._delete, pod)
         elif pod["status"].get("phase") == "Pending":
             self._workers.submit(self._update, self._run, pod)
 
     def _update(self, update: Callable[[str, Json], None], pod: Json) -> None:
-        """Tries again until it succeeds, because there may be no further event for this pod."""
+        """Retries until it succeeds, because there may be no further event for this pod."""
         path = f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}"
-        while not self._ending.is_set():
+        while not self._stopping.is_set():
             try:
                 update(path, pod)
                 return
@@ -115,13 +115,13 @@ class Kubelets:
         uid = pod["metadata"]["uid"]
         self._client.patch(f"{path}/status", {"metadata": {"uid": uid}, "status": status}, STRATEGIC)
 
-    def _end(self, path: str, pod: Json) -> None:
+    def _delete(self, path: str, pod: Json) -> None:
         self._client.delete(path, {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}})
 
     def _node_status(self) -> Json:
-        room = {"cpu": "1000", "memory": "1000Gi", "pods": str(self._room)}
+        capacity = {"cpu": "1000", "memory": "1000Gi", "pods": str(self._max_pods)}
         ready = {"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": _now()}
-        return {"capacity": room, "allocatable": room, "conditions": [ready]}
+        return {"capacity": capacity, "allocatable": capacity, "conditions": [ready]}
 
     def _lease(self, name: str) -> Json:
         return {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": _now()}

@@ -1,6 +1,6 @@
 """Builds the programs of the control plane from Kubernetes' Go module.
 
-The module k8s.io/kubernetes takes some packages from folders beside it, which its published form does not have.
+The module k8s.io/kubernetes takes some packages from its staging directory, which its published form does not have.
 `kubernetes_module` takes the published versions of these packages instead.
 """
 

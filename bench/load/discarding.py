@@ -1,7 +1,7 @@
-"""A client for large answers: it counts their bytes and discards them.
+"""A client for large responses: it counts their bytes and discards them.
 
-An ordinary client copies an answer several times until it is a message. For a list of 20 MB that takes longer than the
-server needs to send it.
+An ordinary client copies an response several times until it is a message. For a list of 20 MB that takes longer than
+the server needs to send it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftkv.rpc.http2 import frames
 
 RECEIVE_BYTES: Final = 1 << 18
 REFILL_BYTES: Final = 1 << 30
-"""After so much, the server is allowed as much again."""
+"""The flow-control window is replenished after this many bytes."""
 _REQUEST_FIELDS: Final = (
     (b":method", b"POST"),
     (b":scheme", b"http"),
@@ -29,21 +29,21 @@ _REQUEST_FIELDS: Final = (
 )
 
 OnDone: TypeAlias = Callable[[object, Code, str, Sized], None]
-"""As of a Channel. Of the answer only the size is there."""
+"""Like the callback of a Channel, but the response only has a length."""
 
 
 class DiscardingChannel(asyncio.BufferedProtocol):
     """One connection with one call at a time, without deadlines. Otherwise `unary` is that of a Channel."""
 
     _buffer: Final = bytearray(RECEIVE_BYTES)
-    """The same for all, because what is read is done with at once."""
+    """Shared by all connections, because data is processed as soon as it is read."""
 
     def __init__(self) -> None:
         self.received_bytes = 0
-        """Answers with their prefix, of all calls."""
+        """The total size of all responses, including their gRPC prefix."""
         self._received_before = 0
-        """The same when the call began."""
-        self._on_done: OnDone = lambda _ctx, _code, _text, _answer: None
+        """Its value at the start of the current call."""
+        self._on_done: OnDone = lambda _ctx, _code, _text, _response: None
         self._ctx: object = None
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._encoder = hpack.Encoder()
@@ -52,7 +52,7 @@ class DiscardingChannel(asyncio.BufferedProtocol):
         self._unacknowledged = 0
         """Received since the window of the connection was last filled."""
         self._rest = b""
-        """What has come of a frame's head, or of a frame that is not DATA."""
+        """An incomplete frame header, or an incomplete frame other than DATA."""
         self._skip = 0
         """Remaining bytes of the current DATA frame."""
 

@@ -59,7 +59,8 @@ async def put_objects(
 
 
 async def _work(channel: Channel, requests: Iterator[bytes]) -> None:
-    """Sends requests until the shared iterator is empty. They may be repeated: a slow disk makes etcd refuse some."""
+    """Sends requests until the shared iterator is empty. Retries them, because etcd rejects some when the disk is
+    slow."""
     for request in requests:
         for attempt in range(1, ATTEMPTS + 1):
             try:

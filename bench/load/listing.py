@@ -15,22 +15,22 @@ from raftkv.rpc.codes import Code
 
 class ListingResult(NamedTuple):
     seconds: float
-    """From the first request to the end of the last answer."""
+    """From the first request to the end of the last response."""
     received_bytes: int
-    """Total size of all answers."""
+    """Total size of all responses."""
     longest_s: float
     ends: dict[str, int]
     """Status -> number of calls that ended with it."""
 
 
 async def list_at_once(host: str, port: int, request: bytes, clients: int, timeout_s: float) -> ListingResult:
-    """All clients list at once, each on its own connection. Aborts calls that take longer than `timeout_s`.
+    """All clients list concurrently, each on its own connection. Aborts calls that take longer than `timeout_s`.
 
     Raises OSError if a client cannot connect.
     """
     loop = asyncio.get_running_loop()
     listers = [_Lister(loop, channel) for channel in await connect_discarding(host, port, clients)]
-    began = perf_counter()
+    started = perf_counter()
     for lister in listers:
         lister.channel.unary(RANGE_PATH, request, lister.on_done, None, None)
     await asyncio.wait([lister.ended for lister in listers], timeout=timeout_s)
@@ -38,9 +38,9 @@ async def list_at_once(host: str, port: int, request: bytes, clients: int, timeo
         lister.channel.close()
     ends = Counter(lister.ended.result() if lister.ended.done() else "unfinished" for lister in listers)
     return ListingResult(
-        seconds=perf_counter() - began,
+        seconds=perf_counter() - started,
         received_bytes=sum(lister.channel.received_bytes for lister in listers),
-        longest_s=max(lister.ended_s for lister in listers) - began if ends["unfinished"] < clients else timeout_s,
+        longest_s=max(lister.ended_s for lister in listers) - started if ends["unfinished"] < clients else timeout_s,
         ends=dict(ends),
     )
 
@@ -53,7 +53,7 @@ class _Lister:
         self.ended: asyncio.Future[str] = loop.create_future()
         self.ended_s = 0.0
 
-    def on_done(self, _ctx: object, code: Code, _text: str, _answer: Sized) -> None:
+    def on_done(self, _ctx: object, code: Code, _text: str, _response: Sized) -> None:
         if not self.ended.done():
             self.ended_s = perf_counter()
             self.ended.set_result(code.name)

@@ -73,7 +73,7 @@ async def connect(
     *,
     limits: Limits = CHANNEL_LIMITS,
 ) -> list[Channel]:
-    """Connects, and waits until the server answers a linearizable read. Raises LoadError."""
+    """Connects, and waits until the server serves a linearizable read. Raises LoadError."""
     loop = asyncio.get_running_loop()
     channels = [Channel(loop, host, port, user_agent="raftkv-bench", limits=limits) for _ in range(count)]
     rejections = [""]
@@ -90,7 +90,7 @@ async def connect(
 
 
 async def _wait_serving(channel: Channel, rejections: list[str]) -> None:
-    """Retries until the server answers. Keeps the latest error in `refusals[-1]`."""
+    """Retries until the server responds. Keeps the latest error in `rejections[-1]`."""
     request = rpc_pb2.RangeRequest(key=b"\0").SerializeToString()
     while True:
         try:
@@ -109,16 +109,16 @@ def close(channels: Iterable[Channel]) -> None:
 
 
 class Window:
-    """A measured window, which begins when it is created. Raises OSError if a server process has exited."""
+    """A measured window, which starts when it is created. Raises OSError if a server process has exited."""
 
     def __init__(self, meter: Meter, server_pids: Sequence[int]) -> None:
         self._meter: Final = meter
         self._pids: Final = server_pids
         meter.begin()
-        self._began: Final = self._clocks()
+        self._start: Final = self._clocks()
 
     def end(self) -> LoadResult:
-        seconds, *cpu_s = (now - began for now, began in zip(self._clocks(), self._began, strict=True))
+        seconds, *cpu_s = (now - start for now, start in zip(self._clocks(), self._start, strict=True))
         histogram = self._meter.histogram
         p50_ms, p99_ms = histogram.percentile_ms(50), histogram.percentile_ms(99)
         generator, server, loop = (each / seconds for each in cpu_s)

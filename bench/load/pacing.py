@@ -1,4 +1,4 @@
-"""Sends calls at a fixed rate, without waiting for answers. So every stall of the server is measured."""
+"""Sends calls at a fixed rate, without waiting for responses. So every stall of the server is measured."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from html import escape
 from itertools import cycle
 from typing import Final
 
-from bench.reference.figures import advantage, figures_of
+from bench.reference.metrics import advantage, series_of
 from bench.reference.results import Results
 
 _WIDTH: Final = 820
@@ -19,8 +19,8 @@ _COLORS: Final = ("#8ab4e8", "#1f5fa8")
 def chart(results: Results) -> str:
     """SVG. The scale is logarithmic, so that half as good is as long a bar as twice as good."""
     baseline, *subjects = results.names
-    headlines = [figures_of(results, row)[0] for row in results.plan.chosen_rows]
-    ratios = [[advantage(figure, subject, baseline) or 1.0 for subject in subjects] for figure in headlines]
+    headlines = [series_of(results, row)[0] for row in results.plan.chosen_rows]
+    ratios = [[advantage(series, subject, baseline) or 1.0 for subject in subjects] for series in headlines]
     exponents = [math.log2(ratio) for row in ratios for ratio in row]
     low, high = math.floor(min(-1, *exponents)), math.ceil(max(1, *exponents))
     row_height = len(subjects) * _BAR + _GAP
@@ -44,9 +44,9 @@ def chart(results: Results) -> str:
         x = x_of(2.0**exponent)
         parts.append(_rectangle(x - 0.5, _PLOT_TOP - 5, 1, bottom - _PLOT_TOP + 5, "#ddd" if exponent else "#222"))
         parts.append(_text(x, bottom + 16, f"{2.0**exponent:g}x", "middle"))
-    for number, (figure, row) in enumerate(zip(headlines, ratios, strict=True)):
+    for number, (series, row) in enumerate(zip(headlines, ratios, strict=True)):
         top = _PLOT_TOP + number * row_height
-        label = f"{figure.workload}: {figure.metric}"
+        label = f"{series.workload}: {series.metric}"
         parts.append(_text(_PLOT_LEFT - 40, top + (row_height - _GAP) / 2 + 4, label, "end"))
         for index, (ratio, color) in enumerate(zip(row, cycle(_COLORS))):
             x, y = x_of(ratio), top + index * _BAR

@@ -16,12 +16,12 @@ from bench import etcd
 from bench.harness import subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.errors import BenchError
-from bench.harness.machine import look
+from bench.harness.machine import describe_machine
 from bench.harness.progress import progress
 from bench.harness.servers import REPOSITORY, Program
 from bench.harness.table import number
 from bench.reference import report
-from bench.reference.figures import metrics_of
+from bench.reference.metrics import metrics_of
 from bench.reference.results import Measurement, Results, Subject, Values, load
 from bench.reference.rows import ROWS, Plan, Row
 from bench.reference.trial import Generators, run_trial
@@ -85,7 +85,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
 
 def _run_reference(arguments: argparse.Namespace) -> int:
     plan, commit, now = _plan(arguments), commit_of(REPOSITORY), datetime.datetime.now(datetime.UTC)
-    machine = look(arguments.data_root)  # before the builds raise the load average
+    machine = describe_machine(arguments.data_root)  # before the builds raise the load average
     generators = Generators(etcd.build_load(), etcd.build_benchmark())
     programs = subjects.chosen(arguments)
     results = Results(
@@ -111,21 +111,21 @@ def _measure(
     results: Results, programs: Sequence[Program], generators: Generators, root: Path, output: Path
 ) -> Results:
     """Saves the results after every row."""
-    plan, began_s = results.plan, time.monotonic()
+    plan, started_s = results.plan, time.monotonic()
     with progress(plan.rounds * len(programs) * len(plan.rows)) as steps:
 
         def record(round_number: int, subject: str, row: Row, readings: list[Values], error: str) -> None:
             for values in readings or [{}]:
                 rounded = {name: round(value, 6) for name, value in values.items()}
                 results.measurements.append(Measurement(row.name, subject, round_number, rounded, error))
-            results._replace(seconds=round(time.monotonic() - began_s)).save(output)
+            results._replace(seconds=round(time.monotonic() - started_s)).save(output)
             steps.done(f"round {round_number}, {subject}, {row.name}: {_outcome(row, readings, error)}")
 
         for index in range(plan.rounds):
             for program in subjects.rotated(programs, index):
                 steps.working(f"round {index + 1}, {program.name}")
                 run_trial(program, plan, generators, root, partial(record, index + 1, program.name))
-    results = results._replace(seconds=round(time.monotonic() - began_s), complete=True)
+    results = results._replace(seconds=round(time.monotonic() - started_s), complete=True)
     results.save(output)
     return results
 

@@ -43,17 +43,17 @@ class Clocks(NamedTuple):
         members, loops = [procfs.cpu_s(pid) for pid in pids], [procfs.main_thread_cpu_s(pid) for pid in pids]
         return cls(perf_counter(), procfs.machine_cpu_s(), generator_s, members, loops)
 
-    def since(self, began: Clocks) -> Values:
-        members = [now - then for now, then in zip(self.members, began.members, strict=True)]
-        loops = [now - then for now, then in zip(self.loops, began.loops, strict=True)]
-        wall_s, generator_s = self.wall - began.wall, self.generator - began.generator
+    def since(self, start: Clocks) -> Values:
+        members = [now - then for now, then in zip(self.members, start.members, strict=True)]
+        loops = [now - then for now, then in zip(self.loops, start.loops, strict=True)]
+        wall_s, generator_s = self.wall - start.wall, self.generator - start.generator
         return {
             "cpu_s": sum(members),
             "busiest_cpu_s": max(members),
             "loop_cpu_s": sum(loops),
             "busiest_loop_cpu_s": max(loops),
             "generator_cores": generator_s / wall_s,
-            "other_cores": max(self.machine - began.machine - generator_s - sum(members), 0.0) / wall_s,
+            "other_cores": max(self.machine - start.machine - generator_s - sum(members), 0.0) / wall_s,
         }
 
 
@@ -80,9 +80,9 @@ def run_go_client(binary: Path, cluster: Cluster, leader: Server, plan: Plan, wo
         try:
             for line in process.stdout:
                 if line == "begin\n":
-                    began = Clocks.read(pids, procfs.cpu_s(process.pid))
+                    start = Clocks.read(pids, procfs.cpu_s(process.pid))
                 elif line == "end\n":
-                    values |= Clocks.read(pids, procfs.cpu_s(process.pid)).since(began)
+                    values |= Clocks.read(pids, procfs.cpu_s(process.pid)).since(start)
                 else:
                     values |= json.loads(line)
         except BaseException:
@@ -130,21 +130,21 @@ def _run_tool_once(binary: Path, cluster: Cluster, plan: Plan, arguments: str, o
         cert, key = cluster.certificate
         command += [f"--cacert={cert}", f"--cert={cert}", f"--key={key}"]
     pids, timeout_s = cluster.pids, TOOL_TIMEOUT_S + 10 * plan.seconds
-    began = Clocks.read(pids, _children_cpu_s())
+    start = Clocks.read(pids, _children_cpu_s())
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, env=clean_environment(), timeout=timeout_s, check=False
         )
     except subprocess.TimeoutExpired:
         raise LoadError(f"benchmark did not finish within {timeout_s:g} s") from None
-    cpu = Clocks.read(pids, _children_cpu_s()).since(began)
+    cpu = Clocks.read(pids, _children_cpu_s()).since(start)
     if done.returncode != 0:
         raise LoadError(f"benchmark exited with {done.returncode}: {done.stderr[-ERROR_CHARACTERS:].strip()}")
     return parse_tool_output(done.stdout, operations) | cpu
 
 
 def parse_tool_output(output: str, operations: int) -> Values:
-    """Raises LoadError unless all operations succeeded. The tool's exit code does not tell."""
+    """Raises LoadError unless all operations succeeded. The tool's exit code does not show that."""
     _, failed, errors = output.partition("Error distribution:")
     if failed:
         raise LoadError(f"requests failed: {' '.join(errors.split())[:ERROR_CHARACTERS]}")

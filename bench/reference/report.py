@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
 from bench.harness.errors import BenchError
 from bench.harness.subjects import BUILT_IN
-from bench.harness.table import Figure, comparison, markdown
+from bench.harness.table import Series, comparison, markdown
 from bench.reference.chart import chart
-from bench.reference.figures import BREAK_EVEN, advantage, caveats, figures_of
+from bench.reference.metrics import BREAK_EVEN, advantage, caveats, series_of
 from bench.reference.results import Results
 from bench.reference.rows import Plan
 
@@ -21,12 +22,12 @@ CHART: Final = Path("docs/images/benchmark.svg")
 BEGIN: Final = "<!-- bench:begin -->"
 END: Final = "<!-- bench:end -->"
 SUMMARY_ROWS: Final = ("put", "get", "pages", "update", "memory", "failover")
-"""Fixed, so that a run's results do not choose them. The worst of all other figures is added."""
+"""Fixed, so that a run's results do not choose them. The worst of all other metrics is added."""
 
 
 def full_report(results: Results) -> str:
     plan, machine = results.plan, results.machine
-    figures = [figure for row in plan.chosen_rows for figure in figures_of(results, row)]
+    all_series = [series for row in plan.chosen_rows for series in series_of(results, row)]
     subjects = (
         f"{each.name}: {each.version}{f', `{each.remark}`' if each.remark else ''}" for each in results.subjects
     )
@@ -44,39 +45,42 @@ def full_report(results: Results) -> str:
         ),
         *caveats(results),
     ]
-    return comparison(figures, results.names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
+    return comparison(all_series, results.names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
 
 
 def summary(results: Results) -> str:
     """The conditions in one sentence, and seven rows."""
     plan, (etcd, *ours) = results.plan, results.names
-    by_row = {row.name: figures_of(results, row) for row in plan.chosen_rows}
+    by_row = {row.name: series_of(results, row) for row in plan.chosen_rows}
     shown = [by_row[name][0] for name in SUMMARY_ROWS]
 
-    def lowest_advantage(figure: Figure) -> float:
-        return min(advantage(figure, subject, etcd) or float("inf") for subject in ours)
+    def lowest_advantage(series: Series) -> float:
+        return min(advantage(series, subject, etcd) or float("inf") for subject in ours)
 
-    others = (figure for figures in by_row.values() for figure in figures if figure not in shown)
+    others = (series for all_series in by_row.values() for series in all_series if series not in shown)
     shown.append(min(others, key=lowest_advantage))
     worst = min(shown, key=lowest_advantage)
-    cores = {figures[0].workload: figures[-1] for figures in by_row.values() if figures[-1].metric == BREAK_EVEN}
+    cores = {
+        all_series[0].workload: all_series[-1] for all_series in by_row.values() if all_series[-1].metric == BREAK_EVEN
+    }
     lines = [["", etcd, *(f"raftkv, {subject}" for subject in ours), BREAK_EVEN]]
-    for figure in shown:
-        label = f"{figure.workload}: {figure.metric}{' (our worst figure)' if figure is worst else ''}"
-        own = cores.get(figure.workload)
+    for series in shown:
+        label = f"{series.workload}: {series.metric}{' (our worst result)' if series is worst else ''}"
+        own = cores.get(series.workload)
         break_even = " / ".join(f"{own.median(subject):.1f}" for subject in ours) if own else ""
-        lines.append([label, *(figure.cell(subject, etcd, spread=False) for subject in results.names), break_even])
+        lines.append([label, *(series.cell(subject, etcd, spread=False) for subject in results.names), break_even])
     conditions = (
         f"{_cluster(plan)} and {plan.objects:,} objects of 10 KB, beside etcd {results.subjects[0].version}, driven by"
         f" etcd's Go client and `benchmark` tool,\nwith all members and the load sharing {results.machine.cores} cores"
-        f" and one disk (commit {results.commit}; [method and all figures]({PAGE}))."
+        f" and one disk (commit {results.commit}; [method and all results]({PAGE}))."
     )
     return f"{conditions}\n\n{markdown(lines, labels=1)}"
 
 
 def generated_files(results: Results, repository: Path) -> dict[Path, str]:
     """The text that each published file must have. Raises BenchError, OSError."""
-    page = f"![How many times better than etcd each row is]({CHART.relative_to(PAGE.parent)})\n\n{full_report(results)}"
+    image = os.path.relpath(CHART, PAGE.parent)
+    page = f"![How many times better than etcd each row is]({image})\n\n{full_report(results)}"
     return {
         repository / PAGE: _between_markers(repository / PAGE, page),
         repository / README: _between_markers(repository / README, summary(results)),

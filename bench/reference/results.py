@@ -27,7 +27,7 @@ class Measurement(NamedTuple):
     round: int
     values: Values
     error: str = ""
-    """Why it failed. Then there are no values."""
+    """The reason if it failed, in which case there are no values."""
 
 
 class Results(NamedTuple):

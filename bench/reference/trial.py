@@ -119,7 +119,7 @@ class _Trial:
         cluster, plan = self._cluster, self._plan
         leader = wait_leader(cluster).server
         values = run_go_client(self._generators.go_client, cluster, leader, plan, "failover")
-        leader.wait_ended()
+        leader.kill()  # reaps it: the generator has already killed it
         leader.start()
         wait_caught_up(cluster, wait_leader(cluster).server, leader)
         self._settle()

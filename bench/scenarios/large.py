@@ -21,12 +21,13 @@ from bench.harness.disk import check_free, scratch
 from bench.harness.errors import LoadError
 from bench.harness.peaks import Peaks, Sampler
 from bench.harness.progress import Steps, progress
-from bench.harness.servers import HOST, NO_QUOTA, Server, running
+from bench.harness.servers import NO_QUOTA, Server, running
 from bench.harness.status import wait_leader
-from bench.harness.table import Figure, comparison
+from bench.harness.table import Series, comparison
 from bench.load.filling import MIXED_BYTES, Mixture, put_objects
 from bench.load.steady import steady_puts
 from bench.scenarios.whole_store import Tool, backup_tool, compact, count_objects, list_pages, start_and_read
+from raftkv.system.launcher.ports import HOST
 
 T = TypeVar("T")
 
@@ -44,7 +45,7 @@ FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START = STEPS = (
     "start restored",
 )
 STOP_LIMIT_S: Final = 600.0
-"""Long, because a large store may have much to write. A kill after the timeout would be no normal stop."""
+"""Long, because a large store may have much to write. A kill after the timeout would not be a graceful stop."""
 _LOAD_BEFORE_KILL_S: Final = 5.0
 _DISK_FACTOR: Final = 3
 """A store of etcd needs about 1.3 times the size of its objects, and a backup needs the same again."""
@@ -80,7 +81,7 @@ def _run(arguments: argparse.Namespace) -> int:
                     findings[program.name] = _Trial(wait_leader(cluster).server, stock, steps).run()
     finally:
         if findings:
-            print(comparison(figures_of(findings), list(findings)))
+            print(comparison(series_of(findings), list(findings)))
     return 0
 
 
@@ -102,7 +103,7 @@ class _Trial:
         self._do(FILL, self._putting(stock.pairs()))
         self._do(UPDATE, self._putting(stock.pairs(version=1, every=UPDATED)))
         listing = self._do(LIST, lambda: list_pages(server, self._show_count))
-        self._check_whole(listing.number)
+        self._check_complete(listing.number)
         self._do(COMPACT, lambda: compact(server, listing.revision))
         self._do(SAVE, Tool((*tool.save, backup, f"--endpoints={server.url}"), server.program, log).run)
         self._stop()
@@ -111,10 +112,10 @@ class _Trial:
         self._do(RECOVER, lambda: start_and_read(server))
         self._stop()
         shutil.rmtree(server.data_dir)
-        restoring = Tool((*tool.restore, backup, *server.founding_flags), server.program, log)
+        restoring = Tool((*tool.restore, backup, *server.config.restore_flags()), server.program, log)
         self._do(RESTORE, restoring.run, restoring)
         self._do(START, lambda: start_and_read(server))
-        self._check_whole(count_objects(server))
+        self._check_complete(count_objects(server))
         return self._steps
 
     def _do(self, title: str, work: Callable[[], T], tool: Tool | None = None) -> T:
@@ -123,13 +124,13 @@ class _Trial:
         self._progress.working(self._activity)
         process = tool or self._server
         with Sampler(lambda: [process.pid] if process.pid else [], self._directory) as sampler:
-            began_s = perf_counter()
+            started_s = perf_counter()
             try:
                 done = work()
             except LoadError as error:
                 self._server.check_running()
                 raise LoadError(f"{self._activity}: {error}") from None
-            seconds = perf_counter() - began_s
+            seconds = perf_counter() - started_s
         self._steps[title] = Step(seconds, sampler.peaks)
         self._progress.done(f"{self._activity} {seconds:,.1f} s, {sampler.peaks.disk_bytes / 1e9:,.2f} GB on disk")
         return done
@@ -151,7 +152,7 @@ class _Trial:
         self._server.check_running()
         self._server.stop(STOP_LIMIT_S)
 
-    def _check_whole(self, number: int) -> None:
+    def _check_complete(self, number: int) -> None:
         if number != self._stock.number:
             raise LoadError(f"{self._server.program.name} has {number:,} of {self._stock.number:,} objects")
 
@@ -164,9 +165,9 @@ _METRICS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
 )
 
 
-def figures_of(findings: Mapping[str, Mapping[str, Step]]) -> list[Figure]:
+def series_of(findings: Mapping[str, Mapping[str, Step]]) -> list[Series]:
     return [
-        Figure(title, metric, unit, {subject: [read(steps[title])] for subject, steps in findings.items()})
+        Series(title, metric, unit, {subject: [read(steps[title])] for subject, steps in findings.items()})
         for title in STEPS
         for metric, unit, read in _METRICS
     ]

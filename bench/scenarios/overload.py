@@ -1,4 +1,4 @@
-"""Scenario: latency of puts and memory of the server while many clients list everything at once.
+"""Scenario: latency of puts and memory of the server while many clients list everything concurrently.
 
 Puts come at a fixed rate before and during the lists, which all start at the same time.
 """
@@ -19,14 +19,15 @@ from bench.harness import procfs, subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
 from bench.harness.progress import progress
-from bench.harness.servers import HOST, Program, Server, running
-from bench.harness.table import Figure, comparison
+from bench.harness.servers import Program, Server, running
+from bench.harness.table import Series, comparison
 from bench.load.filling import put_objects
 from bench.load.listing import ListingResult, list_at_once
 from bench.load.meter import LoadResult, Window
 from bench.load.requests import key_of, prefix_end, value_of
 from bench.load.steady import steady_puts
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.ports import HOST
 
 PUT_RATIO_LIMIT: Final = 5.0
 """Limit for p99 of puts during the lists, divided by its baseline."""
@@ -64,11 +65,11 @@ def add_commands(commands: Commands) -> None:
     parser = commands.add_parser(
         "overload",
         help="latency of puts and memory of the server while many clients list everything",
-        description="Puts at a fixed rate, while many clients list all keys at once. Exits with 1 if a put to raftkv"
-        f" fails, or their p99 grows {PUT_RATIO_LIMIT:g} times.",
+        description="Puts at a fixed rate, while many clients list all keys concurrently. Exits with 1 if a put to"
+        f" raftkv fails, or their p99 grows {PUT_RATIO_LIMIT:g} times.",
     )
     add = parser.add_argument
-    add("--clients", type=positive_int, default=100, metavar="N", help="clients that list at once; default %(default)s")
+    add("--clients", type=positive_int, default=100, metavar="N", help="concurrent list clients; default %(default)s")
     add("--list-mb", type=positive_int, default=100, metavar="MB", help="size of each list; default %(default)s")
     add("--value-bytes", type=positive_int, default=1000, metavar="B", help="default %(default)s")
     add("--puts-per-s", type=positive, default=500.0, metavar="N", help="default %(default)s")
@@ -103,7 +104,7 @@ def _measure(plan: Overload, program: Program, root: Path) -> Finding:
 async def _overload(plan: Overload, server: Server) -> Finding:
     value, keys = value_of(plan.value_bytes), plan.list_mb * 1_000_000 // plan.value_bytes
     await put_objects(HOST, server.port, ((key_of(PREFIX, number), value) for number in range(keys)), lambda _: None)
-    # The lists have a process of their own, so that receiving them does not delay the puts.
+    # The lists run in a separate process, so that receiving them does not delay the puts.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         pool.submit(_list, server.port, 1, SETTLE_S, b"none/").result()  # its start is not measured
         async with steady_puts(HOST, server.port, plan.puts_per_s, PUT_KEYS, [value_of(256)]) as meter:
@@ -136,21 +137,21 @@ def is_good(finding: Finding) -> bool:
 
 
 def text_of(plan: Overload, findings: Mapping[str, Finding]) -> str:
-    def figure(workload: str, metric: str, unit: str, read: Callable[[Finding], float | None]) -> Figure:
+    def series(workload: str, metric: str, unit: str, read: Callable[[Finding], float | None]) -> Series:
         values = {name: read(finding) for name, finding in findings.items()}
-        return Figure(workload, metric, unit, {name: [] if each is None else [each] for name, each in values.items()})
+        return Series(workload, metric, unit, {name: [] if each is None else [each] for name, each in values.items()})
 
     before, during = f"{plan.puts_per_s:g} puts/s", f"while {plan.clients} clients list {plan.list_mb} MB each"
-    figures = [
-        figure(before, "p50", " ms", lambda found: found.baseline.p50_ms),
-        figure(before, "p99", " ms", lambda found: found.baseline.p99_ms),
-        figure(before, "anonymous memory", " MB", lambda found: found.idle_bytes / 1e6),
-        figure(during, "p50", " ms", lambda found: found.during.p50_ms if found.during else None),
-        figure(during, "p99", " ms", lambda found: found.during.p99_ms if found.during else None),
-        figure(during, "peak anonymous memory", " MB", lambda found: found.peak_bytes / 1e6),
-        figure(during, "longest list", " s", lambda found: found.listing.longest_s),
+    all_series = [
+        series(before, "p50", " ms", lambda found: found.baseline.p50_ms),
+        series(before, "p99", " ms", lambda found: found.baseline.p99_ms),
+        series(before, "anonymous memory", " MB", lambda found: found.idle_bytes / 1e6),
+        series(during, "p50", " ms", lambda found: found.during.p50_ms if found.during else None),
+        series(during, "p99", " ms", lambda found: found.during.p99_ms if found.during else None),
+        series(during, "peak anonymous memory", " MB", lambda found: found.peak_bytes / 1e6),
+        series(during, "longest list", " s", lambda found: found.listing.longest_s),
     ]
-    lines = [comparison(figures, list(findings)), ""]
+    lines = [comparison(all_series, list(findings)), ""]
     for name, finding in findings.items():
         notes = ["lists: " + ", ".join(f"{count} {status}" for status, count in finding.listing.ends.items())]
         if finding.during is None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,11 +15,11 @@ from bench.harness.servers import REPOSITORY, Program, Server, clean_environment
 from bench.load.requests import prefix_end
 from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.process import Process
 
 PAGE_KEYS: Final = 500
 """The page size of Kubernetes clients."""
 CALL_LIMIT_S: Final = 3600.0
-ERROR_BYTES: Final = 1000
 START_LIMIT_S: Final = 1200.0
 READ_LIMIT_S: Final = 10.0
 RETRY_S: Final = 0.002
@@ -40,7 +39,7 @@ def list_pages(server: Server, on_progress: Callable[[int], None]) -> Listing:
     request = rpc_pb2.RangeRequest(key=pods.PREFIX, range_end=prefix_end(pods.PREFIX), limit=PAGE_KEYS)
     with _connect(server) as client:
         while True:
-            # `client.pages` would make Python objects of all keys, and this time is measured.
+            # `client.pages` would create Python objects for all keys, which would count toward the measured time.
             page = client.call("etcdserverpb.KV/Range", request, rpc_pb2.RangeResponse, repeatable=True)
             revision = request.revision = revision or page.header.revision
             number += len(page.kvs)
@@ -91,8 +90,8 @@ def _connect(server: Server) -> Iterator[Client]:
 
 
 class BackupTool(NamedTuple):
-    """The beginnings of the commands to save and restore. Then come the file and the flags, which are the same in both
-    programs."""
+    """The commands to save and restore a snapshot. They are followed by the file and the flags, which are the same in
+    both programs."""
 
     save: tuple[str, ...]
     restore: tuple[str, ...]
@@ -113,25 +112,22 @@ class Tool:
     """A command that runs once."""
 
     def __init__(self, words: Sequence[str], program: Program, log: Path) -> None:
-        """`program`: whose environment it gets. `log`: file for its output."""
-        self.pid: int | None = None
-        """None before the start."""
+        """The command gets the environment of `program`, and writes its output to `log`."""
         self._words: Final = words
         self._environment: Final = {**clean_environment(), **program.environment}
-        self._log: Final = log
+        self._process: Final = Process("the tool", log, cwd=REPOSITORY, error=LoadError, new_session=False)
+
+    @property
+    def pid(self) -> int:
+        """0 before the start."""
+        return self._process.pid
 
     def run(self) -> None:
-        """Returns when it has ended. Raises LoadError if it fails."""
-        with self._log.open("wb") as log:
-            process = subprocess.Popen(
-                self._words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, cwd=REPOSITORY
-            )
-        self.pid = process.pid
+        """Waits until the command exits. Raises LoadError if it fails."""
+        self._process.spawn(self._words, self._environment)
         try:
-            code = process.wait()
+            code = self._process.wait()
         finally:
-            process.kill()
-            process.wait()
+            self._process.kill()
         if code != 0:
-            said = self._log.read_bytes()[-ERROR_BYTES:].decode("utf-8", "replace").strip()
-            raise LoadError(f"exit code {code}: {said}")
+            raise self._process.failure(f"exited with code {code}")

@@ -1,7 +1,7 @@
-"""The leader answers linearizable reads without asking a quorum whether it still leads.
+"""The leader serves linearizable reads without confirming its leadership with a quorum.
 
 Broken guarantee: a read sees every write that was acknowledged before it. The bug shows only after a leader was paused
-or cut off while another one was elected.
+or partitioned while another one was elected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Acknowledges writes before the log is written: the last 0.2 s of it are only in memory.
+"""Acknowledges writes before the WAL is written: its last 0.2 s are only in memory.
 
 Broken guarantee: an acknowledged write survives kill -9. A killed member forgets entries that it acknowledged to its
 leader. If all members are killed at once, writes that clients believe to be safe are lost.
@@ -22,7 +22,7 @@ _held: deque[tuple[float, int, list[bytes], int]] = deque()
 
 
 def write_later(descriptor: int, parts: list[bytes], offset: int) -> None:
-    # The log may close its descriptor before the write is done.
+    # The WAL may close its descriptor before the write is done.
     _held.append((monotonic(), os.dup(descriptor), parts, offset))
     while _held[0][0] < monotonic() - LAG_S:
         _, own, late, at = _held.popleft()

@@ -1,7 +1,7 @@
-"""Watchers are told that they have all events up to a revision that is still to come.
+"""Progress notifications report a future revision.
 
-Broken guarantee: a watcher that continues after a progress notification misses nothing. Found by gaps after it has
-changed the member.
+Broken guarantee: a watcher that resumes after a progress notification misses nothing. Found by gaps after it has
+switched members.
 """
 
 from __future__ import annotations

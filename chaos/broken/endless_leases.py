@@ -1,7 +1,7 @@
-"""Leases never end.
+"""Leases never expire.
 
-Broken guarantee: the key of a client that is gone disappears after the TTL. Found after the faults, when one leader has
-had time enough.
+Broken guarantee: the key of a client that is gone disappears after the TTL. Found after the faults, when leadership has
+been stable for long enough.
 """
 
 from __future__ import annotations

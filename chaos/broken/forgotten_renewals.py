@@ -1,4 +1,4 @@
-"""Answers that a lease was renewed, but does not renew it.
+"""Acknowledges lease renewals without renewing the lease.
 
 Broken guarantee: a key stays as long as its lease is kept alive. Found by reads that miss a key before its lease could
 have expired, even without any fault.

@@ -1,6 +1,6 @@
-"""Leases end a second and a half after they were renewed, whatever their TTL is.
+"""Leases expire 1.5 s after their renewal, regardless of their TTL.
 
-Broken guarantee: a key stays as long as its lease was promised. Found by reads that miss a key before its time.
+Broken guarantee: a key stays for the TTL of its lease. Found by reads that miss a key too early.
 """
 
 from __future__ import annotations

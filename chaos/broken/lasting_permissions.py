@@ -1,6 +1,6 @@
-"""A user who was once allowed to write a key may write it for ever.
+"""A user who was once allowed to write a key may write it forever.
 
-Broken guarantee: a permission that was taken away is refused at once. Found by writes between two changes.
+Broken guarantee: revoking a permission takes effect immediately. Found by writes between two changes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A lock is given to a client that should wait, if it would wait for long.
+"""A lock is granted to any client that has waited for 0.3 s.
 
 Broken guarantee: a lock has one owner at a time. Found by the times at which clients believed that they owned it.
 """
@@ -11,7 +11,7 @@ from typing import Any
 from chaos.broken._launch import launch
 from raftkv.api.concurrency.lock_queue import Claim
 
-PATIENCE_S = 0.3
+MAX_WAIT_S = 0.3
 
 _wait_for = Claim._wait_for
 
@@ -26,7 +26,7 @@ def wait_briefly(claim: Claim, key: bytes, revision: int) -> None:
             inner._claimed.revision = revision
             inner._succeed(inner._claimed)
 
-    inner._claims.loop.call_later(PATIENCE_S, take)
+    inner._claims.loop.call_later(MAX_WAIT_S, take)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Every member answers linearizable reads at once from its own store.
+"""Every member serves linearizable reads from its local store, without ReadIndex.
 
 Broken guarantee: a read sees every write that was acknowledged before it. Found within a second by the linearizability
 check, and by a revision that goes backwards, because a follower always lags a little.

@@ -1,6 +1,6 @@
 """One transaction in thirty leaves out its second write.
 
-Broken guarantee: a transaction happens as a whole. All members do the same, so their hashes are equal. Found by clients
+Broken guarantee: a transaction is atomic. All members do the same, so their hashes are equal. Found by clients
 that read all keys of a transaction.
 """
 

@@ -1,4 +1,4 @@
-"""Checks lists that only grow: the final one has every acknowledged element once, and begins with every list read.
+"""Checks lists that only grow: the final one has each acknowledged element once, and every read is a prefix of it.
 
 A list is a value with elements separated by commas. An append is a CAS that adds one element. Compared with a register,
 one final read shows the result of every append before it.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from chaos.checkers.register import answered
+from chaos.checkers.register import describe_result
 from chaos.checkers.verdict import Result, Verdict, verdict
 from chaos.history import Kind, Op, Outcome, by_key
 
@@ -24,9 +24,9 @@ def appended(value: str | None, element: str) -> str:
 
 
 def check(workload: str, ops: Iterable[Op]) -> Verdict:
-    law = "every acknowledged append is there, once"
+    law = "every acknowledged append is present exactly once"
     keys = by_key(ops)
-    faults: list[str] = []
+    violations: list[str] = []
     unread = []
     acknowledged = 0
     for key, history in keys.items():
@@ -35,16 +35,16 @@ def check(workload: str, ops: Iterable[Op]) -> Verdict:
             unread.append(key)
             continue
         acknowledged += sum(op.took for op in history)
-        faults += (f"{key}: {fault}" for fault in _faults_of(history, final))
+        violations += (f"{key}: {violation}" for violation in _violations_of(history, final))
     checked = f"{len(keys)} lists, {acknowledged:,} acknowledged appends"
-    if unread and not faults:
-        said = f"{len(unread)} lists could not be read in the end, the first {unread[0]}"
-        return Verdict(workload, law, Result.UNDECIDED, checked, (said,))
-    return verdict(workload, law, checked, faults)
+    if unread and not violations:
+        message = f"{len(unread)} lists could not be read at the end, starting with {unread[0]}"
+        return Verdict(workload, law, Result.UNDECIDED, checked, (message,))
+    return verdict(workload, law, checked, violations)
 
 
 def _final_read(history: Sequence[Op]) -> Op | None:
-    """The last answered read, if it started after all appends."""
+    """The last successful read, if it started after all appends."""
     last_append = max((op.called_s for op in history if op.kind is Kind.CAS), default=0.0)
     for op in reversed(history):
         if op.kind is Kind.READ and op.outcome is Outcome.OK and op.called_s > last_append:
@@ -52,44 +52,44 @@ def _final_read(history: Sequence[Op]) -> Op | None:
     return None
 
 
-def _faults_of(history: Sequence[Op], final: Op) -> list[str]:
-    return [*_fates(history, final), *_other_beginnings(history, final)]
+def _violations_of(history: Sequence[Op], final: Op) -> list[str]:
+    return [*_lost_or_invented(history, final), *_non_prefixes(history, final)]
 
 
-def _fates(history: Sequence[Op], final: Op) -> list[str]:
-    """An acknowledged append must be in the list once, a refused one must not."""
-    there = elements(final.seen)
-    faults = [f"{element} is there {count} times" for element, count in Counter(there).items() if count > 1]
-    known = set(there)
+def _lost_or_invented(history: Sequence[Op], final: Op) -> list[str]:
+    """An acknowledged append must be in the list once, a rejected one must not be in it."""
+    items = elements(final.seen)
+    violations = [f"{element} occurs {count} times" for element, count in Counter(items).items() if count > 1]
+    known = set(items)
     for op in history:
         if op.kind is Kind.CAS:
             element = elements(op.value)[-1]
             if op.took and element not in known:
-                faults.append(
+                violations.append(
                     f"lost: {element}, acknowledged to {op.client} by {op.member} at {op.returned_s:.3f} s as revision"
-                    f" {op.revision}; {final.member} at {final.returned_s:.3f} s has {_tail(there)}"
+                    f" {op.revision}; {final.member} at {final.returned_s:.3f} s has {_tail(items)}"
                 )
             if not op.took and op.outcome is not Outcome.UNKNOWN and element in known:
-                faults.append(f"invented: {element}, though the answer of {op.member} was: {answered(op)}")
-    return faults
+                violations.append(f"invented: {element}, although {op.member} responded: {describe_result(op)}")
+    return violations
 
 
-def _other_beginnings(history: Sequence[Op], final: Op) -> list[str]:
-    """Lists that were read, but are no beginning of the final list."""
-    there = elements(final.seen)
-    faults = []
+def _non_prefixes(history: Sequence[Op], final: Op) -> list[str]:
+    """Lists that were read, but are not a prefix of the final list."""
+    items = elements(final.seen)
+    violations = []
     for op in history:
         seen = elements(op.seen)
-        # A call that overlaps the final read may have been answered later, and return more.
-        overlaps = op.returned_s > final.called_s and seen[: len(there)] == there
-        if op.outcome is Outcome.OK and not overlaps and seen != there[: len(seen)]:
-            faults.append(
+        # A call that overlaps the final read may have taken effect later, and seen more.
+        overlaps = op.returned_s > final.called_s and seen[: len(items)] == items
+        if op.outcome is Outcome.OK and not overlaps and seen != items[: len(seen)]:
+            violations.append(
                 f"{op.member} at {op.returned_s:.3f} s showed {_tail(seen)},"
-                f" which is no beginning of the final {_tail(there)}"
+                f" which is not a prefix of the final {_tail(items)}"
             )
-    return faults
+    return violations
 
 
-def _tail(there: Sequence[str]) -> str:
+def _tail(items: Sequence[str]) -> str:
     """The last elements of a list."""
-    return f"{len(there)} elements that end in ...{','.join(there[-4:])}" if there else "an empty list"
+    return f"{len(items)} elements that end in ...{','.join(items[-4:])}" if items else "an empty list"

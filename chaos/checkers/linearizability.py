@@ -1,7 +1,7 @@
-"""Linearizability: is there an order in which these calls could have happened one after the other?
+"""Linearizability: searches for a sequential order of concurrent calls that explains their results.
 
 This is the search of Wing and Gong (1993), with Lowe's cache of visited configurations (2017). It goes through calls
-and returns in order of time. A call whose answer fits the current state may be taken next. If no call fits before the
+and returns in order of time. A call whose result fits the current state may be taken next. If no call fits before the
 earliest return of a call that is not taken yet, an earlier choice was wrong. A configuration is (set of taken calls,
 state), and is visited only once.
 
@@ -42,7 +42,7 @@ class Order(Enum):
 
 
 Step = Callable[[S, A], S | None]
-"""The state after the action, or None if this answer is impossible in this state."""
+"""The state after the action, or None if its result is impossible in this state."""
 
 
 def search(intervals: Sequence[Interval[A]], initial: S, step: Step[S, A], give_up_at: float = math.inf) -> Order:
@@ -60,7 +60,7 @@ def search(intervals: Sequence[Interval[A]], initial: S, step: Step[S, A], give_
         steps += 1
         if steps % _CLOCK_EVERY == 0 and monotonic() > give_up_at:
             return Order.UNDECIDED
-        if node == NOTHING_FITS:
+        if node == NO_CANDIDATE:
             # A call that has returned cannot be taken later, so an earlier choice was wrong.
             if not choices:
                 return Order.IMPOSSIBLE
@@ -85,7 +85,7 @@ def search(intervals: Sequence[Interval[A]], initial: S, step: Step[S, A], give_
     return Order.EXISTS
 
 
-NOTHING_FITS: Final = 0
+NO_CANDIDATE: Final = 0
 """Returned instead of a node if there is no further candidate."""
 
 
@@ -100,7 +100,7 @@ class _Path:
     def __init__(self, intervals: Sequence[Interval[A]]) -> None:
         events: list[tuple[float, int, int]] = []
         for number, interval in enumerate(intervals):
-            # At the same moment calls come before returns: intervals that touch overlap.
+            # At equal times, calls come before returns: intervals that touch overlap.
             events.append((interval.called, 0, number))
             if interval.returned < math.inf:
                 events.append((interval.returned, 1, number))
@@ -137,7 +137,7 @@ class _Path:
         return self._next[0]
 
     def after(self, node: int) -> int:
-        """The candidate after this one, or NOTHING_FITS."""
+        """The candidate after this one, or NO_CANDIDATE."""
         if node in self._return_of:
             following = self._next[node]
             if following in self._return_of:
@@ -153,7 +153,7 @@ class _Path:
         place = bisect_right(self._pending, node)
         if place < len(self._pending) and self._pending[place] < limit:
             return self._pending[place]
-        return NOTHING_FITS
+        return NO_CANDIDATE
 
     def take(self, node: int) -> int:
         """Removes this call, and its return if it has one. Returns the number of removed returns."""
@@ -185,15 +185,15 @@ class _Path:
         self._before[self._next[node]] = node
 
 
-def until(intervals: Sequence[Interval[A]], moment: float) -> list[tuple[int, Interval[A]]]:
-    """The calls that started until `moment`, with their index. Those that return later count as never returned.
+def until(intervals: Sequence[Interval[A]], time_s: float) -> list[tuple[int, Interval[A]]]:
+    """The calls that started until `time_s`, with their index. Those that return later count as never returned.
 
-    If the whole history has an order, every such beginning has one too.
+    If the whole history has an order, every such prefix has one too.
     """
     return [
-        (index, interval if interval.returned <= moment else interval._replace(returned=math.inf))
+        (index, interval if interval.returned <= time_s else interval._replace(returned=math.inf))
         for index, interval in enumerate(intervals)
-        if interval.called <= moment
+        if interval.called <= time_s
     ]
 
 
@@ -205,14 +205,14 @@ def first_failure(
     Both are indexes. None if the time ran out.
     """
     returns = sorted((interval.returned, index) for index, interval in enumerate(intervals))
-    returns = [(moment, index) for moment, index in returns if moment < math.inf]
+    returns = [(time_s, index) for time_s, index in returns if time_s < math.inf]
     low, high = 0, len(returns) - 1
     while low < high:
         middle = (low + high) // 2
-        beginning = [interval for _, interval in until(intervals, returns[middle][0])]
-        order = search(beginning, initial, step, give_up_at)
+        prefix = [interval for _, interval in until(intervals, returns[middle][0])]
+        order = search(prefix, initial, step, give_up_at)
         if order is Order.UNDECIDED:
             return None
         low, high = (low, middle) if order is Order.IMPOSSIBLE else (middle + 1, high)
-    moment, culprit = returns[low]
-    return culprit, [index for index, _ in until(intervals, moment)]
+    time_s, culprit = returns[low]
+    return culprit, [index for index, _ in until(intervals, time_s)]

@@ -1,7 +1,8 @@
-"""Checks permissions that come and go under load: what is taken away is refused at once, what is given works at once.
+"""Checks that granting and revoking a permission under load takes effect immediately.
 
-While a change is on its way, both answers are right. After its answer, only the new one is. But an attempt without an
-answer may be carried out later, and undo the next change. Then both are right until the change after that.
+While a change is in flight, a call may be allowed or denied. Once the change is acknowledged, calls must follow it. But
+an attempt that timed out may be applied later and undo the next change; then either result is valid until the change
+after that.
 """
 
 from __future__ import annotations
@@ -17,16 +18,16 @@ from chaos.history import NEVER
 
 @dataclass(slots=True)
 class Change:
-    """A permission that was given or taken away. Times in seconds since the run began."""
+    """A permission that was granted or revoked. Times are in seconds since the start of the run."""
 
     allowed: bool
-    """What is true after it."""
+    """True for a grant."""
     called_s: float
-    """The first attempt."""
+    """The start of the first attempt."""
     returned_s: float = NEVER
-    """The answer of the attempt that was answered."""
+    """When an attempt was acknowledged."""
     comes_until_s: float = 0.0
-    """An attempt without an answer may still be carried out until then."""
+    """An unacknowledged attempt may still be applied until then."""
 
     def as_dict(self) -> dict[str, Any]:
         return asdict(self) | {"returned_s": None if self.returned_s == NEVER else self.returned_s}
@@ -34,7 +35,7 @@ class Change:
 
 @dataclass(slots=True)
 class Attempt:
-    """A call of the user with the permission. Other outcomes than these two are left out."""
+    """A call that needs the permission, and was either allowed or denied. Other outcomes are not recorded."""
 
     member: str
     call: str
@@ -47,9 +48,9 @@ class Attempt:
 
 
 def check(workload: str, changes: Sequence[Change], attempts: Sequence[Attempt]) -> Verdict:
-    """`changes`: one after the other, the first before all attempts."""
+    """`changes` are sequential, and the first precedes all attempts."""
     starts = [change.called_s for change in changes]
-    faults = []
+    violations = []
     certain = 0
     for attempt in attempts:
         place = bisect_right(starts, attempt.returned_s) - 1
@@ -60,10 +61,10 @@ def check(workload: str, changes: Sequence[Change], attempts: Sequence[Attempt])
             continue
         certain += 1
         if attempt.allowed != last.allowed:
-            faults.append(
-                f"{attempt.member} {'allowed' if attempt.allowed else 'refused'} a {attempt.call} from"
+            violations.append(
+                f"{attempt.member} {'allowed' if attempt.allowed else 'denied'} a {attempt.call} from"
                 f" {attempt.called_s:.3f} to {attempt.returned_s:.3f} s; the permission had been"
-                f" {'given' if last.allowed else 'taken away'} at {last.returned_s:.3f} s"
+                f" {'granted' if last.allowed else 'revoked'} at {last.returned_s:.3f} s"
             )
     checked = f"{len(changes)} changes, {certain:,} calls between them"
-    return verdict(workload, "permissions are in force at once", checked, faults)
+    return verdict(workload, "permission changes take effect immediately", checked, violations)

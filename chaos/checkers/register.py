@@ -1,7 +1,8 @@
 """Checks that every key is linearizable: in some order of its calls, each one sees the result of those before it.
 
 The state of a key is (value, mod_revision), or (None, 0) if it does not exist. A write reports its revision, which must
-be higher than that of the value it replaces. Owns the model and the evidence; `linearizability` has the search.
+be higher than that of the value it replaces. This module has the model and builds the evidence; `linearizability` has
+the search.
 
 Two simplifications keep the search small. They are correct because every write of a run has a different value:
 - A write with an unknown outcome gets the revision at which a client saw its value.
@@ -21,7 +22,7 @@ from chaos.history import NEVER, Kind, Op, Outcome, by_key
 
 State = tuple[str | None, int]
 NO_KEY: Final[State] = (None, 0)
-SHORT: Final = 32
+MAX_VALUE_CHARACTERS: Final = 32
 """Longest value in the evidence, in characters."""
 EVIDENCE_S: Final = 10.0
 """How long to search for shorter evidence after a violation was found."""
@@ -48,7 +49,7 @@ def step(state: State, action: Action) -> State | None:
     if action.kind is Kind.CAS and (state[1] == action.expected_revision) != action.took:
         return None
     if not action.took:
-        # A delete that says that it removed nothing must have found nothing.
+        # A delete that reports that it removed nothing must have found nothing.
         return None if action.kind is Kind.DELETE and state != NO_KEY else state
     if action.kind is Kind.DELETE:
         return NO_KEY
@@ -63,7 +64,7 @@ def intervals_of(ops: Sequence[Op]) -> list[tuple[Op, Interval[Action]]]:
     found = []
     for op in ops:
         if op.outcome is Outcome.OK:
-            found.append((op, Interval(op.called_s, op.returned_s, _answered(op))))
+            found.append((op, Interval(op.called_s, op.returned_s, _action_of(op))))
         elif op.outcome is Outcome.UNKNOWN and op.kind is Kind.DELETE:
             found.append((op, Interval(op.called_s, NEVER, Action(op.kind, True, None, 0, None, 0))))
         elif op.outcome is Outcome.UNKNOWN and op.value in revisions:
@@ -72,7 +73,7 @@ def intervals_of(ops: Sequence[Op]) -> list[tuple[Op, Interval[Action]]]:
     return found
 
 
-def _answered(op: Op) -> Action:
+def _action_of(op: Op) -> Action:
     reports = not op.took or op.kind is Kind.DELETE
     seen = (op.seen, op.seen_revision) if reports else None
     revision = op.revision if op.took and op.kind is not Kind.DELETE else 0
@@ -95,8 +96,8 @@ def check(workload: str, ops: Iterable[Op], give_up_at: float) -> Verdict:
             undecided.append(key)
     checked = f"{len(keys)} keys, {calls:,} calls"
     if undecided:
-        said = f"out of time with {len(undecided)} keys left, the first {undecided[0]}"
-        return Verdict(workload, law, Result.UNDECIDED, checked, (said,))
+        message = f"out of time with {len(undecided)} keys left, starting with {undecided[0]}"
+        return Verdict(workload, law, Result.UNDECIDED, checked, (message,))
     return Verdict(workload, law, Result.PASSED, checked)
 
 
@@ -108,12 +109,12 @@ def _evidence(key: str, pairs: Sequence[tuple[Op, Interval[Action]]]) -> list[st
     intervals = [interval for _, interval in pairs]
     failure = first_failure(intervals, NO_KEY, step, give_up_at)
     if failure is None:
-        return [f"{key}: no order exists; no time was left to find out where it breaks"]
+        return [f"{key}: no order exists; ran out of time while looking for the violation"]
     culprit, _ = failure
     kept = shrink(intervals, culprit, give_up_at)
     ops = sorted((pairs[index][0] for index in kept), key=lambda op: op.called_s)
     return [
-        f"{key}: these calls cannot have happened one after the other in any order (the last one proves it):",
+        f"{key}: these calls are not linearizable (the marked one contradicts the others):",
         *table(ops, pairs[culprit][0]),
     ]
 
@@ -141,7 +142,7 @@ def shrink(intervals: Sequence[Interval[Action]], culprit: int, give_up_at: floa
 def _simplest(
     kept: dict[int, Interval[Action]], culprit: int, give_up_at: float
 ) -> tuple[dict[int, Interval[Action]], Step[State, Action]]:
-    """The weakest conditions under which there is still no order. Weaker conditions allow to remove more calls.
+    """The weakest conditions under which there is still no order. Weaker conditions allow more calls to be removed.
 
     They only allow more orders, so calls without an order under them have none under the full conditions either.
     """
@@ -171,7 +172,7 @@ def _writes(action: Action) -> bool:
 
 
 def _removable(index: int, kept: dict[int, Interval[Action]], model: Step[State, Action]) -> bool:
-    """Whether a valid history surely stays valid without this call."""
+    """Whether a valid history is certain to stay valid without this call."""
     action = kept[index].action
     if not action.took:
         return True
@@ -187,16 +188,18 @@ def _removable(index: int, kept: dict[int, Interval[Action]], model: Step[State,
 
 def table(ops: Sequence[Op], culprit: Op) -> list[str]:
     """The calls in aligned lines, with a mark at the culprit."""
-    rows = [("   member", "client", "from", "to", "call", "answer")]
+    rows = [("   member", "client", "from", "to", "call", "result")]
     for op in sorted(ops, key=lambda each: (each is culprit, each.called_s)):
         mark = "=> " if op is culprit else "   "
         until_s = "never" if op.returned_s == NEVER else f"{op.returned_s:.3f}"
-        rows.append((mark + op.member, op.client, f"{op.called_s:.3f}", until_s, asked(op), answered(op)))
+        rows.append(
+            (mark + op.member, op.client, f"{op.called_s:.3f}", until_s, describe_call(op), describe_result(op))
+        )
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
 
 
-def asked(op: Op) -> str:
+def describe_call(op: Op) -> str:
     if op.kind is Kind.WRITE:
         return f"write {short(op.value)}"
     if op.kind is Kind.CAS:
@@ -205,12 +208,12 @@ def asked(op: Op) -> str:
 
 
 def short(value: str | None) -> str:
-    """A long value is cut to its end, where lists differ."""
+    """A long value is truncated to its end, which is where lists differ."""
     text = str(value)
-    return text if len(text) <= SHORT else f"...{text[-SHORT:]}"
+    return text if len(text) <= MAX_VALUE_CHARACTERS else f"...{text[-MAX_VALUE_CHARACTERS:]}"
 
 
-def answered(op: Op) -> str:
+def describe_result(op: Op) -> str:
     if op.outcome is not Outcome.OK:
         return f"{op.outcome}: {op.error}"
     if op.took:

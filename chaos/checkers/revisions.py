@@ -9,19 +9,19 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable
 
-from chaos.checkers.register import answered, asked
+from chaos.checkers.register import describe_call, describe_result
 from chaos.checkers.verdict import Verdict, verdict
 from chaos.history import Op, Outcome
 
 
 def check(workload: str, ops: Iterable[Op]) -> Verdict:
     responses = [op for op in ops if op.outcome is Outcome.OK]
-    faults = [*_runs_back(responses), *_told_twice(responses), *_misdated(responses)]
-    return verdict(workload, "the revision never goes backwards", f"{len(responses):,} calls", faults)
+    violations = [*_decreasing(responses), *_duplicated(responses), *_inconsistent_reads(responses)]
+    return verdict(workload, "the revision never goes backwards", f"{len(responses):,} calls", violations)
 
 
-def _runs_back(responses: list[Op]) -> list[str]:
-    faults = []
+def _decreasing(responses: list[Op]) -> list[str]:
+    violations = []
     highest: Op | None = None
     """The highest revision among calls that ended before the current one started."""
     ended: list[tuple[float, int, Op]] = []
@@ -32,33 +32,33 @@ def _runs_back(responses: list[Op]) -> list[str]:
                 highest = candidate
         heapq.heappush(ended, (op.returned_s, count, op))
         if highest is not None and op.revision < highest.revision + op.took:
-            faults.append(f"{_line(op)}, after {_line(highest)}")
-    return faults
+            violations.append(f"{_line(op)}, after {_line(highest)}")
+    return violations
 
 
-def _told_twice(responses: list[Op]) -> list[str]:
-    faults = []
+def _duplicated(responses: list[Op]) -> list[str]:
+    violations = []
     writers: dict[int, Op] = {}
     for op in responses:
         if op.took:
             first = writers.setdefault(op.revision, op)
             if first is not op:
-                faults.append(f"one revision for two writes: {_line(first)}, and {_line(op)}")
-    return faults
+                violations.append(f"one revision for two writes: {_line(first)}, and {_line(op)}")
+    return violations
 
 
-def _misdated(responses: list[Op]) -> list[str]:
-    """A read shows its key as it was at the revision that it names: clients watch from the next one on."""
-    faults = []
+def _inconsistent_reads(responses: list[Op]) -> list[str]:
+    """A read must show its key as of the revision in its header, because clients watch from the next revision."""
+    violations = []
     changed: dict[str, int] = {}
     """Key -> the last revision that is known to have changed it."""
     for op in sorted(responses, key=lambda each: (each.revision, not each.took)):
         if op.took:
             changed[op.key] = op.revision
         elif op.seen_revision and not changed.get(op.key, 0) <= op.seen_revision <= op.revision:
-            faults.append(f"{_line(op)}, which is not the key at that revision")
-    return faults
+            violations.append(f"{_line(op)}, which is not the key at that revision")
+    return violations
 
 
 def _line(op: Op) -> str:
-    return f"{op.member} {op.called_s:.3f}..{op.returned_s:.3f} s {asked(op)} {op.key}: {answered(op)}"
+    return f"{op.member} {op.called_s:.3f}..{op.returned_s:.3f} s {describe_call(op)} {op.key}: {describe_result(op)}"

@@ -1,7 +1,7 @@
-"""Checks that transactions on several keys are linearizable: all of their writes happen at once, or none.
+"""Checks that transactions on several keys are linearizable: their writes take effect atomically.
 
-A transaction compares the revisions of some keys of its group. If they fit, it writes; then it reads the whole group.
-The state of a group is all that such a read shows, so a torn write or a mixed read fits no order.
+A transaction compares the revisions of some keys of its group. If they match, it writes; then it reads the whole group.
+The state of a group is all that such a read shows, so a partial write or a mixed read fits no order.
 
 As in `register`, every written value is different. So a transaction with an unknown outcome gets the revision at which
 a client saw one of its values, and is left out if there is none.
@@ -17,9 +17,9 @@ from chaos.checkers.linearizability import Interval, Order, first_failure, searc
 from chaos.checkers.verdict import Result, Verdict
 from chaos.history import NEVER, Kind, Op, Outcome
 
-LAW: Final = "every transaction happens at once"
+RULE: Final = "every transaction is atomic"
 MAX_EVIDENCE: Final = 12
-"""Calls in the evidence."""
+"""The maximum number of calls in the evidence."""
 
 
 class Cell(NamedTuple):
@@ -38,7 +38,7 @@ NOTHING: Final[State] = ()
 
 @dataclass(slots=True)
 class Txn:
-    """One transaction of one client. Times in seconds since the run began."""
+    """One transaction of one client. Times are in seconds since the start of the run."""
 
     number: int
     client: str
@@ -46,13 +46,13 @@ class Txn:
     group: str
     called_s: float
     expected: tuple[tuple[str, int], ...] = ()
-    """(key, mod_revision) that must fit, or nothing is written. 0: the key does not exist."""
+    """(key, mod_revision) that must match, or nothing is written. 0: the key does not exist."""
     writes: tuple[tuple[str, str], ...] = ()
     """(key, value)."""
     returned_s: float = NEVER
     outcome: Outcome = Outcome.UNKNOWN
     took: bool = False
-    """If ok: whether the comparisons fitted."""
+    """If ok: whether the comparisons succeeded."""
     seen: State = ()
     """The group after the writes."""
     revision: int = 0
@@ -122,14 +122,14 @@ def check(workload: str, txns: Iterable[Txn], give_up_at: float) -> Verdict:
         calls += len(pairs)
         order = search([interval for _, interval in pairs], NOTHING, step, give_up_at)
         if order is Order.IMPOSSIBLE:
-            return Verdict(workload, LAW, Result.FAILED, f"{len(groups)} groups of keys", _evidence(group, pairs))
+            return Verdict(workload, RULE, Result.FAILED, f"{len(groups)} groups of keys", _evidence(group, pairs))
         if order is Order.UNDECIDED:
             undecided.append(group)
     checked = f"{len(groups)} groups of keys, {calls:,} transactions"
     if undecided:
-        said = f"out of time with {len(undecided)} groups left, the first {undecided[0]}"
-        return Verdict(workload, LAW, Result.UNDECIDED, checked, (said,))
-    return Verdict(workload, LAW, Result.PASSED, checked)
+        message = f"out of time with {len(undecided)} groups left, starting with {undecided[0]}"
+        return Verdict(workload, RULE, Result.UNDECIDED, checked, (message,))
+    return Verdict(workload, RULE, Result.PASSED, checked)
 
 
 def _evidence(group: str, pairs: Sequence[tuple[Txn, Interval[Action]]]) -> tuple[str, ...]:
@@ -145,7 +145,7 @@ def _evidence(group: str, pairs: Sequence[tuple[Txn, Interval[Action]]]) -> tupl
 
 
 def _line(txn: Txn) -> str:
-    asked = ", ".join(f"{key} = {value}" for key, value in txn.writes) or "read"
+    request = ", ".join(f"{key} = {value}" for key, value in txn.writes) or "read"
     condition = " and ".join(f"{key} is at {revision}" for key, revision in txn.expected)
     until_s = "never" if txn.returned_s == NEVER else f"{txn.returned_s:.3f}"
     if txn.outcome is not Outcome.OK:
@@ -154,4 +154,4 @@ def _line(txn: Txn) -> str:
         seen = ", ".join(f"{cell.key} = {cell.value} ({cell.revision})" for cell in txn.seen) or "no key"
         response = f"{'done' if txn.took else 'not done'} at revision {txn.revision}, then {seen}"
     when = f" if {condition}" if condition else ""
-    return f"{txn.member} {txn.client} {txn.called_s:.3f}..{until_s}  {asked}{when}: {response}"
+    return f"{txn.member} {txn.client} {txn.called_s:.3f}..{until_s}  {request}{when}: {response}"

@@ -13,7 +13,7 @@ class Result(StrEnum):
 
 
 class Verdict(NamedTuple):
-    """One rule, and whether the run has kept it."""
+    """One rule, and whether it held during the run."""
 
     workload: str
     law: str
@@ -24,9 +24,9 @@ class Verdict(NamedTuple):
     """Lines that explain the result; for a failure, a short proof."""
 
 
-def verdict(workload: str, law: str, checked: str, faults: list[str], limit: int = 6) -> Verdict:
-    """Failed if there are faults; the first `limit` of them are the evidence."""
-    evidence = faults[:limit]
-    if len(faults) > limit:
-        evidence.append(f"... and {len(faults) - limit} more")
-    return Verdict(workload, law, Result.FAILED if faults else Result.PASSED, checked, tuple(evidence))
+def verdict(workload: str, law: str, checked: str, violations: list[str], limit: int = 6) -> Verdict:
+    """Failed if there are violations; the first `limit` of them are the evidence."""
+    evidence = violations[:limit]
+    if len(violations) > limit:
+        evidence.append(f"... and {len(violations) - limit} more")
+    return Verdict(workload, law, Result.FAILED if violations else Result.PASSED, checked, tuple(evidence))

@@ -1,6 +1,6 @@
 """Checks watches: every watcher sees all events once, in order and without a gap, and they match the writes.
 
-Compares three sources: the events of each watcher over all its streams, the answers to the writers, and the old
+Compares three sources: the events of each watcher over all its streams, the responses to the writers, and the old
 revisions of the store, which are read at the end.
 """
 
@@ -58,15 +58,20 @@ class Past(NamedTuple):
 
 def check_order(workload: str, watched: Sequence[Watched]) -> Verdict:
     """Checks each watcher alone: order, duplicates, complete revisions, and the chain of versions of every key."""
-    faults: list[str] = []
+    violations: list[str] = []
     for each in watched:
-        faults += (f"{each.watcher}: {fault}" for fault in (*_disorder(each.batches), *_gaps(each.batches)))
+        violations += (f"{each.watcher}: {violation}" for violation in (*_disorder(each.batches), *_gaps(each.batches)))
     events = sum(len(each.events()) for each in watched)
-    return verdict(workload, "events in order, once, no gap", f"{len(watched)} watchers, {events:,} events", faults)
+    return verdict(
+        workload,
+        "events arrive in order, once, without gaps",
+        f"{len(watched)} watchers, {events:,} events",
+        violations,
+    )
 
 
 def _disorder(batches: Sequence[Batch]) -> list[str]:
-    faults = []
+    violations = []
     last = 0
     """Revision of the last event in earlier batches."""
     for batch in batches:
@@ -74,60 +79,60 @@ def _disorder(batches: Sequence[Batch]) -> list[str]:
         keys: set[tuple[int, str]] = set()
         for event in batch.events:
             if event.revision <= last:
-                faults.append(f"{_where(batch)}: {_line(event)} came after revision {last} had been completed")
+                violations.append(f"{_where(batch)}: {_line(event)} came after revision {last} had been completed")
             if event.revision < within:
-                faults.append(f"{_where(batch)}: {_line(event)} came after one of revision {within}")
+                violations.append(f"{_where(batch)}: {_line(event)} came after one of revision {within}")
             if (event.revision, event.key) in keys:
-                faults.append(f"{_where(batch)}: {_line(event)} came twice")
+                violations.append(f"{_where(batch)}: {_line(event)} came twice")
             keys.add((event.revision, event.key))
             within = max(within, event.revision)
         if batch.events and batch.revision < within:
-            faults.append(f"{_where(batch)}: the header says {batch.revision}, an event is of {within}")
+            violations.append(f"{_where(batch)}: the header says {batch.revision}, but an event has revision {within}")
         last = max(last, within)
-    return faults
+    return violations
 
 
 def _gaps(batches: Sequence[Batch]) -> list[str]:
     """Every event has the revision of the previous event of its key, so a missing one breaks the chain."""
-    faults = []
+    violations = []
     latest: dict[str, Event] = {}
     for batch in batches:
         for event in batch.events:
             before = latest.get(event.key)
             expected = before.revision if before is not None and before.value is not None else 0
             if event.previous_revision != expected:
-                faults.append(
+                violations.append(
                     f"{_where(batch)}: {_line(event)} follows revision {event.previous_revision},"
-                    f" but the last that came of this key was {_line(before) if before else 'nothing'}"
+                    f" but the previous event of this key was {_line(before) if before else 'nothing'}"
                 )
             elif event.value is not None:
                 version = before.version + 1 if before is not None and before.value is not None else 1
                 if event.version != version:
-                    faults.append(f"{_where(batch)}: {_line(event)} has version {event.version}, not {version}")
+                    violations.append(f"{_where(batch)}: {_line(event)} has version {event.version}, not {version}")
             latest[event.key] = event
-    return faults
+    return violations
 
 
 def check_agreement(workload: str, watched: Sequence[Watched], end_revision: int) -> Verdict:
     """Checks that all watchers saw the same events, up to the last one."""
-    law = "all watchers saw the same, to the end"
+    law = "all watchers saw the same events"
     if not end_revision:
-        said = "the last event could not be written, so the end is unknown"
-        return Verdict(workload, law, Result.UNDECIDED, "nothing", (said,))
-    faults = []
+        message = "the last event could not be written, so the end is unknown"
+        return Verdict(workload, law, Result.UNDECIDED, "nothing", (message,))
+    violations = []
     reference = _up_to(watched[0], end_revision)
     for each in watched:
         events = _up_to(each, end_revision)
         if not events or events[-1].revision != end_revision:
             got = events[-1].revision if events else 0
-            faults.append(f"{each.watcher} came to revision {got}, not to the end, {end_revision}")
+            violations.append(f"{each.watcher} reached revision {got}, but the last one is {end_revision}")
         elif events != reference:
             mine, other = next((a, b) for a, b in zip_longest(events, reference) if a != b)
-            faults.append(
+            violations.append(
                 f"{each.watcher} saw {_line(mine) if mine else 'nothing more'}"
                 f" where {watched[0].watcher} saw {_line(other) if other else 'nothing more'}"
             )
-    return verdict(workload, law, f"{len(reference):,} events each", faults)
+    return verdict(workload, law, f"{len(reference):,} events each", violations)
 
 
 def _up_to(watched: Watched, revision: int) -> list[Event]:
@@ -142,13 +147,18 @@ def check_truth(workload: str, watched: Sequence[Watched], ops: Iterable[Op], pa
             seen.setdefault((event.revision, event.key), event)
     pasts = {each.revision: each for each in past}
     writes = list(ops)
-    faults = [*_unseen(writes, seen), *_invented(writes, seen), *_undue(writes, seen), *_other_past(seen, pasts)]
+    violations = [
+        *_unseen(writes, seen),
+        *_invented(writes, seen),
+        *_unrequested_deletes(writes, seen),
+        *_history_mismatches(seen, pasts),
+    ]
     checked = f"{sum(op.took for op in writes):,} acknowledged writes, {len(pasts):,} revisions read back"
-    return verdict(workload, "events are what was written", checked, faults)
+    return verdict(workload, "events match the writes", checked, violations)
 
 
 def _unseen(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> list[str]:
-    faults = []
+    violations = []
     for op in writes:
         if op.outcome is Outcome.OK and op.took:
             value = None if op.kind is Kind.DELETE else op.value
@@ -157,13 +167,13 @@ def _unseen(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> list
                 if event is None or event.value != value:
                     got = _line(event) if event is not None else "nothing"
                     done = f"{_done(key, value)} at revision {op.revision}"
-                    faults.append(f"{op.member} acknowledged at {op.returned_s:.3f} s: {done}; watchers saw {got}")
-    return faults
+                    violations.append(f"{op.member} acknowledged at {op.returned_s:.3f} s: {done}; watchers saw {got}")
+    return violations
 
 
 def _invented(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> list[str]:
-    """Every value must come from one write that was not refused, at one revision."""
-    faults = []
+    """Every value must come from one write that was not rejected, at one revision."""
+    violations = []
     by_value = {op.value: op for op in writes if op.value is not None}
     revisions: dict[str, int] = {}
     for event in seen.values():
@@ -172,23 +182,25 @@ def _invented(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> li
         op = by_value.get(event.value)
         if op is None or op.outcome is Outcome.FAILED or event.key not in keys_of(op):
             why = "no client wrote it" if op is None else f"the call that wrote it was {op.outcome}: {op.error}"
-            faults.append(f"{_line(event)}: {why}")
+            violations.append(f"{_line(event)}: {why}")
         if revisions.setdefault(event.value, event.revision) != event.revision:
-            faults.append(f"{_line(event)}: also seen at revision {revisions[event.value]}; one write, done twice")
-    return faults
+            violations.append(
+                f"{_line(event)}: also seen at revision {revisions[event.value]}; one write was applied twice"
+            )
+    return violations
 
 
-def _undue(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> list[str]:
-    """Every delete must come from one call that was not refused."""
+def _unrequested_deletes(writes: Sequence[Op], seen: Mapping[tuple[int, str], Event]) -> list[str]:
+    """Every delete must come from one call that was not rejected."""
     deletes = [op for op in writes if op.kind is Kind.DELETE]
-    answered = {(op.revision, op.key) for op in deletes if op.took}
-    unclear = Counter(op.key for op in deletes if op.outcome is Outcome.UNKNOWN)
-    others = Counter(event.key for at, event in seen.items() if event.value is None and at not in answered)
-    return [f"{key} was deleted {count} times by no client" for key, count in (others - unclear).items()]
+    acknowledged = {(op.revision, op.key) for op in deletes if op.took}
+    unknown = Counter(op.key for op in deletes if op.outcome is Outcome.UNKNOWN)
+    others = Counter(event.key for at, event in seen.items() if event.value is None and at not in acknowledged)
+    return [f"{key} was deleted {count} times by no client" for key, count in (others - unknown).items()]
 
 
-def _other_past(seen: Mapping[tuple[int, str], Event], pasts: Mapping[int, Past]) -> list[str]:
-    faults = []
+def _history_mismatches(seen: Mapping[tuple[int, str], Event], pasts: Mapping[int, Past]) -> list[str]:
+    violations = []
     at: dict[int, dict[str, Event]] = {}
     for (revision, key), event in seen.items():
         at.setdefault(revision, {})[key] = event
@@ -196,16 +208,16 @@ def _other_past(seen: Mapping[tuple[int, str], Event], pasts: Mapping[int, Past]
         events = at.get(revision, {})
         puts = {key: event.value for key, event in events.items() if event.value is not None}
         if puts != dict(past.values):
-            faults.append(f"revision {revision}: watchers saw {puts}, a read of it shows {dict(past.values)}")
-        faults += (
+            violations.append(f"revision {revision}: watchers saw {puts}, a read of it shows {dict(past.values)}")
+        violations += (
             f"{_line(event)}: a read of that revision still shows the key"
             for key, event in events.items()
             if event.value is None and key not in past.absent
         )
     unread = sorted(revision for revision in at if revision not in pasts)
     if unread:
-        faults.append(f"{len(unread)} revisions were seen but could not be read back, the first {unread[0]}")
-    return faults
+        violations.append(f"{len(unread)} revisions were seen but could not be read back, starting with {unread[0]}")
+    return violations
 
 
 def keys_of(op: Op) -> list[str]:

@@ -1,4 +1,4 @@
-"""Carries out the planned operations, one after the other, while faults go on, and records them in the timeline."""
+"""Executes the planned operations sequentially while faults continue, and records them in the timeline."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from chaos.checkers.verdict import Result, Verdict, verdict
 from chaos.faults import operations
 from chaos.faults.drill import restore_backup
 from chaos.faults.nemesis import Nemesis
-from chaos.faults.operations import Operation, Site
+from chaos.faults.operations import Context, Operation
 from chaos.faults.plan import Step
 from chaos.harness.admin import GaveUpError
 from chaos.report.results import Injected
@@ -18,7 +18,7 @@ OPERATIONS: Final[Mapping[str, Operation]] = {
     "replace": operations.replace,
     "lose": operations.lose,
     "learn": operations.learn,
-    "hand-over": operations.hand_over,
+    "move-leader": operations.move_leader,
     "compact": operations.compact,
     "defragment": operations.defragment,
     "fill": operations.fill,
@@ -28,53 +28,59 @@ OPERATIONS: Final[Mapping[str, Operation]] = {
 """Name in the plan -> operation."""
 
 
-class Upkeep:
-    """`run` the plan, then `settle`."""
+class Operator:
+    """Call `run` with the plan, then `settle`."""
 
-    def __init__(self, site: Site, nemesis: Nemesis, clock: Callable[[], float], say: Callable[[str], None]) -> None:
-        self.site: Final = site
+    def __init__(
+        self, context: Context, nemesis: Nemesis, clock: Callable[[], float], log: Callable[[str], None]
+    ) -> None:
+        self.context: Final = context
         self._nemesis = nemesis
         self._clock = clock
-        self._say = say
+        self._log = log
         self.stopping = False
 
     async def run(self, plan: Sequence[Step]) -> None:
-        """Returns after the last operation, or after the current one once `stopping` is set. May run for two plans at a
-        time, of which only one changes members."""
+        """Returns after the last operation, or after the current one once `stopping` is set. Two plans may run
+        concurrently if only one changes the membership."""
         for step in plan:
             await self._nemesis.sleep_until(step.at_s)
             if self.stopping:
                 return
-            await self._play(step)
+            await self._execute(step)
 
-    async def _play(self, step: Step) -> None:
+    async def _execute(self, step: Step) -> None:
         victims, note = await self._nemesis.choose(step)
-        begun = Injected(step.fault, step.target, [victim.name for victim in victims], self._clock())
-        self._nemesis.timeline.append(begun)
+        event = Injected(step.fault, step.target, [victim.name for victim in victims], self._clock())
+        self._nemesis.timeline.append(event)
         try:
-            begun.detail = await OPERATIONS[step.fault](self.site, step, victims[0])
+            event.detail = await OPERATIONS[step.fault](self.context, step, victims[0])
         except GaveUpError as error:
-            begun.detail = f"given up: {error}"
-        begun.detail = "; ".join(filter(None, (begun.detail, note)))
-        begun.until_s = self._clock()
-        self._say(f"{begun.fault} {', '.join(begun.on)} ({begun.target}): {begun.detail or 'done'}")
+            event.detail = f"gave up: {error}"
+        event.detail = "; ".join(filter(None, (event.detail, note)))
+        event.until_s = self._clock()
+        self._log(f"{event.fault} {', '.join(event.on)} ({event.target}): {event.detail or 'done'}")
 
     async def settle(self) -> Verdict:
-        """After the faults: the number of members of the start, all with a vote, and no alarm."""
-        law = "members can be changed"
+        """After the faults, restores the initial number of voters and disarms all alarms."""
+        law = "membership changes succeed"
         try:
-            found = await operations.settle(self.site)
-            await operations.disarm(self.site)
+            found = await operations.settle(self.context)
+            await operations.disarm(self.context)
         except GaveUpError as error:
             return Verdict("cluster", law, Result.FAILED, "after the faults", (str(error),))
         return Verdict("cluster", law, Result.PASSED, found)
 
     def backups(self) -> list[Verdict]:
         """One verdict if a backup was restored since the last call."""
-        if not self.site.drills and not self.site.broken:
+        if not self.context.drills and not self.context.backup_violations:
             return []
-        checked = f"{len(self.site.drills)} backups"
-        found = [verdict("cluster", "a restored backup has the cluster's data", checked, list(self.site.broken))]
-        self.site.drills.clear()
-        self.site.broken.clear()
+        checked = f"{len(self.context.drills)} backups"
+        found = [
+            verdict(
+                "cluster", "a restored backup has the cluster's data", checked, list(self.context.backup_violations)
+            )
+        ]
+        self.context.drills.clear()
+        self.context.backup_violations.clear()
         return found

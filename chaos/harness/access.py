@@ -9,19 +9,19 @@ from typing import Final, NamedTuple
 
 from chaos.harness.admin import ROOT, Admin
 from chaos.harness.cluster import Cluster
-from chaos.harness.launch import Launch
+from chaos.harness.config import ClusterConfig
 from chaos.workloads.base import Connect
 from raftkv.client import AsyncClient
 
 CLIENT: Final = "client"
 """May read and write every key."""
 VISITOR: Final = "permission"
-"""May do what the workload of this name allows."""
-_USERS_WITHIN_S: Final = 30.0
+"""The user whose permissions the workload of this name grants and revokes."""
+_SETUP_TIMEOUT_S: Final = 30.0
 
 
 class Access(NamedTuple):
-    """Without `ca` in plain text, without `user` without a token."""
+    """Without `ca` the client uses plaintext, and without `user` it does not authenticate."""
 
     ca: Path | None = None
     user: str | None = None
@@ -45,15 +45,15 @@ def password_of(user: str) -> str:
     return f"{user}'s password"
 
 
-def access_of(launch: Launch, user: str) -> Access:
-    return PLAIN if launch.authority is None else Access(launch.authority.ca, user)
+def access_of(config: ClusterConfig, user: str) -> Access:
+    return PLAIN if config.authority is None else Access(config.authority.ca, user)
 
 
-def connector(cluster: Cluster, launch: Launch, user: str) -> Connect:
-    """What opens the clients of this user, each of one member. Half of them use TLS, if there are certificates. Half of
-    them, of either kind, leave their requests and watches with a member that has no leader."""
-    access = access_of(launch, user)
-    endpoints = {place.name: place.endpoint for place in cluster.places}
+def connector(cluster: Cluster, config: ClusterConfig, user: str) -> Connect:
+    """A factory for this user's clients, each connected to one member. Half of them use TLS, if it is enabled.
+    Independently, half of them keep their requests and watches on a member that has no leader."""
+    access = access_of(config, user)
+    endpoints = {slot.name: slot.endpoint for slot in cluster.slots}
     opened = itertools.count()
 
     def connect(member: str, timeout_s: float) -> AsyncClient:
@@ -67,5 +67,5 @@ def connector(cluster: Cluster, launch: Launch, user: str) -> Connect:
 async def make_users(admin: Admin) -> None:
     """Raises GaveUpError."""
     for user, prefix in ((ROOT, None), (CLIENT, ""), (VISITOR, "nothing/")):
-        await admin.add_user(user, password_of(user), prefix, _USERS_WITHIN_S)
-    await admin.turn_users_on(_USERS_WITHIN_S)
+        await admin.add_user(user, password_of(user), prefix, _SETUP_TIMEOUT_S)
+    await admin.enable_auth(_SETUP_TIMEOUT_S)

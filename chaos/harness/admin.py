@@ -1,4 +1,4 @@
-"""What an administrator asks a cluster for, again and again until it is done, because faults go on meanwhile."""
+"""Administrative requests, which are retried until they succeed because faults continue in the meantime."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from raftkv.client import AsyncClient, EtcdError, Member
 
-AGAIN_S: Final = 0.3
+RETRY_INTERVAL_S: Final = 0.3
 TIMEOUT_S: Final = 5.0
 ROOT: Final = "root"
 
@@ -16,19 +16,20 @@ T = TypeVar("T")
 
 
 class GaveUpError(Exception):
-    """No member did what was asked, for as long as one could wait."""
+    """A request did not succeed within its time limit."""
 
 
 class Admin:
     def __init__(self, client: AsyncClient, now_s: Callable[[], float]) -> None:
-        """`client`: of all places, also those without a member. `now_s`: a fair clock."""
+        """`client` has the endpoints of all slots, including free ones. `now_s` is a fair clock."""
         self.client: Final = client
         self._now_s = now_s
 
     async def until_done(
         self, call: Callable[[], Awaitable[T]], within_s: float, done: tuple[str, ...] = ()
     ) -> T | None:
-        """`done`: texts of refusals that mean that it was done before; then None. Raises GaveUpError."""
+        """Retries the call. Returns None on an error that contains a text in `done`: it already took effect. Raises
+        GaveUpError."""
         give_up_s = self._now_s() + within_s
         while True:
             try:
@@ -38,16 +39,16 @@ class Admin:
                     return None
                 if self._now_s() > give_up_s:
                     raise GaveUpError(str(error)) from error
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def delete_all(self, prefix: str, within_s: float) -> int:
-        """Returns the revision after that. Raises GaveUpError."""
+        """Returns the resulting revision. Raises GaveUpError."""
         deleted = await self.until_done(lambda: self.client.delete(prefix=prefix), within_s)
         assert deleted is not None
         return deleted.revision
 
     async def revision(self, within_s: float) -> int:
-        """Of the store now. Raises GaveUpError."""
+        """The current revision. Raises GaveUpError."""
         status = await self.until_done(self.client.maintenance.status, within_s)
         assert status is not None
         return status.header.revision
@@ -65,32 +66,32 @@ class Admin:
     async def change_members(
         self, change: Callable[[], Awaitable[object]], is_done: Callable[[tuple[Member, ...]], bool], within_s: float
     ) -> None:
-        """Repeats the change until the list of members shows its effect. Raises GaveUpError."""
+        """Retries the change until the member list shows its effect. Raises GaveUpError."""
         give_up_s = self._now_s() + within_s
-        said = ""
+        last_error = ""
         while not is_done(await self.members(max(1.0, give_up_s - self._now_s()))):
             if self._now_s() > give_up_s:
-                raise GaveUpError(said)
+                raise GaveUpError(last_error)
             try:
                 await change()
             except EtcdError as error:
-                said = str(error)
-                await asyncio.sleep(AGAIN_S)
+                last_error = str(error)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
     # --- users --------------------------------------------------------------------------------------------------------
 
     async def add_user(self, name: str, password: str, prefix: str | None, within_s: float) -> None:
-        """With a role of the same name, which may read and write the keys with this prefix; None: it exists.
+        """Adds a user with a role of the same name that may read and write the prefix. None: the role is built in.
 
         Raises GaveUpError.
         """
-        auth, there = self.client.auth, ("already exists",)
-        await self.until_done(lambda: auth.add_user(name, password), within_s, there)
+        auth, exists = self.client.auth, ("already exists",)
+        await self.until_done(lambda: auth.add_user(name, password), within_s, exists)
         if prefix is not None:
-            await self.until_done(lambda: auth.add_role(name), within_s, there)
+            await self.until_done(lambda: auth.add_role(name), within_s, exists)
             await self.until_done(lambda: auth.grant_permission(name, "readwrite", prefix=prefix), within_s)
         await self.until_done(lambda: auth.grant_role(name, name), within_s)
 
-    async def turn_users_on(self, within_s: float) -> None:
+    async def enable_auth(self, within_s: float) -> None:
         """Raises GaveUpError."""
         await self.until_done(self.client.auth.enable, within_s)

@@ -1,15 +1,14 @@
 """The links between members: one Toxiproxy proxy for each ordered pair, and the toxics that disturb them.
 
 Proxy i-j has the connections that member i opens to member j. Data from i to j flows upstream on these, and downstream
-on those that j has opened. etcd uses both ways, so a toxic on "data from i to j" is always placed on both proxies.
+on those that j has opened. etcd uses both, so a toxic on "data from i to j" is always placed on both proxies.
 
-Owns the Toxiproxy server and the toxics. Knows only the numbers and ports of members.
+This module manages the Toxiproxy server. It identifies members only by number and port.
 """
 
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
@@ -19,14 +18,14 @@ from toxiproxy import Proxy, Toxiproxy
 from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
 
 from chaos.errors import CannotRunError
-from chaos.harness.names import DIES_WITH_US, LOOPBACK, link_address, own_address
-from chaos.harness.programs import clean_environment
+from chaos.harness.hosts import KILL_WITH_PARENT, LOOPBACK, link_address, own_address
+from chaos.harness.programs import environment
+from raftkv.system.launcher.process import Process
 
 START_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 5.0
-HANGS_S: Final = 5.0
-"""A change of a toxic takes milliseconds. One that takes so long shows that Toxiproxy hangs."""
-_POLL_S: Final = 0.05
+STUCK_AFTER_S: Final = 5.0
+"""Changing a toxic takes milliseconds. If it takes this long, Toxiproxy is stuck."""
 # OSError includes the errors of the library `requests`, which the client uses.
 _FAILURES: Final = (OSError, InvalidToxic, NotFound, ProxyExists, ValueError, KeyError)
 
@@ -43,19 +42,19 @@ class Toxic(NamedTuple):
 
 
 CUT: Final = Toxic("timeout", {"timeout": 0})
-"""Drops data and keeps connections open. They are closed at the end, because TCP cannot skip bytes."""
+"""Drops data and keeps connections open. They are closed when the toxic is removed, because TCP cannot skip bytes."""
 
 
 class Placed(NamedTuple):
-    """The place of a toxic: a proxy, and one of its two streams."""
+    """The location of a toxic: a proxy, and one of its two streams."""
 
     proxy: str
     stream: str
     name: str
 
 
-def proxy_name(dialler: int, listener: int) -> str:
-    return f"m{dialler}-m{listener}"
+def proxy_name(dialer: int, listener: int) -> str:
+    return f"m{dialer}-m{listener}"
 
 
 def places(direction: Direction, label: str) -> tuple[Placed, Placed]:
@@ -71,8 +70,8 @@ class Links:
     """`start`, then `put` and `lift` toxics by label, then `stop`. Every method may block for a few milliseconds.
 
     Toxiproxy's own API sometimes hangs when toxics change under load (Shopify/toxiproxy issue 558). It gives up after
-    25 s, but that proxy stays stuck. So a server that refuses a change is replaced by a new one with the same toxics.
-    Members see all their connections break then.
+    25 s, but that proxy stays stuck. So a server that fails a change is replaced by a new one with the same toxics.
+    That breaks all connections between members.
     """
 
     def __init__(
@@ -81,15 +80,14 @@ class Links:
         log_path: Path,
         api_port: int,
         seed: int,
-        say: Callable[[str], None] = lambda _text: None,
+        log: Callable[[str], None] = lambda _text: None,
     ) -> None:
         self._program = program
-        self._log_path = log_path
         self._api_port = api_port
         self._seed = seed
-        self._say = say
+        self._log = log
         self._peer_ports: Mapping[int, int] = {}
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process = Process("Toxiproxy", log_path, error=CannotRunError)
         self._server = Toxiproxy()
         self._proxies: dict[str, Proxy] = {}
         self._placed: dict[str, dict[Placed, Toxic]] = {}
@@ -97,38 +95,20 @@ class Links:
 
     def start(self, peer_ports: Mapping[int, int]) -> None:
         """Starts the server with a proxy for every ordered pair of members. Raises CannotRunError."""
-        _spare_loopback_the_proxies()
+        _bypass_http_proxies()
         self._peer_ports = peer_ports
-        with self._log_path.open("ab") as log:
-            where = ("-host", LOOPBACK, "-port", str(self._api_port))
-            self._process = subprocess.Popen(
-                [*DIES_WITH_US, self._program, *where, "-seed", str(self._seed)],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=clean_environment() | {"LOG_LEVEL": "warn"},
-                start_new_session=True,
-            )
+        flags = ("-host", LOOPBACK, "-port", str(self._api_port), "-seed", str(self._seed))
+        self._process.spawn([*KILL_WITH_PARENT, str(self._program), *flags], environment() | {"LOG_LEVEL": "warn"})
         self._server.update_api_consumer(LOOPBACK, self._api_port)
-        self._wait_running(self._process)
-        for dialler in peer_ports:
+        self._process.wait_ready(self._server.running, START_TIMEOUT_S)
+        for dialer in peer_ports:
             for listener, port in peer_ports.items():
-                if dialler != listener:
-                    self._make_proxy(dialler, listener, port)
+                if dialer != listener:
+                    self._make_proxy(dialer, listener, port)
 
-    def _wait_running(self, process: subprocess.Popen[bytes]) -> None:
-        give_up_s = time.monotonic() + START_TIMEOUT_S
-        while not self._server.running():
-            if process.poll() is not None or time.monotonic() > give_up_s:
-                raise CannotRunError(
-                    f"the Toxiproxy server {self._program} does not answer on port {self._api_port}:\n"
-                    + self._log_path.read_text(errors="replace")[-1000:]
-                )
-            time.sleep(_POLL_S)
-
-    def _make_proxy(self, dialler: int, listener: int, port: int) -> None:
-        name = proxy_name(dialler, listener)
-        listen = f"{link_address(dialler, listener)}:{port}"
+    def _make_proxy(self, dialer: int, listener: int, port: int) -> None:
+        name = proxy_name(dialer, listener)
+        listen = f"{link_address(dialer, listener)}:{port}"
         try:
             upstream = f"{own_address(listener)}:{port}"
             self._proxies[name] = self._server.create(upstream=upstream, name=name, listen=listen)
@@ -165,10 +145,10 @@ class Links:
         """Removes all toxics with this label, if there are any. Raises CannotRunError."""
         try:
             for place in self._placed.pop(label, {}):
-                began_s = time.monotonic()
-                self._proxies[place.proxy].destroy_toxic(place.name)  # it says nothing of a failure
-                if time.monotonic() - began_s > HANGS_S:
-                    raise TimeoutError(f"it took {time.monotonic() - began_s:.0f} s to remove a toxic")
+                started_s = time.monotonic()
+                self._proxies[place.proxy].destroy_toxic(place.name)  # it does not report failures
+                if time.monotonic() - started_s > STUCK_AFTER_S:
+                    raise TimeoutError(f"it took {time.monotonic() - started_s:.0f} s to remove a toxic")
         except _FAILURES as error:
             self._restart(error)
 
@@ -185,8 +165,8 @@ class Links:
             raise CannotRunError(f"Toxiproxy still has toxics after healing: {', '.join(left)}")
 
     def _restart(self, why: Exception) -> None:
-        """A new server, with the toxics that there should be."""
-        self._say(f"Toxiproxy failed ({why}): a new one takes its place, and all connections of members break")
+        """Starts a new server with the current toxics."""
+        self._log(f"Toxiproxy failed ({why}); restarting it, which breaks all connections between members")
         self.stop()
         self.start(self._peer_ports)
         for toxics in self._placed.values():
@@ -194,21 +174,15 @@ class Links:
                 try:
                     self._add(place, toxic)
                 except _FAILURES as error:
-                    raise CannotRunError(f"Toxiproxy refused {toxic} on {place}: {error}") from error
+                    raise CannotRunError(f"Toxiproxy rejected {toxic} on {place}: {error}") from error
 
     def stop(self) -> None:
-        if self._process is not None and self._process.poll() is None:
-            self._process.terminate()
-            try:
-                self._process.wait(STOP_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
+        self._process.stop(STOP_TIMEOUT_S)
 
 
-def _spare_loopback_the_proxies() -> None:
+def _bypass_http_proxies() -> None:
     """Excludes the loopback address from HTTP proxies in the environment, which the client library would use."""
     for name in ("no_proxy", "NO_PROXY"):
-        spared = os.environ.get(name, "")
-        if LOOPBACK not in spared.split(","):
-            os.environ[name] = f"{spared},{LOOPBACK}" if spared else LOOPBACK
+        excluded = os.environ.get(name, "")
+        if LOOPBACK not in excluded.split(","):
+            os.environ[name] = f"{excluded},{LOOPBACK}" if excluded else LOOPBACK

@@ -1,7 +1,4 @@
-"""The programs to test: raftkv, the real etcd, or raftkv with a deliberate bug.
-
-Finds them, and cleans their environment. `cluster` has the flags.
-"""
+"""The programs to test: raftkv, the real etcd, or raftkv with a deliberate bug."""
 
 from __future__ import annotations
 
@@ -17,6 +14,7 @@ from typing import Final, NamedTuple
 
 from chaos import broken
 from chaos.errors import CannotRunError
+from raftkv.system.launcher.command import SETTING_PREFIXES, clean_environment
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 _RESTORE: Final = (sys.executable, "-m", "raftkv", "snapshot", "restore")
@@ -30,12 +28,12 @@ class Program(NamedTuple):
     version: str
     command: tuple[str, ...]
     settings: tuple[str, ...] = ()
-    """Flags of this program alone, which let followers need a copy of the store after a short absence."""
+    """Program-specific flags that make a follower need a snapshot after a short absence."""
     restore: tuple[str, ...] = ()
-    """Followed by a snapshot file and etcd's flags, it makes the data directory of a member."""
+    """The command that creates a member's data directory, given a snapshot file and etcd's flags."""
 
 
-def broken_nodes() -> dict[str, str]:
+def broken_builds() -> dict[str, str]:
     """Name -> the first line of its module's docstring."""
     found = {}
     for module in pkgutil.iter_modules(broken.__path__):
@@ -48,25 +46,25 @@ def broken_nodes() -> dict[str, str]:
 
 def subjects() -> dict[str, str]:
     """Every value of `--subject`, with a description."""
-    return {"raftkv": "this checkout", "etcd": "the real etcd (--etcd chooses another binary)"} | broken_nodes()
+    return {"raftkv": "this checkout", "etcd": "the real etcd (--etcd chooses another binary)"} | broken_builds()
 
 
 def program_of(subject: str, etcd: Path | None = None) -> Program:
     """Raises CannotRunError if the program does not exist or does not start."""
     if subject == "etcd":
         path = etcd or _packaged_etcd()
-        said = _ask((str(path), "--version"))
-        version = said.partition("\n")[0].rpartition(" ")[2]
+        output = _output_of((str(path), "--version"))
+        version = output.partition("\n")[0].rpartition(" ")[2]
         restore = (str(path.with_name("etcdutl")), "snapshot", "restore")
         return Program(subject, version, (str(path),), ("--snapshot-count=500",), restore)
     if subject == "raftkv":
         command = (sys.executable, "-m", "raftkv")
-    elif subject in broken_nodes():
+    elif subject in broken_builds():
         command = (sys.executable, "-m", f"chaos.broken.{subject}")
     else:
-        raise CannotRunError(f"there is no subject {subject!r}; choose from: {', '.join(subjects())}")
-    said = json.loads(_ask((sys.executable, "-m", "raftkv", "version", "-o", "json")))
-    return Program(subject, said["raftkv"], (*command, "serve"), ("--snapshot-catchup-entries=100",), _RESTORE)
+        raise CannotRunError(f"unknown subject {subject!r}; choose from: {', '.join(subjects())}")
+    output = json.loads(_output_of((sys.executable, "-m", "raftkv", "version", "-o", "json")))
+    return Program(subject, output["raftkv"], (*command, "serve"), ("--snapshot-catchup-entries=100",), _RESTORE)
 
 
 def _packaged_etcd() -> Path:
@@ -83,7 +81,7 @@ def _packaged_etcd() -> Path:
     return path
 
 
-def _ask(command: tuple[str, ...]) -> str:
+def _output_of(command: tuple[str, ...]) -> str:
     try:
         done = subprocess.run(
             command,
@@ -92,15 +90,15 @@ def _ask(command: tuple[str, ...]) -> str:
             check=True,
             timeout=_VERSION_TIMEOUT_S,
             cwd=REPOSITORY,
-            env=clean_environment(),
+            env=environment(),
         )
     except (OSError, subprocess.SubprocessError) as error:
-        said = getattr(error, "stderr", None) or ""
-        raise CannotRunError(f"cannot run `{' '.join(command)}`: {error}\n{said}".rstrip()) from error
+        output = getattr(error, "stderr", None) or ""
+        raise CannotRunError(f"cannot run `{' '.join(command)}`: {error}\n{output}".rstrip()) from error
     return done.stdout
 
 
-def clean_environment() -> dict[str, str]:
-    """Our environment, without variables that would change the settings of a server or send calls through a proxy."""
-    unwanted = ("ETCD", "RAFTKV_", "GRPC_", "http_proxy", "https_proxy", "all_proxy", "HTTP_", "HTTPS_", "ALL_PROXY")
-    return {name: value for name, value in os.environ.items() if not name.startswith(unwanted)}
+def environment() -> dict[str, str]:
+    """The environment without variables that would reconfigure a server or route its calls through a proxy."""
+    proxies = ("http_proxy", "https_proxy", "all_proxy", "HTTP_", "HTTPS_", "ALL_PROXY")
+    return clean_environment((*SETTING_PREFIXES, *proxies))

@@ -1,6 +1,6 @@
 """Finds the Toxiproxy server on PATH, or builds it once with Go and keeps it in the virtual environment.
 
-Without it a run is not possible, so `find` raises an error that says how to get it.
+A run requires it, so `find` raises an error that explains how to install it.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ def default_directory() -> Path:
     return Path(cache) / "raftkv-chaos" / "toxiproxy" / VERSION
 
 
-def find(say: Callable[[str], None], directory: Path | None = None) -> Path:
-    """The path of the server. Builds it in `directory` if necessary, and reports that through `say`.
+def find(log: Callable[[str], None], directory: Path | None = None) -> Path:
+    """The path of the server. Builds it in `directory` if necessary, and reports that through `log`.
 
     Raises CannotRunError.
     """
@@ -49,7 +49,7 @@ def find(say: Callable[[str], None], directory: Path | None = None) -> Path:
         return built
     if shutil.which("go") is None:
         raise CannotRunError(_HELP.format(directory=directory))
-    say(f"building the Toxiproxy server {VERSION} (once, about a minute)")
+    log(f"building the Toxiproxy server {VERSION} (once, about a minute)")
     _install(directory)
     return built
 

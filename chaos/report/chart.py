@@ -1,4 +1,4 @@
-"""The time line as SVG: who led, which faults there were, how many calls were answered, and how fast.
+"""The timeline as SVG: leaders, faults, the rate of calls, and their latency.
 
 All rows share one time axis. A long run has several seconds in each column.
 """
@@ -11,7 +11,7 @@ from html import escape
 from typing import Final
 
 from chaos.faults import plan
-from chaos.report.results import Injected, Moment, Report
+from chaos.report.results import Bucket, Injected, Report
 
 _WIDTH: Final = 1100
 _LEFT: Final = 92
@@ -20,21 +20,21 @@ _ROW: Final = 18
 _GRAPH: Final = 90
 _GAP: Final = 26
 _COLUMNS: Final = 240
-_GROUPS: Final[Mapping[str, str]] = {card.fault: card.group for card in (*plan.DECK, *plan.OPERATIONS)}
-_WORK: Final = frozenset(card.group for card in plan.OPERATIONS)
+_GROUPS: Final[Mapping[str, str]] = {spec.fault: spec.group for spec in (*plan.FAULTS, *plan.OPERATIONS)}
+_OPERATION_GROUPS: Final = frozenset(spec.group for spec in plan.OPERATIONS)
 
 
 def timeline(report: Report) -> str:
-    ends = [report.took_s, *(each.until_s for each in report.timeline), *(second + 1.0 for second in report.moments)]
+    ends = [report.took_s, *(each.until_s for each in report.timeline), *(second + 1.0 for second in report.buckets)]
     axis = _Axis(max(1.0, *ends))
     parts: list[str] = []
     y = _leaders(parts, axis, report)
     y = _faults(parts, axis, report.timeline, y + _GAP)
-    columns = axis.columns(report.moments)
+    columns = axis.columns(report.buckets)
     y = _calls(parts, axis, columns, y + _GAP)
     y = _latency(parts, axis, columns, y + _GAP)
     _ticks(parts, axis, y)
-    label = "Time line of leaders, faults, calls and latency"
+    label = "Timeline of leaders, faults, calls and latency"
     return f'<svg viewBox="0 0 {_WIDTH} {y + 22:.0f}" role="img" aria-label="{label}">{"".join(parts)}</svg>'
 
 
@@ -47,11 +47,11 @@ class _Axis:
     def x(self, at_s: float) -> float:
         return _LEFT + (_WIDTH - _LEFT - _RIGHT) * min(at_s, self.seconds) / self.seconds
 
-    def columns(self, moments: Mapping[int, Moment]) -> list[tuple[float, float, Moment]]:
-        """(from x, to x, what clients saw)."""
-        found: dict[int, Moment] = {}
-        for second, moment in moments.items():
-            found.setdefault(second // self.step_s, Moment()).add(moment)
+    def columns(self, buckets: Mapping[int, Bucket]) -> list[tuple[float, float, Bucket]]:
+        """(from x, to x, the calls in that column)."""
+        found: dict[int, Bucket] = {}
+        for second, bucket in buckets.items():
+            found.setdefault(second // self.step_s, Bucket()).add(bucket)
         return [
             (self.x(column * self.step_s), self.x((column + 1) * self.step_s), found[column])
             for column in sorted(found)
@@ -75,7 +75,7 @@ def _leaders(parts: list[str], axis: _Axis, report: Report) -> float:
     """A row for each member, with a bar while it led."""
     names = sorted({name for _, name in report.leaders if name})
     y = 14.0
-    parts.append(_text(0, y - 3, "who leads", "start"))
+    parts.append(_text(0, y - 3, "leader", "start"))
     ends = [at_s for at_s, _ in report.leaders[1:]] + [report.took_s or axis.seconds]
     for name in names:
         parts.append(_text(_LEFT - 8, y + _ROW - 5, name))
@@ -93,9 +93,9 @@ def _faults(parts: list[str], axis: _Axis, timeline: Iterable[Injected], y: floa
     rows: dict[str, list[Injected]] = {}
     for each in timeline:
         rows.setdefault(_GROUPS.get(each.fault, each.fault), []).append(each)
-    for group in (name for name in plan.ABOUT if name in rows):
+    for group in (name for name in plan.DESCRIPTIONS if name in rows):
         parts.append(_text(_LEFT - 8, y + _ROW - 5, group))
-        colour = "var(--work)" if group in _WORK else "var(--fault)"
+        colour = "var(--work)" if group in _OPERATION_GROUPS else "var(--fault)"
         for each in rows[group]:
             until_s = each.until_s or axis.seconds
             title = f"{each.fault} {', '.join(each.on)}, {each.at_s:.1f} to {until_s:.1f} s. {each.detail}"
@@ -104,23 +104,23 @@ def _faults(parts: list[str], axis: _Axis, timeline: Iterable[Injected], y: floa
     return y
 
 
-def _calls(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Moment]], y: float) -> float:
-    """Answered calls, and above them those that were refused or not answered."""
-    most = max((moment.ok + moment.failed for _, _, moment in columns), default=0) or 1
-    parts.append(_text(0, y - 3, "calls a second: answered, and refused or lost", "start"))
-    parts += [_text(_LEFT - 8, y + 10, f"{most / axis.step_s:,.0f}"), _text(_LEFT - 8, y + _GRAPH, "0")]
-    for x, to, moment in columns:
-        good, bad = (_GRAPH * count / most for count in (moment.ok, moment.failed))
-        rate = f"{moment.ok / axis.step_s:,.0f} answered, {moment.failed / axis.step_s:,.0f} not"
+def _calls(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Bucket]], y: float) -> float:
+    """Successful calls, with failed and timed-out ones stacked on top."""
+    peak = max((bucket.ok + bucket.failed for _, _, bucket in columns), default=0) or 1
+    parts.append(_text(0, y - 3, "calls per second: successful, and failed or timed out", "start"))
+    parts += [_text(_LEFT - 8, y + 10, f"{peak / axis.step_s:,.0f}"), _text(_LEFT - 8, y + _GRAPH, "0")]
+    for x, to, bucket in columns:
+        good, bad = (_GRAPH * count / peak for count in (bucket.ok, bucket.failed))
+        rate = f"{bucket.ok / axis.step_s:,.0f} successful, {bucket.failed / axis.step_s:,.0f} failed"
         parts.append(_bar(x, to - 0.4, y + _GRAPH - good, good, "var(--calls)", rate))
         if bad:
             parts.append(_bar(x, to - 0.4, y + _GRAPH - good - bad, bad, "var(--bad)", rate))
     return y + _GRAPH
 
 
-def _latency(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Moment]], y: float) -> float:
+def _latency(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Bucket]], y: float) -> float:
     """From the median to the 99th percentile, on a logarithmic scale from 0.1 ms to 10 s."""
-    parts.append(_text(0, y - 3, "latency of answered calls: median to 99 %", "start"))
+    parts.append(_text(0, y - 3, "latency of successful calls: median to p99", "start"))
 
     def height(latency_ms: float) -> float:
         return y + _GRAPH * (1 - (math.log10(min(max(latency_ms, 0.1), 10_000)) + 1) / 5)
@@ -138,12 +138,12 @@ def _latency(parts: list[str], axis: _Axis, columns: list[tuple[float, float, Mo
             f'<line x1="{_LEFT}" x2="{_WIDTH - _RIGHT}" y1="{height(latency_ms):.1f}" y2="{height(latency_ms):.1f}"'
             ' stroke="var(--line)" stroke-width="0.7"/>'
         )
-    for x, to, moment in columns:
-        middle, high = moment.latency_ms(0.5), moment.latency_ms(0.99)
-        if middle is not None and high is not None:
-            title = f"median {middle:.1f} ms, 99 % within {high:.1f} ms"
-            top = height(high)
-            parts.append(_bar(x, to - 0.4, top, max(height(middle) - top, 2.0), "var(--calls)", title, 0.8))
+    for x, to, bucket in columns:
+        median, p99 = bucket.latency_ms(0.5), bucket.latency_ms(0.99)
+        if median is not None and p99 is not None:
+            title = f"median {median:.1f} ms, p99 {p99:.1f} ms"
+            top = height(p99)
+            parts.append(_bar(x, to - 0.4, top, max(height(median) - top, 2.0), "var(--calls)", title, 0.8))
     return y + _GRAPH
 
 
@@ -155,4 +155,4 @@ def _ticks(parts: list[str], axis: _Axis, y: float) -> None:
         x = axis.x(at_s)
         name = f"{at_s} s" if step < 60 else f"{at_s // 60} min" if step < 3600 else f"{at_s // 3600} h"
         parts.append(f'<line x1="{x:.1f}" x2="{x:.1f}" y1="14" y2="{y:.1f}" stroke="var(--line)" stroke-width="0.5"/>')
-        parts.append(_text(x, y + 16, name, "start" if at_s == 0 else "middle"))
+        parts.append(_text(x, y + 16, name, "start" if at_s == 0 else "median"))

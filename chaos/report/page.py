@@ -1,6 +1,6 @@
-"""The report of a run as one HTML page that loads nothing: a time line, and the verdict of each rule.
+"""The report of a run as a self-contained HTML page: a timeline, and the verdict of each rule.
 
-Every text that comes from a run is escaped. `chart` draws the time line.
+Every text that comes from a run is escaped. `chart` draws the timeline.
 """
 
 from __future__ import annotations
@@ -57,20 +57,20 @@ def html(report: Report, command: str) -> str:
             f'<p class="dim">{escape(report.version)}, {escape(report.started)}</p>',
             _facts(report),
             *(_rule(each) for each in report.verdicts if each.result is not Result.PASSED),
-            "<h2>Time line</h2>",
+            "<h2>Timeline</h2>",
             f'<div class="wide">{timeline(report)}</div>',
-            "<h2>Rules that were kept</h2>",
+            "<h2>Rules that held</h2>",
             *(_rule(each) for each in report.verdicts if each.result is Result.PASSED),
             "<h2>Calls</h2>",
             _table(
-                ("workload", "ok", "refused", "unknown"),
+                ("workload", "ok", "failed", "unknown"),
                 [(name, *(f"{count:,}" for count in counts)) for name, counts in report.counts.items()],
                 {1, 2, 3},
             ),
             f"<details><summary>All {len(report.timeline):,} faults and operations</summary>",
             _faults(report),
             "</details>",
-            "<h2>Again</h2>",
+            "<h2>Reproduce</h2>",
             f"<pre>{escape(command)}</pre>",
             "</body></html>\n",
         )
@@ -91,7 +91,7 @@ def _facts(report: Report) -> str:
         (f"{len(report.timeline):,}", "faults and operations"),
         (f"{calls:,}", "calls"),
         (f"{report.seed}", "seed"),
-        (duration(report.waited_s), "waiting for a processor"),
+        (duration(report.waited_s), "waiting for a CPU"),
     )
     cells = "".join(f"<div><b>{escape(value)}</b>{escape(name)}</div>" for value, name in facts)
     return f'<div class="facts">{cells}</div><p class="dim">{escape(report.security)}</p>'
@@ -124,7 +124,7 @@ def _faults(report: Report) -> str:
         )
         for each in report.timeline
     ]
-    return _table(("at s", "for s", "what", "on", "how"), rows, {0, 1})
+    return _table(("start (s)", "duration (s)", "fault", "members", "details"), rows, {0, 1})
 
 
 def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]], numbers: set[int]) -> str:

@@ -1,4 +1,4 @@
-"""Writes the result of a run into a page of the docs, between marks that the page has."""
+"""Writes the result of a run into a page of the docs, between two markers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _begin(members: int) -> str:
 
 
 def check(path: Path, members: int) -> None:
-    """Before a long run: is there a place for its result? Raises CannotRunError."""
+    """Verifies before a long run that the page has the markers. Raises CannotRunError."""
     split(path, _begin(members))
 
 
@@ -29,7 +29,7 @@ def write(path: Path, report: Report, command: str) -> None:
 
 
 def split(path: Path, begin: str) -> tuple[str, str]:
-    """The page up to the first mark (`begin`), and from the second one on. Raises CannotRunError if it has none."""
+    """The page up to the `begin` marker, and from the end marker on. Raises CannotRunError if one is missing."""
     try:
         before, found, rest = path.read_text(encoding="utf-8").partition(begin)
     except OSError as error:
@@ -46,7 +46,7 @@ def text(report: Report, command: str) -> str:
     summary = (
         f"**{report.members} members, {duration(report.took_s)}, {state}.** {report.started}, version"
         f" `{report.version}`, seed {report.seed}, {report.security}. {len(report.timeline):,} faults and operations,"
-        f" {calls:,} calls, {report.rounds} rounds of faults, recovery and judgement."
+        f" {calls:,} calls, {report.rounds} rounds of faults, recovery and checking."
     )
     lines = [
         summary,

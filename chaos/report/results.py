@@ -1,4 +1,4 @@
-"""What a run found: its timeline, what clients saw each second, and the verdicts, over all parts of the run."""
+"""The results of a run: its timeline, per-second statistics of the calls, and the verdicts of all rounds."""
 
 from __future__ import annotations
 
@@ -31,23 +31,23 @@ class Injected:
 
 
 @dataclass(slots=True)
-class Moment:
-    """What clients saw in one second, or in several."""
+class Bucket:
+    """Statistics of the calls in one or more seconds."""
 
     ok: int = 0
     failed: int = 0
-    """Refused, or without a known outcome."""
+    """Rejected, or with an unknown outcome."""
     latencies: Counter[int] = field(default_factory=Counter)
-    """Step of the latency -> answered calls."""
+    """Latency step -> number of successful calls."""
 
-    def add(self, other: Moment) -> None:
+    def add(self, other: Bucket) -> None:
         self.ok += other.ok
         self.failed += other.failed
         self.latencies += other.latencies
 
-    def latency_ms(self, part: float) -> float | None:
-        """The latency that this part of the answered calls did not exceed; None if there was no answer."""
-        left = part * self.ok
+    def latency_ms(self, quantile: float) -> float | None:
+        """This quantile of the latency of successful calls. None if there were none."""
+        left = quantile * self.ok
         for step in sorted(self.latencies):
             left -= self.latencies[step]
             if left <= 0:
@@ -66,18 +66,18 @@ class Report:
     members: int
     took_s: float = 0.0
     rounds: int = 0
-    """Parts of the run that were judged."""
+    """The number of rounds that were checked."""
     interrupted: bool = False
-    security: str = "plain text, no users"
+    security: str = "plaintext, no authentication"
     started: str = ""
     """Date and time."""
     waited_s: float = 0.0
-    """How long members waited for a processor."""
+    """How long members waited for a CPU."""
     timeline: list[Injected] = field(default_factory=list)
     leaders: list[tuple[float, str]] = field(default_factory=list)
-    """(since when, who). An empty name: there was none."""
-    moments: dict[int, Moment] = field(default_factory=dict)
-    """Second of the run -> what clients saw."""
+    """(start time, member). The name is empty while there was no leader."""
+    buckets: dict[int, Bucket] = field(default_factory=dict)
+    """Second of the run -> its calls."""
     counts: dict[str, Counts] = field(default_factory=dict)
     verdicts: list[Verdict] = field(default_factory=list)
 
@@ -87,44 +87,44 @@ class Report:
 
     @property
     def failed(self) -> bool:
-        """A rule was broken. A run that has neither passed nor failed could not check everything."""
+        """Whether a rule was violated. A run that has neither passed nor failed could not check everything."""
         return any(each.result is Result.FAILED for each in self.verdicts)
 
-    def led_by(self, name: str, at_s: float) -> None:
+    def add_leader(self, name: str, at_s: float) -> None:
         if not self.leaders or self.leaders[-1][1] != name:
             self.leaders.append((at_s, name))
 
-    def count(self, workload: str, counts: Counts) -> None:
+    def add_counts(self, workload: str, counts: Counts) -> None:
         before = self.counts.get(workload, Counts(0, 0, 0))
         self.counts[workload] = Counts(*(old + new for old, new in zip(before, counts, strict=True)))
 
-    def see(self, ops: Iterable[Op]) -> None:
+    def add_calls(self, ops: Iterable[Op]) -> None:
         for op in ops:
             if op.outcome is Outcome.OK:
-                moment = self.moments.setdefault(int(op.returned_s), Moment())
-                moment.ok += 1
+                bucket = self.buckets.setdefault(int(op.returned_s), Bucket())
+                bucket.ok += 1
                 milliseconds = max((op.returned_s - op.called_s) * 1000, 0.01)
-                moment.latencies[round(log10(milliseconds) * _STEPS)] += 1
+                bucket.latencies[round(log10(milliseconds) * _STEPS)] += 1
             else:
-                self.moments.setdefault(int(op.called_s), Moment()).failed += 1
+                self.buckets.setdefault(int(op.called_s), Bucket()).failed += 1
 
-    def judge(self, verdicts: Sequence[Verdict]) -> None:
-        """Adds the verdicts of a part of the run to those of the same rules."""
-        places = {(each.workload, each.law): place for place, each in enumerate(self.verdicts)}
+    def add_verdicts(self, verdicts: Sequence[Verdict]) -> None:
+        """Merges the verdicts of a round into the earlier ones for the same rules."""
+        indexes = {(each.workload, each.law): index for index, each in enumerate(self.verdicts)}
         for new in verdicts:
-            place = places.get((new.workload, new.law))
-            if place is None:
+            index = indexes.get((new.workload, new.law))
+            if index is None:
                 self.verdicts.append(new)
             else:
-                self.verdicts[place] = joined(self.verdicts[place], new)
+                self.verdicts[index] = merged(self.verdicts[index], new)
 
 
-_BADNESS: Final = (Result.PASSED, Result.UNDECIDED, Result.FAILED)
+_SEVERITY: Final = (Result.PASSED, Result.UNDECIDED, Result.FAILED)
 
 
-def joined(first: Verdict, second: Verdict) -> Verdict:
-    """One verdict for both. What was checked is added up, number by number."""
-    worst = max(first.result, second.result, key=_BADNESS.index)
+def merged(first: Verdict, second: Verdict) -> Verdict:
+    """Combines two verdicts for one rule. The numbers in `checked` are added up."""
+    worst = max(first.result, second.result, key=_SEVERITY.index)
     if _NUMBER.sub("", first.checked) != _NUMBER.sub("", second.checked):
         checked = second.checked
     else:

@@ -30,7 +30,7 @@ class Table(NamedTuple):
 
 
 def timeline_table(report: Report) -> Table:
-    """The last ones of a long run. The page has all."""
+    """Only the last faults of a long run. The HTML report has all of them."""
     rows = [
         (
             f"{each.at_s:.1f}",
@@ -42,7 +42,9 @@ def timeline_table(report: Report) -> Table:
         )
         for each in report.timeline[-LAST_FAULTS:]
     ]
-    return Table("injected", ("at s", "for s", "fault", "target", "on", "how"), rows, frozenset({0, 1}))
+    return Table(
+        "injected", ("start (s)", "duration (s)", "fault", "target", "members", "details"), rows, frozenset({0, 1})
+    )
 
 
 def counts_table(report: Report) -> Table:
@@ -69,7 +71,7 @@ def headline(report: Report) -> str:
 def conclusion(report: Report) -> str:
     bad = [each for each in report.verdicts if each.result is not Result.PASSED]
     if not bad:
-        return f"passed: {len(report.verdicts)} rules were kept"
+        return f"passed: {len(report.verdicts)} rules held"
     return f"FAILED: {len(bad)} of {len(report.verdicts)} rules were violated, or could not be checked"
 
 
@@ -82,20 +84,20 @@ def evidence_lines(report: Report) -> list[str]:
     return lines
 
 
-def closing_lines(report: Report, command: str, places: Mapping[str, str]) -> list[str]:
-    """`places`: what is where, for the reader."""
-    return [conclusion(report), f"again: {command}", *(f"{what}: {where}" for what, where in places.items())]
+def closing_lines(report: Report, command: str, paths: Mapping[str, str]) -> list[str]:
+    """`paths` maps a description to the location of an output file."""
+    return [conclusion(report), f"reproduce: {command}", *(f"{what}: {where}" for what, where in paths.items())]
 
 
-# --- where it is shown ------------------------------------------------------------------------------------------------
+# --- output formats ---------------------------------------------------------------------------------------------------
 
 
-def plain(report: Report, command: str, places: Mapping[str, str]) -> str:
+def plain(report: Report, command: str, paths: Mapping[str, str]) -> str:
     """Plain text, without colours."""
     parts = [headline(report)]
     for table in tables(report):
         parts += ["", table.title, *(_aligned(table))]
-    parts += [*evidence_lines(report), "", *closing_lines(report, command, places)]
+    parts += [*evidence_lines(report), "", *closing_lines(report, command, paths)]
     return "\n".join(parts)
 
 
@@ -111,7 +113,7 @@ def _aligned(table: Table) -> list[str]:
     ]
 
 
-def print_pretty(console: Console, report: Report, command: str, places: Mapping[str, str]) -> None:
+def print_pretty(console: Console, report: Report, command: str, paths: Mapping[str, str]) -> None:
     console.print(escape(headline(report)), style="bold", highlight=False)
     for table in tables(report):
         shown = RichTable(title=table.title, title_justify="left")
@@ -124,7 +126,7 @@ def print_pretty(console: Console, report: Report, command: str, places: Mapping
         console.print(escape(line), soft_wrap=True, highlight=False)
     colour = "green" if report.passed else "bold red"
     console.print()
-    for number, line in enumerate(closing_lines(report, command, places)):
+    for number, line in enumerate(closing_lines(report, command, paths)):
         console.print(escape(line), style=colour if number == 0 else "", soft_wrap=True, highlight=False)
 
 
@@ -137,7 +139,7 @@ def _coloured(cell: str) -> str:
 
 def as_json(report: Report, command: str, directory: str) -> str:
     found: dict[str, Any] = asdict(report)
-    del found["moments"]  # thousands of lines, which only the page shows
+    del found["buckets"]  # thousands of lines, which only the page shows
     found["passed"] = report.passed
     found["command"] = command
     found["directory"] = directory or None

@@ -22,14 +22,14 @@ LIST_APPENDS: Final = 60
 
 class Append(Workload):
     name: ClassVar[str] = "append"
-    about: ClassVar[str] = "grow lists by compare-and-set; every acknowledged element must be there in the end"
+    description: ClassVar[str] = "grow lists by compare-and-set; every acknowledged element must be present at the end"
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._appended = 0
         """Acknowledged appends of all clients."""
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         key = f"{self.prefix}{self._appended // LIST_APPENDS:04d}"
         observe = self.history.observe
         read = await observe(client.range(key), name, member, Kind.READ, key)

@@ -1,6 +1,6 @@
 """The base of all workloads: their clients, their history, and the reads at the end.
 
-The keys of a workload begin with its name. A workload knows endpoints, but neither processes nor faults, so that it
+The keys of a workload start with its name. A workload knows endpoints, but neither processes nor faults, so that it
 cannot adapt to them.
 """
 
@@ -20,27 +20,27 @@ from raftkv.client import AsyncClient, Key, TxnResult
 from raftkv.client import Op as TxnOp
 
 TIMEOUT_S: Final = 2.0
-"""Of most calls: about the duration of an election."""
+"""The timeout of most calls: about the duration of an election."""
 THINK_S: Final = (0.010, 0.050)
 """Pause of a client between two calls, so that the machine is not overloaded."""
-MAX_THINKING_S: Final = 0.5
-PATIENCE_S: Final = (0.7, 2.2)
+MAX_THINK_TIME_S: Final = 0.5
+CLIENT_TIMEOUT_S: Final = (0.7, 2.2)
 """Timeout of calls. Every client has a different one, so that calls start at all times during a fault. Some then reach
-a member that was paused or cut off, before it learns what has happened meanwhile."""
-AFTER_FAILURE_S: Final = 0.15
-"""Pause after a failed call, because a member that is down refuses calls within microseconds."""
-FINAL_READ_S: Final = 10.0
+a member that was paused or partitioned, before it learns what it has missed."""
+RETRY_INTERVAL_S: Final = 0.15
+"""Pause after a failed call, because a member that is down refuses connections within microseconds."""
+FINAL_READ_TIMEOUT_S: Final = 10.0
 """How long to retry a final read through one member. The cluster is known to work by then."""
 FINAL_READERS: Final = 8
 """Number of parallel final reads."""
 
 
 Connect = Callable[[str, float], AsyncClient]
-"""A new client of this member alone, with this timeout for its calls. The caller must close it."""
+"""Creates a client for this member only, with this timeout for its calls. The caller must close it."""
 
 
 class Visitor(NamedTuple):
-    """A user whose permissions change: connections of that user, and the administrator who changes them."""
+    """A user whose permissions change: a factory for that user's clients, and the administrator who changes them."""
 
     connect: Connect
     admin: Admin
@@ -49,26 +49,26 @@ class Visitor(NamedTuple):
 class World(NamedTuple):
     """The environment of a workload."""
 
-    places: Sequence[str]
-    """Names of all members that there may be."""
+    slots: Sequence[str]
+    """The names of all current and potential members."""
     members: Callable[[], Sequence[str]]
-    """Those that are in the cluster now."""
+    """The names of the current members."""
     connect: Connect
     seed: int | str
     clock: Callable[[], float]
-    """Seconds since the run began."""
+    """Seconds since the start of the run."""
     fair_clock: Callable[[], float]
-    """Seconds for limits: it goes slower while members have to wait for a processor."""
+    """The clock for deadlines. It runs slower while members are starved of CPU."""
     stopping: asyncio.Event
     """Set when clients must stop."""
     root: str = ""
-    """What all keys begin with after the name of the workload: those of an earlier part of the run may be left."""
+    """Follows the workload's name in all keys, to separate them from leftovers of an earlier round."""
     since: int = 0
-    """The revision before the first one of this part of the run."""
+    """The revision before the first one of this round."""
     visitor: Visitor | None = None
-    """None: there are no users."""
+    """None if authentication is disabled."""
     max_clients: int | None = None
-    """Only so many of the places have clients. None: all."""
+    """Only this many slots get clients. None: all."""
 
     def rng(self, client: str) -> random.Random:
         """The random numbers of one client. Its calls depend only on the seed and its name."""
@@ -82,10 +82,10 @@ async def put_if(client: AsyncClient, key: str, value: str, mod_revision: int) -
 
 
 class Workload(ABC):
-    """Order of calls: `run` until the world stops, `finish` after the repair, then `verdicts`."""
+    """Order of calls: `run` until the world stops, `finish` after healing, then `verdicts`."""
 
     name: ClassVar[str]
-    about: ClassVar[str]
+    description: ClassVar[str]
     """A line for the help text."""
     by_default: ClassVar[bool] = True
     """Part of a run without --workloads."""
@@ -94,34 +94,34 @@ class Workload(ABC):
     def __init__(self, world: World) -> None:
         self.world: Final = world
         self.prefix: Final = f"{self.name}/{world.root}"
-        """Of all keys."""
+        """The prefix of all keys."""
         self.history: Final = History(self.name, world.clock)
 
     async def run(self) -> None:
         """Runs all clients until the world stops and the last calls have ended."""
         async with asyncio.TaskGroup() as clients:
-            for member in self.world.places[: self.world.max_clients]:
+            for member in self.world.slots[: self.world.max_clients]:
                 for number in range(self.clients_per_member):
                     clients.create_task(self._client(f"{self.name}-{member}-{number}", member))
 
     async def _client(self, name: str, member: str) -> None:
         rng = self.world.rng(name)
-        async with self.world.connect(member, rng.uniform(*PATIENCE_S)) as client:
+        async with self.world.connect(member, rng.uniform(*CLIENT_TIMEOUT_S)) as client:
             count = 0
             while not self.world.stopping.is_set():
                 if member not in self.world.members():
-                    await asyncio.sleep(AFTER_FAILURE_S)
+                    await asyncio.sleep(RETRY_INTERVAL_S)
                     continue
                 count += 1
-                began_s = self.world.clock()
-                answered = await self.turn(name, member, client, rng, count)
-                # At most half of the time in calls: on a slow machine clients must leave the members some processor.
-                took_s = min(self.world.clock() - began_s, MAX_THINKING_S)
-                await asyncio.sleep(rng.uniform(*THINK_S) + took_s if answered else AFTER_FAILURE_S)
+                started_s = self.world.clock()
+                succeeded = await self.step(name, member, client, rng, count)
+                # Spend at most half of the time in calls, to leave the members some CPU on a slow machine.
+                took_s = min(self.world.clock() - started_s, MAX_THINK_TIME_S)
+                await asyncio.sleep(rng.uniform(*THINK_S) + took_s if succeeded else RETRY_INTERVAL_S)
 
     @abstractmethod
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
-        """One step of a client of this member. `count` starts at 1. False if there was no answer."""
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+        """One step of a client of this member. `count` starts at 1. Returns False if it failed."""
 
     @abstractmethod
     async def finish(self, alive: Sequence[str]) -> None:
@@ -160,9 +160,9 @@ class Workload(ABC):
 
     async def _read_some(self, clients: Mapping[str, AsyncClient], wanted: Sequence[tuple[str, str]]) -> None:
         for member, key in wanted:
-            give_up_s = self.world.fair_clock() + FINAL_READ_S
+            give_up_s = self.world.fair_clock() + FINAL_READ_TIMEOUT_S
             while self.world.fair_clock() < give_up_s:
                 op = await self.history.observe(clients[member].range(key), "final", member, Kind.READ, key)
                 if op.outcome is Outcome.OK:
                     break
-                await asyncio.sleep(AFTER_FAILURE_S)
+                await asyncio.sleep(RETRY_INTERVAL_S)

@@ -16,53 +16,53 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from chaos.checkers import leases
-from chaos.checkers.leases import Life
+from chaos.checkers.leases import LeaseRecord
 from chaos.checkers.verdict import Verdict
 from chaos.history import Kind, Outcome
-from chaos.workloads.base import AFTER_FAILURE_S, TIMEOUT_S, Workload, World
+from chaos.workloads.base import RETRY_INTERVAL_S, TIMEOUT_S, Workload, World
 from raftkv.client import AsyncClient, EtcdError, NotFound
 
 RENEWALS: Final = (5, 11)
 BETWEEN_S: Final = (0.3, 1.4)
-GONE_WITHIN_S: Final = 30.0
-"""How long to wait for the end of all leases. Their time starts anew with each leader."""
+EXPIRY_TIMEOUT_S: Final = 30.0
+"""How long to wait for all leases to expire. Each new leader resets their TTL."""
 SLACK_S: Final = 4.0
-"""How much longer than its TTL a lease may last under one leader: the time to notice that it has ended, to revoke it,
-and to read that."""
+"""How much longer than its TTL a lease may last under one leader: the time to notice that it has expired, to revoke it,
+and to observe that."""
 _NO_LEASE: Final = "requested lease not found"
 
 
 class Lease(Workload):
     name: ClassVar[str] = "lease"
-    about: ClassVar[str] = "keys under leases: none gone before its time, all gone in the end"
+    description: ClassVar[str] = "keys under leases: none expires early, all expire eventually"
     clients_per_member: ClassVar[int] = 2
     ttl_s: ClassVar[int] = 8
     """Longer than any pause of a leader: see ShortLease."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._lives: list[Life] = []
+        self._records: list[LeaseRecord] = []
         self._readers: dict[str, AsyncClient] = {}
         self._left: list[str] = []
         """Keys that still exist when all should be gone."""
-        self._calm_since_s = math.inf
+        self._stable_since_s = math.inf
         self._slack_s = SLACK_S
 
     async def run(self) -> None:
-        self._readers = {member: self.world.connect(member, TIMEOUT_S) for member in self.world.places}
+        self._readers = {member: self.world.connect(member, TIMEOUT_S) for member in self.world.slots}
         try:
             await super().run()
         finally:
             for client in self._readers.values():
                 await client.close()
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         key = f"{self.prefix}{name}.{count}"
-        life = Life(key, member)
+        record = LeaseRecord(key, member)
         try:
             asked_s = self.world.clock()
             lease = await client.leases.grant(self.ttl_s)
-            life.renewals.append((asked_s, self.world.clock(), self.ttl_s))
+            record.renewals.append((asked_s, self.world.clock(), self.ttl_s))
         except EtcdError:
             return False
         put = await self.history.observe(
@@ -70,43 +70,43 @@ class Lease(Workload):
         )
         if put.outcome is not Outcome.OK:
             if _NO_LEASE in put.error:
-                life.renewals.append((put.called_s, put.returned_s, 0))
-                self._lives.append(life)
+                record.renewals.append((put.called_s, put.returned_s, 0))
+                self._records.append(record)
             return False
-        life.put_s = put.returned_s
-        self._lives.append(life)
+        record.put_s = put.returned_s
+        self._records.append(record)
         for _ in range(rng.randint(*RENEWALS)):
             reader = rng.choice(self.world.members())
             await asyncio.sleep(rng.uniform(*BETWEEN_S))
-            if self.world.stopping.is_set() or not await self._renew(client, lease.id, life):
+            if self.world.stopping.is_set() or not await self._renew(client, lease.id, record):
                 break
-            await self._look(reader, name, life)
+            await self._read_key(reader, name, record)
         # The lease is no longer renewed, but the key must still exist for a while.
         await asyncio.sleep(rng.uniform(*BETWEEN_S))
-        await self._look(rng.choice(self.world.members()), name, life)
+        await self._read_key(rng.choice(self.world.members()), name, record)
         return True
 
-    async def _renew(self, client: AsyncClient, lease: int, life: Life) -> bool:
-        life.asked_s = asked_s = self.world.clock()
+    async def _renew(self, client: AsyncClient, lease: int, record: LeaseRecord) -> bool:
+        record.asked_s = asked_s = self.world.clock()
         try:
             ttl_s = await client.leases.keep_alive(lease)
         except NotFound:
             ttl_s = 0
         except EtcdError:
-            life.asked_s = self.world.clock()  # the client may have repeated it until now
+            record.asked_s = self.world.clock()  # the client may have retried it until now
             return True  # nothing is guaranteed
-        life.renewals.append((asked_s, self.world.clock(), ttl_s))
+        record.renewals.append((asked_s, self.world.clock(), ttl_s))
         return ttl_s > 0
 
-    async def _look(self, member: str, name: str, life: Life) -> None:
-        op = await self.history.observe(self._readers[member].range(life.key), name, member, Kind.READ, life.key)
+    async def _read_key(self, member: str, name: str, record: LeaseRecord) -> None:
+        op = await self.history.observe(self._readers[member].range(record.key), name, member, Kind.READ, record.key)
         if op.outcome is Outcome.OK:
-            life.reads.append((op.called_s, op.returned_s, op.seen is not None, member))
+            record.reads.append((op.called_s, op.returned_s, op.seen is not None, member))
 
     async def finish(self, alive: Sequence[str]) -> None:
-        """Watches the keys go. Their time counts from now, or from the last change of the leader."""
-        lives = {life.key: life for life in self._lives}
-        self._calm_since_s = began_s = self.world.clock()
+        """Polls until all keys have expired. Their TTL counts from now, or from the last leader change."""
+        records = {record.key: record for record in self._records}
+        self._stable_since_s = started_s = self.world.clock()
         fair_s = self.world.fair_clock()
         term = 0
         async with self.world.connect(alive[0], TIMEOUT_S) as client:
@@ -114,38 +114,38 @@ class Lease(Workload):
                 called_s = self.world.clock()
                 try:
                     found = await client.range(prefix=self.prefix)
-                    there = [kv.key.decode() for kv in found]
+                    existing = [kv.key.decode() for kv in found]
                     if found.header.raft_term != term:
-                        term, self._calm_since_s = found.header.raft_term, self.world.clock()
-                    for key in lives.keys() & there:
-                        lives[key].reads.append((called_s, self.world.clock(), True, alive[0]))
-                    self._left = there
+                        term, self._stable_since_s = found.header.raft_term, self.world.clock()
+                    for key in records.keys() & existing:
+                        records[key].reads.append((called_s, self.world.clock(), True, alive[0]))
+                    self._left = existing
                 except EtcdError as error:
                     self._left = [f"unknown, because the list could not be read: {error}"]
                 waited_s = self.world.fair_clock() - fair_s
-                self._slack_s = SLACK_S + (self.world.clock() - began_s) - waited_s
-                if not self._left or waited_s > GONE_WITHIN_S:
+                self._slack_s = SLACK_S + (self.world.clock() - started_s) - waited_s
+                if not self._left or waited_s > EXPIRY_TIMEOUT_S:
                     return
-                await asyncio.sleep(AFTER_FAILURE_S)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
     def verdicts(self, give_up_at: float) -> list[Verdict]:
-        return [leases.check(self.name, self._lives, self._left, self._calm_since_s, self._slack_s)]
+        return [leases.check(self.name, self._records, self._left, self._stable_since_s, self._slack_s)]
 
     def write(self, directory: Path) -> None:
         super().write(directory)
         with (directory / f"{self.name}-lives.jsonl").open("w", encoding="utf-8") as file:
-            for life in self._lives:
-                file.write(json.dumps(life.as_dict()) + "\n")
+            for record in self._records:
+                file.write(json.dumps(record.as_dict()) + "\n")
 
 
 class ShortLease(Lease):
     """The same with a TTL shorter than a pause, so that leases expire from the view of a paused leader.
 
-    Clients renew them through its successor, so the old leader must not revoke them when it continues. The real etcd
-    sometimes does (seen in 3.5.1 and 3.6.14), so this workload runs only if it is asked for.
+    Clients renew them through its successor, so the old leader must not revoke them when it resumes. The real etcd
+    sometimes does (seen in 3.5.1 and 3.6.14), so this workload runs only on request.
     """
 
     name: ClassVar[str] = "short-lease"
-    about: ClassVar[str] = "as lease, with a TTL shorter than a pause; real etcd fails, so only if asked for"
+    description: ClassVar[str] = "as lease, with a TTL shorter than a pause; not a default, because etcd fails it"
     by_default: ClassVar[bool] = False
     ttl_s: ClassVar[int] = 3

@@ -1,6 +1,6 @@
-"""Clients that take turns with a lock, and write as its owner.
+"""Clients that compete for a lock, and write as its owner.
 
-Some release it, some let its lease run out, and some go on writing when they have long lost it.
+Some release it, some let its lease expire, and some keep writing long after they have lost it.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ WAIT_S: Final = 8.0
 """How long a client waits for the lock."""
 WRITES: Final = (3, 12)
 ABANDONED: Final = 0.15
-"""Fraction of the owners that let the lease run out."""
+"""Fraction of the owners that let the lease expire."""
 BETWEEN_S: Final = (0.02, 0.25)
 
 
 class Lock(Workload):
     name: ClassVar[str] = "lock"
-    about: ClassVar[str] = "owners of a lock write with a fence: one owner at a time, no write after the next has it"
+    description: ClassVar[str] = "lock owners write with a fencing token: one owner at a time, no stale writes"
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._holds: list[Hold] = []
         self._counts = {"ok": 0, "failed": 0, "unknown": 0}
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         lock = f"{self.prefix}{rng.randrange(LOCKS)}"
         try:
             asked_s = self.world.clock()
@@ -58,27 +58,27 @@ class Lock(Workload):
             if rng.random() < ABANDONED:
                 return True
             hold.released_s = min(hold.released_s, self.world.clock())
-        return await self._give_back(client, lease)
+        return await self._revoke(client, lease)
 
     async def _acquire(
-        self, name: str, member: str, client: AsyncClient, lock: str, lease: int, promised_since_s: float
+        self, name: str, member: str, client: AsyncClient, lock: str, lease: int, requested_s: float
     ) -> tuple[Hold, bytes]:
-        """Through the service of the members. Raises EtcdError."""
+        """Uses the server's Lock service. Raises EtcdError."""
         request = lock_pb2.LockRequest(name=lock.encode(), lease=lease)
         locked = await client.with_timeout(WAIT_S).call("v3lockpb.Lock/Lock", request, lock_pb2.LockResponse)
         acquired_s = self.world.clock()
-        place = await client.get(locked.key, revision=locked.header.revision)
-        fence = 0 if place is None else place.create_revision
-        promised_s = promised_since_s + TTL_S
+        lock_key = await client.get(locked.key, revision=locked.header.revision)
+        fence = 0 if lock_key is None else lock_key.create_revision
+        promised_s = requested_s + TTL_S
         hold = Hold(lock, name, member, fence, acquired_s, locked.header.revision, promised_s)
         self._holds.append(hold)
-        if place is None:
+        if lock_key is None:
             raise LeaseLost("the client was told that it owns the lock, but its key was gone")
         self._count(None)
         return hold, locked.key
 
     async def _use(self, client: AsyncClient, rng: random.Random, hold: Hold, key: bytes, lease: int) -> None:
-        """Writes as the owner, then releases the lock, or keeps it until its lease ends. Raises EtcdError."""
+        """Writes as the owner, then releases the lock, or keeps it until its lease expires. Raises EtcdError."""
         is_owner = Key(key).create_revision == hold.fence
         renews = rng.random() < 0.7
         for number in range(rng.randint(*WRITES)):
@@ -103,11 +103,11 @@ class Lock(Workload):
         try:
             await client.leases.keep_alive(lease)
         except NotFound:
-            return  # it goes on as if it still had the lock
+            return  # the client continues as if it still had the lock
         hold.promised_s = max(hold.promised_s, asked_s + TTL_S)
 
-    async def _give_back(self, client: AsyncClient, lease: int) -> bool:
-        """With the lease goes its place in the queue of the lock."""
+    async def _revoke(self, client: AsyncClient, lease: int) -> bool:
+        """Revoking the lease also removes the client from the lock's queue."""
         try:
             await client.leases.revoke(lease)
         except EtcdError:

@@ -1,4 +1,4 @@
-"""A user whose permission an administrator takes away and gives back, again and again."""
+"""A user whose permission is repeatedly granted and revoked."""
 
 from __future__ import annotations
 
@@ -18,16 +18,15 @@ from chaos.history import Counts
 from chaos.workloads.base import Workload, World
 from raftkv.client import AsyncClient, Code, EtcdError, OutcomeUnknown
 
-STAYS_S: Final = (0.5, 2.5)
-"""How long a permission stays as it is."""
-CHANGE_WITHIN_S: Final = 20.0
-COMES_WITHIN_S: Final = 20.0
+BETWEEN_CHANGES_S: Final = (0.5, 2.5)
+CHANGE_TIMEOUT_S: Final = 20.0
+MAX_REQUEST_DELAY_S: Final = 20.0
 """A member keeps a request for 7 s, and longer if its machine is suspended."""
 
 
 class Permission(Workload):
     name: ClassVar[str] = "permission"
-    about: ClassVar[str] = "a user's permission comes and goes; calls must follow at once"
+    description: ClassVar[str] = "a permission is granted and revoked; each change must take effect immediately"
 
     def __init__(self, world: World) -> None:
         super().__init__(world if world.visitor is None else world._replace(connect=world.visitor.connect))
@@ -47,33 +46,33 @@ class Permission(Workload):
             await asyncio.gather(changing, return_exceptions=True)
 
     async def _change(self, admin: Admin) -> None:
-        """Gives the permission, then takes it away, until cancelled."""
+        """Alternately grants and revokes the permission, until cancelled."""
         rng = self.world.rng(self.name)
         auth = admin.client.auth
-        give = partial(auth.grant_permission, self.name, "readwrite", prefix=self.prefix)
-        take = partial(auth.revoke_permission, self.name, prefix=self.prefix)
+        grant = partial(auth.grant_permission, self.name, "readwrite", prefix=self.prefix)
+        revoke = partial(auth.revoke_permission, self.name, prefix=self.prefix)
         while True:
-            for allowed, call in ((True, give), (False, take)):
+            for allowed, call in ((True, grant), (False, revoke)):
                 change = Change(allowed, self.world.clock())
                 self._changes.append(change)
                 attempt = partial(self._attempt_change, change, call)
                 while True:
                     try:
-                        await admin.until_done(attempt, CHANGE_WITHIN_S, ("permission is not granted to the role",))
+                        await admin.until_done(attempt, CHANGE_TIMEOUT_S, ("permission is not granted to the role",))
                         break
                     except GaveUpError:
                         continue
                 change.returned_s = self.world.clock()
-                await asyncio.sleep(rng.uniform(*STAYS_S))
+                await asyncio.sleep(rng.uniform(*BETWEEN_CHANGES_S))
 
     async def _attempt_change(self, change: Change, call: Callable[[], Awaitable[Any]]) -> Any:
         try:
             return await call()
         except OutcomeUnknown:
-            change.comes_until_s = self.world.clock() + COMES_WITHIN_S
+            change.comes_until_s = self.world.clock() + MAX_REQUEST_DELAY_S
             raise
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         key = f"{self.prefix}{member}"
         if rng.random() < 0.5:
             return await self._attempt(member, "read", client.get(key))

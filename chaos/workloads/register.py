@@ -24,7 +24,7 @@ KINDS: Final = ((Kind.READ, 0.45), (Kind.WRITE, 0.75), (Kind.CAS, 0.95), (Kind.D
 
 class Register(Workload):
     name: ClassVar[str] = "register"
-    about: ClassVar[str] = "read, write, compare-and-set, delete on shared keys; judged by a search for an order"
+    description: ClassVar[str] = "read, write, compare-and-set, delete on shared keys; checked for linearizability"
     clients_per_member: ClassVar[int] = 2
 
     def __init__(self, world: World) -> None:
@@ -34,18 +34,18 @@ class Register(Workload):
         self._latest: dict[str, int] = {}
         """Key -> the latest mod_revision that a client saw. The next compare-and-set expects it."""
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
-        roll, place = rng.random(), rng.randrange(GROUP_KEYS)
-        key = f"{self.prefix}{self._started // GROUP_CALLS:04d}/{place}"
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+        roll, index = rng.random(), rng.randrange(GROUP_KEYS)
+        key = f"{self.prefix}{self._started // GROUP_CALLS:04d}/{index}"
         self._started += 1
         kind = next(kind for kind, limit in KINDS if roll < limit)
-        op = await self._ask(name, member, client, kind, key, f"{name}.{count}")
+        op = await self._call(name, member, client, kind, key, f"{name}.{count}")
         if op.outcome is Outcome.OK:
             wrote = op.took and kind is not Kind.DELETE
             self._latest[key] = op.revision if wrote else 0 if op.took else op.seen_revision
         return op.outcome is Outcome.OK
 
-    async def _ask(self, name: str, member: str, client: AsyncClient, kind: Kind, key: str, value: str) -> Op:
+    async def _call(self, name: str, member: str, client: AsyncClient, kind: Kind, key: str, value: str) -> Op:
         observe = self.history.observe
         if kind is Kind.READ:
             return await observe(client.range(key), name, member, kind, key)

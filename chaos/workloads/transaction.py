@@ -13,7 +13,7 @@ from chaos.checkers import transactions
 from chaos.checkers.transactions import Cell, State, Txn
 from chaos.checkers.verdict import Verdict
 from chaos.history import Counts, Op, Outcome, count
-from chaos.workloads.base import AFTER_FAILURE_S, FINAL_READ_S, TIMEOUT_S, Workload, World
+from chaos.workloads.base import FINAL_READ_TIMEOUT_S, RETRY_INTERVAL_S, TIMEOUT_S, Workload, World
 from raftkv.client import AsyncClient, EtcdError, Key, OutcomeUnknown, RangeResult
 from raftkv.client import Op as TxnOp
 
@@ -25,7 +25,7 @@ _BLIND_LIMIT: Final = 0.5
 
 class Transaction(Workload):
     name: ClassVar[str] = "transaction"
-    about: ClassVar[str] = "compare, write and read several keys at once; each must happen at one moment"
+    description: ClassVar[str] = "compare, write and read several keys in a transaction, which must be atomic"
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -33,10 +33,10 @@ class Transaction(Workload):
         self._latest: dict[str, State] = {}
         """Group -> what a client saw last. The next comparisons expect it."""
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         group = f"{self.prefix}{len(self.txns) // GROUP_CALLS:04d}/"
         roll = rng.random()
-        first, second, third = (f"{group}{place}" for place in rng.sample(range(KEYS), 3))
+        first, second, third = (f"{group}{index}" for index in rng.sample(range(KEYS), 3))
         value = f"{name}.{count}"
         expected: tuple[tuple[str, int], ...] = ()
         writes: tuple[tuple[str, str], ...] = ()
@@ -45,9 +45,9 @@ class Transaction(Workload):
         if roll >= _BLIND_LIMIT:
             seen = {cell.key: cell.revision for cell in self._latest.get(group, ())}
             expected = ((first, seen.get(first, 0)), (third, seen.get(third, 0)))
-        return await self._ask(client, Txn(0, name, member, group, 0.0, expected, writes))
+        return await self._call(client, Txn(0, name, member, group, 0.0, expected, writes))
 
-    async def _ask(self, client: AsyncClient, txn: Txn) -> bool:
+    async def _call(self, client: AsyncClient, txn: Txn) -> bool:
         txn.number, txn.called_s = len(self.txns), self.world.clock()
         self.txns.append(txn)
         try:
@@ -62,11 +62,11 @@ class Transaction(Workload):
         return True
 
     async def _commit(self, client: AsyncClient, txn: Txn) -> None:
-        """Write if all expected revisions fit; then read the whole group."""
-        fits = (Key(key).mod_revision == revision for key, revision in txn.expected)
+        """Write if all expected revisions match; then read the whole group."""
+        compares = (Key(key).mod_revision == revision for key, revision in txn.expected)
         writes = (TxnOp.put(key, value) for key, value in txn.writes)
         read = TxnOp.range(prefix=txn.group)
-        response = await client.txn().when(*fits).then(*writes, read).otherwise(read).commit()
+        response = await client.txn().when(*compares).then(*writes, read).otherwise(read).commit()
         found = response.results[-1]
         assert isinstance(found, RangeResult)
         txn.revision, txn.took = response.revision, response.succeeded
@@ -76,13 +76,13 @@ class Transaction(Workload):
         """Reads every group through each of these members."""
         groups = list(dict.fromkeys(txn.group for txn in self.txns))
         for member in alive:
-            give_up_s = self.world.fair_clock() + FINAL_READ_S
+            give_up_s = self.world.fair_clock() + FINAL_READ_TIMEOUT_S
             async with self.world.connect(member, TIMEOUT_S) as client:
                 for group in groups:
-                    while not await self._ask(client, Txn(0, "final", member, group, 0.0)):
+                    while not await self._call(client, Txn(0, "final", member, group, 0.0)):
                         if self.world.fair_clock() > give_up_s:
                             break
-                        await asyncio.sleep(AFTER_FAILURE_S)
+                        await asyncio.sleep(RETRY_INTERVAL_S)
 
     def ops(self) -> list[Op]:
         return [txn.as_op() for txn in self.txns]

@@ -1,8 +1,8 @@
 """Writers, and watchers that move from member to member and must see every change.
 
-A watcher starts at the first revision. When its stream breaks, or after a while, it continues on another member after
+A watcher starts at the first revision. When its stream breaks, or after a while, it resumes on another member after
 the last revision that is complete according to an event or a progress notification. Revisions that all watchers have
-seen are read back while the run goes on, and may then be compacted.
+seen are read back during the run, and may then be compacted.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from chaos.checkers import watches
 from chaos.checkers.verdict import Result, Verdict
 from chaos.checkers.watches import Batch, Event, Past, Watched
 from chaos.history import Kind, Op, Outcome
-from chaos.workloads.base import AFTER_FAILURE_S, FINAL_READERS, TIMEOUT_S, Workload, World
+from chaos.workloads.base import FINAL_READERS, RETRY_INTERVAL_S, TIMEOUT_S, Workload, World
 from raftkv.client import AsyncClient, EtcdError, Refused, WatchAnswer
 from raftkv.client import Event as Seen
 from raftkv.client import Op as TxnOp
@@ -34,8 +34,8 @@ CATCH_UP_S: Final = 20.0
 READ_BACK_EVERY_S: Final = 0.5
 READ_BACK_WITHIN_S: Final = 60.0
 """For one revision. Faults may stop all members for a while."""
-_FOR_LEARNERS: Final = "not supported for learner"
-"""A member has lost its disk, or was replaced, and joins again at the same address."""
+_LEARNER_ERROR: Final = "not supported for learner"
+"""Expected from a member that lost its disk or was replaced, and has rejoined at the same address."""
 _PUT_LIMIT: Final = 0.65
 _TXN_LIMIT: Final = 0.85
 
@@ -45,22 +45,22 @@ class _Watcher:
     name: str
     member: str = ""
     stay: asyncio.Timeout | None = None
-    """Ends when it leaves this member."""
+    """Expires when it is time to switch members."""
     batches: list[Batch] = field(default_factory=list)
     completed: int = 0
     """Highest revision whose events are complete."""
     moves: int = 0
     rejections: list[str] = field(default_factory=list)
-    """Why a member has ended a watch. There must be none."""
+    """The reasons for which members cancelled a watch. There must be none."""
     late: list[str] = field(default_factory=list)
-    """Events that came after the member had said that it had sent all up to a later revision."""
+    """Events that arrived although their revision had already been reported as complete."""
     unread: list[Event] = field(default_factory=list)
     """Events whose revisions have not been read back."""
 
 
 class Watch(Workload):
     name: ClassVar[str] = "watch"
-    about: ClassVar[str] = "watchers that change members; every event once, in order, no gap, as written"
+    description: ClassVar[str] = "watchers switch members; they must see every write once and in order"
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -73,21 +73,21 @@ class Watch(Workload):
         self._read_back = world.since
         """All revisions up to this one have been read back."""
         self._following: list[asyncio.Task[None]] = []
-        self._is_calm = False
-        """After the faults. Watchers stay where they are then: a move would hide that a watch has fallen silent."""
+        self._is_healed = False
+        """After the faults. From then on watchers do not switch members, because that would hide a stalled watch."""
         self._readers: dict[str, AsyncClient] = {}
 
     # --- writers ------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        self._readers = {member: self.world.connect(member, TIMEOUT_S) for member in self.world.places}
+        self._readers = {member: self.world.connect(member, TIMEOUT_S) for member in self.world.slots}
         self._following = [asyncio.create_task(self._follow(watcher)) for watcher in self._watchers]
         self._following.append(asyncio.create_task(self._read_back_meanwhile()))
         await super().run()
 
-    async def turn(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
+    async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:
         roll = rng.random()
-        first, second = (f"{self.prefix}{place}" for place in rng.sample(range(KEYS), 2))
+        first, second = (f"{self.prefix}{index}" for index in rng.sample(range(KEYS), 2))
         value = f"{name}.{count}"
         observe = self.history.observe
         if roll < _PUT_LIMIT:
@@ -112,21 +112,21 @@ class Watch(Workload):
                     async with asyncio.timeout(None if self._remains(watcher) else stay_s) as watcher.stay:
                         await self._stay(watcher, member, client)
                 except Refused as error:
-                    if _FOR_LEARNERS not in str(error):
+                    if _LEARNER_ERROR not in str(error):
                         watcher.rejections.append(f"{member}: {error}")
                 except (TimeoutError, EtcdError):
                     pass
             watcher.moves += 1
             member = rng.choice([each for each in self.world.members() if each != member] or [member])
-            await asyncio.sleep(AFTER_FAILURE_S)
+            await asyncio.sleep(RETRY_INTERVAL_S)
 
     def _remains(self, watcher: _Watcher) -> bool:
-        return self._is_calm and watcher.member in self.world.members()
+        return self._is_healed and watcher.member in self.world.members()
 
     async def _stay(self, watcher: _Watcher, member: str, client: AsyncClient) -> None:
         """One watch, until cancelled. The client opens another stream when one breaks."""
         async with client.watch(prefix=self.prefix, revision=watcher.completed + 1, previous=True) as watch:
-            asked_s = float("-inf")  # also at once, while the watcher is still behind
+            asked_s = float("-inf")  # request progress immediately too, while the watcher is still behind
             while True:
                 if self.world.clock() - asked_s >= PROGRESS_EVERY_S:
                     watch.request_progress()
@@ -152,7 +152,7 @@ class Watch(Workload):
 
     async def finish(self, alive: Sequence[str]) -> None:
         """Writes a last event, waits until every watcher has it, and reads the old revisions that are left."""
-        self._is_calm = True
+        self._is_healed = True
         for watcher in self._watchers:
             if watcher.stay is not None and self._remains(watcher):
                 with suppress(RuntimeError):  # it is leaving just now
@@ -166,7 +166,7 @@ class Watch(Workload):
                 op = await self.history.observe(call, "final", member, Kind.WRITE, self._end_key, value)
                 self._end_revision = op.revision
                 if not self._end_revision:
-                    await asyncio.sleep(AFTER_FAILURE_S)
+                    await asyncio.sleep(RETRY_INTERVAL_S)
         while self.world.fair_clock() < give_up_s and any(w.completed < self._end_revision for w in self._watchers):
             await asyncio.sleep(0.05)
         for task in self._following:
@@ -174,7 +174,7 @@ class Watch(Workload):
         for ended in await asyncio.gather(*self._following, return_exceptions=True):
             if isinstance(ended, Exception):
                 raise ended  # a bug in this module, which must not look like a fault of the cluster
-        # A write without an answer may have been made after the last event.
+        # An unacknowledged write may have been applied after the last event.
         await self._read_past(max(self._end_revision, *(watcher.completed for watcher in self._watchers)))
         for reader in self._readers.values():
             await reader.close()
@@ -220,7 +220,7 @@ class Watch(Workload):
                     # Another member may be up. A revision that no member shows is reported if a watcher saw it.
                     members = self.world.members()
                     member = members[(members.index(member) + 1) % len(members)] if member in members else members[0]
-                    await asyncio.sleep(AFTER_FAILURE_S)
+                    await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _read_revision(self, client: AsyncClient, revision: int, deleted: set[str]) -> Past:
         """Raises EtcdError."""
@@ -244,7 +244,7 @@ class Watch(Workload):
             Verdict(self.name, "no watch is cancelled by a member", result, streams, tuple(rejections)),
             Verdict(
                 self.name,
-                "no event comes after the news that all are there",
+                "no event arrives after its progress notification",
                 Result.FAILED if late else Result.PASSED,
                 streams,
                 tuple(late),

@@ -4,10 +4,10 @@
 >>> with raftkv.testing.Server() as server, server.client() as client:
 ...     client.put("greeting", "hello")
 
-`Server` is one member, `Cluster` are several with links that can be cut. Each member is a process, `raftkv serve`, in a
-temporary directory. With pytest there are fixtures: see `pytest_plugin`. docs/guide/testing.md is the manual.
+`Server` is a single member, and `Cluster` is several members that can be partitioned. Each member is a `raftkv serve`
+process in a temporary directory. `pytest_plugin` has fixtures for pytest. See docs/guide/testing.md.
 
-Names that are not listed here, and modules whose name begins with an underscore, may change in any release.
+Names that are not listed here, and modules whose name starts with an underscore, may change in any release.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Cluster", "Member", "MemberFailed", "Server"]
 
-_HOMES: Final = {"Cluster": "_cluster", "Member": "_member", "MemberFailed": "_member", "Server": "_server"}
-"""Imported at the first use: pytest imports this package in every project where raftkv is installed."""
+_MODULES: Final = {"Cluster": "_cluster", "Member": "_member", "MemberFailed": "_member", "Server": "_server"}
+"""Imported lazily, because pytest imports this package in every project where raftkv is installed."""
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_HOMES[name]}"), name)
+    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)

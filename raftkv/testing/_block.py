@@ -1,4 +1,4 @@
-"""The `with` block of a server or a cluster."""
+"""Context manager support for `Server` and `Cluster`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Self
 
 
 class Block:
-    """Starts with the block, and is closed at its end."""
+    """Calls `start` on entering a `with` or `async with` block, and `close` on leaving it."""
 
     def start(self) -> Self:
         raise NotImplementedError
@@ -31,7 +31,7 @@ class Block:
         try:
             return await asyncio.shield(starting)
         except asyncio.CancelledError:
-            # A thread cannot be cancelled. This makes it fail, unless it was just about to start a process.
+            # A thread cannot be cancelled. Closing makes it fail, unless it was just about to spawn a process.
             await asyncio.to_thread(self.close)
             with suppress(Exception):
                 await starting

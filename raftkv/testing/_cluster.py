@@ -1,4 +1,4 @@
-"""Several members for a test, which can fail one by one, and links between them that can be cut."""
+"""A cluster for tests, whose members can be killed, paused and partitioned."""
 
 from __future__ import annotations
 
@@ -12,49 +12,51 @@ from itertools import permutations
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.client import EtcdError, Refused
+from raftkv.system.launcher.command import initial_cluster
+from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
 from raftkv.testing._links import Links
-from raftkv.testing._member import START_S, Member, MemberFailed, peer_url
-from raftkv.testing._place import Place, TlsChoice, empty, turn_auth_on
+from raftkv.testing._member import Member, MemberFailed, peer_url
 from raftkv.testing._reaper import DIRECTORY_FLAG
+from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient, Client
 
-_STATUS_S: Final = 1.0
-_LOOK_S: Final = 0.05
+_STATUS_TIMEOUT_S: Final = 1.0
+_POLL_S: Final = 0.05
 
 MemberLike = Member | str
 """A member, or its name."""
 
 
 class Cluster(Block):
-    """Members m1, m2, m3 ... on free ports of 127.0.0.1, with new and empty stores.
+    """Members m1, m2, m3 ... on free ports of 127.0.0.1, with empty stores.
 
     >>> with Cluster(3) as cluster, cluster.client() as client:
     ...     client.put("greeting", "hello")
     ...     cluster.kill(cluster.leader)
     ...     client.get("greeting")
 
-    It starts with the block, and is deleted with its data at the end; `async with` does the same. Without a block call
-    `start` and `close`. `tls`, `auth` and `flags` are as for `Server`.
+    A `with` or `async with` block starts it, and deletes it with its data on exit. Without a block, call `start` and
+    `close`. `tls`, `auth` and `flags` are as for `Server`.
     """
 
     def __init__(self, size: int = 3, *, tls: TlsChoice = False, auth: bool = False, flags: Sequence[str] = ()) -> None:
         if size < 1:
             raise ValueError(f"a cluster needs at least one member, not {size}")
-        self._place = Place(tls, auth)
+        self._sandbox = Sandbox(tls, auth)
         self._owner: Final = os.getpid()
         self._has_store = False
         names = [f"m{number}" for number in range(1, size + 1)]
-        initial = ",".join(f"{name}={peer_url(name)}" for name in names)
+        initial = initial_cluster({name: peer_url(name) for name in names})
         self._sides: dict[str, int] = dict.fromkeys(names, 0)
-        """Name -> on which side of the partition. Members on the same side reach each other."""
+        """Member name -> its side of the partition. Only members on the same side can reach each other."""
         self.members: Final = tuple(
-            Member(self._place, name, initial, flags, lambda name=name: self._has_majority(name))  # type: ignore[misc]
+            Member(self._sandbox, name, initial, flags, lambda name=name: self._has_quorum(name))  # type: ignore[misc]
             for name in names
         )
-        self._links = Links(self._place.directory, names, DIRECTORY_FLAG)
+        self._links = Links(self._sandbox.directory, names, DIRECTORY_FLAG)
         atexit.register(self.close)
 
     def __getitem__(self, name: str) -> Member:
@@ -77,35 +79,35 @@ class Cluster(Block):
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """As for a `Member`."""
-        return dict(self._place.client_options)
+        """See `Member.client_options`."""
+        return dict(self._sandbox.client_options)
 
     def client(self, **options: Any) -> Client:
-        """A client that knows all members. `cluster["m1"].client()` calls only that one."""
+        """A client for all members. `cluster["m1"].client()` connects to that member only."""
         from raftkv.client import Client
 
-        return Client(self.endpoints, **self._place.options(options))
+        return Client(self.endpoints, **self._sandbox.options(options))
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """The same for asyncio."""
+        """Like `client`, for asyncio."""
         from raftkv.client import AsyncClient
 
-        return AsyncClient(self.endpoints, **self._place.options(options))
+        return AsyncClient(self.endpoints, **self._sandbox.options(options))
 
-    # --- start and end
+    # --- lifecycle
 
     def start(self) -> Self:
-        """Start all members that do not run, and wait until they serve. Raises MemberFailed."""
+        """Start all stopped members, and wait until they serve. Raises MemberFailed."""
         self._start(self.members)
         if not self._has_store:
             self._has_store = True
-            if self._place.has_auth:
+            if self._sandbox.has_auth:
                 with self.client() as client:
-                    turn_auth_on(client)
+                    enable_auth(client)
         return self
 
     def reset(self) -> None:
-        """Make it as new: all members run and reach each other, and their stores are empty. Revisions go on."""
+        """Leave all members running and connected, with empty stores. Revisions may continue from where they were."""
         self.heal()
         with suppress(EtcdError, MemberFailed):
             for member in self.members:
@@ -114,10 +116,10 @@ class Cluster(Block):
             self.start()
             self.wait_for_leader()
             with self.client() as client:
-                is_empty = empty(client, self._place.has_auth, len(self.members))
+                is_empty = clear_store(client, self._sandbox.has_auth, len(self.members))
             for member in self.members:
                 with member.client() as client:
-                    client.get("any")  # a linearizable read: this member has deleted the keys, too
+                    client.get("any")  # a linearizable read waits until this member has applied the deletion
             if is_empty:
                 return
         for member in self.members:
@@ -127,16 +129,16 @@ class Cluster(Block):
         self.start()
 
     def close(self) -> None:
-        """End all members and delete their data. They cannot be started again."""
-        if os.getpid() == self._owner:  # a forked process has a copy of this object, but the members are not its own
+        """Kill all members and delete their data. They cannot be started again."""
+        if os.getpid() == self._owner:  # a forked process has a copy of this object, but does not own the members
             atexit.unregister(self.close)
             for member in self.members:
                 member.give_up()
             self._links.close()
-            self._place.delete()
+            self._sandbox.delete()
 
     def _start(self, members: Iterable[Member]) -> None:
-        """All at once: none of them serves before a majority runs."""
+        """Spawns all before waiting, because none of them serves without a quorum."""
         stopped = [member for member in members if member.state == "stopped"]
         for member in stopped:
             member.spawn()
@@ -146,39 +148,39 @@ class Cluster(Block):
     # --- failures
 
     def kill(self, *members: MemberLike) -> None:
-        """End members at once, with SIGKILL, as a crash would. Their data stays."""
-        for member in self._chosen(members):
+        """Simulate crashes with SIGKILL. The members' data is kept."""
+        for member in self._resolve(members):
             member.kill()
 
     def pause(self, *members: MemberLike) -> None:
-        """Freeze members, as if their machines hung: connections stay open, and nothing is answered."""
-        for member in self._chosen(members):
+        """Simulate hung machines with SIGSTOP. Connections stay open, but the members do not respond."""
+        for member in self._resolve(members):
             member.pause()
 
     def resume(self, *members: MemberLike) -> None:
-        """Let paused members continue."""
-        for member in self._chosen(members):
+        """Undo `pause`."""
+        for member in self._resolve(members):
             member.resume()
 
     def restart(self, *members: MemberLike) -> None:
-        """Stop members that run, then start them with their data. Without arguments: all members."""
-        chosen = self._chosen(members) if members else self.members
+        """Stop the members if they are running, then start them with their data. Defaults to all members."""
+        chosen = self._resolve(members) if members else self.members
         for member in chosen:
             member.stop()
         self._start(chosen)
 
     def partition(self, *sides: MemberLike | Iterable[MemberLike]) -> None:
-        """Cut the cluster into sides that do not reach each other. Members that are not named are one more side.
+        """Split the cluster into sides that cannot reach each other. The remaining members form one more side.
 
         >>> cluster.partition("m1")                    # m1 | m2 m3
         >>> cluster.partition(["m1", "m2"], ["m3"])    # m1 m2 | m3
 
-        What is sent meanwhile waits, and arrives after `heal`. Clients still reach every member. A new partition
-        replaces the last one.
+        Traffic between the sides is held back, and delivered after `heal`. Clients can still reach every member. A new
+        partition replaces the previous one.
         """
         numbers = dict.fromkeys(self._sides, 0)
         for number, side in enumerate(sides, 1):
-            for member in self._chosen((side,) if isinstance(side, Member | str) else side):
+            for member in self._resolve((side,) if isinstance(side, Member | str) else side):
                 if numbers[member.name]:
                     raise ValueError(f"{member.name} cannot be on two sides")
                 numbers[member.name] = number
@@ -186,38 +188,38 @@ class Cluster(Block):
         self._sides = numbers
 
     def heal(self) -> None:
-        """End the partition."""
+        """Remove the partition."""
         self.partition()
 
-    def _chosen(self, members: Iterable[MemberLike]) -> list[Member]:
+    def _resolve(self, members: Iterable[MemberLike]) -> list[Member]:
         return [self[each] if isinstance(each, str) else self[each.name] for each in members]
 
     # --- the leader
 
     @property
     def leader(self) -> Member | None:
-        """The member that leads now. None while there is none, for example during an election.
+        """The current leader, or None while there is none, for example during an election.
 
-        A leader that was killed or paused, or that does not reach a majority, no longer counts. Raises Refused if a
-        test has turned authentication on, or has changed root's password.
+        A leader that was killed or paused, or that cannot reach a quorum, does not count. Raises Refused if a
+        test has enabled authentication or changed root's password.
         """
         leader, highest_term = None, -1
         for member in self.members:
-            if member.state != "running" or not self._has_majority(member.name):
+            if member.state != "running" or not self._has_quorum(member.name):
                 continue
             try:
-                with member.client(timeout=_STATUS_S) as client:
+                with member.client(timeout=_STATUS_TIMEOUT_S) as client:
                     status = client.maintenance.status()
             except Refused:
-                raise  # the members are well, but want another user
+                raise  # the member is healthy, but rejects our credentials
             except EtcdError:
                 continue
             if status.leader == status.header.member_id and status.raft_term > highest_term:
                 leader, highest_term = member, status.raft_term
         return leader
 
-    def wait_for_leader(self, timeout: float = START_S) -> Member:
-        """The leader, as soon as there is one. Raises TimeoutError, and Refused as `leader` does."""
+    def wait_for_leader(self, timeout: float = START_TIMEOUT_S) -> Member:
+        """Wait until there is a leader, and return it. Raises TimeoutError, and Refused as `leader` does."""
         deadline = time.monotonic() + timeout
         while True:
             leader = self.leader
@@ -226,14 +228,14 @@ class Cluster(Block):
             if time.monotonic() > deadline:
                 states = ", ".join(f"{each.name} {each.state}" for each in self.members)
                 raise TimeoutError(f"no leader within {timeout:g} s ({states})\n{self.log_tail()}")
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
-    def _has_majority(self, name: str) -> bool:
-        """Whether this member reaches so many running members that they can have a leader."""
+    def _has_quorum(self, name: str) -> bool:
+        """Whether this member can reach enough running members to elect a leader."""
         side = self._sides[name]
         reached = sum(each.state == "running" and self._sides[each.name] == side for each in self.members)
         return reached > len(self.members) // 2
 
     def log_tail(self) -> str:
-        """The last lines of all members, for error messages."""
+        """The last log lines of all members, for error messages."""
         return "\n\n".join(f"{member.name}: {member.log_tail()}" for member in self.members)

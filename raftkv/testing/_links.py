@@ -1,12 +1,12 @@
-"""The connections between the members of a cluster, which a test can cut.
+"""Proxies between the members of a cluster, which a test can cut to simulate a partition.
 
-Each member finds the others at socket files in its own directory. Behind every file is a link of this module, which
-passes bytes on to the member of that name. So each direction of each pair has a link of its own.
+Each member dials its peers at Unix sockets in its own directory. A link listens on each of them and forwards to the
+peer, so every ordered pair of members has its own link.
 
-A cut link passes nothing on and reports no error: new connections get no answer, and what was sent on old ones waits.
-It arrives when the link is whole again, as with TCP over a network that was down for a while.
+A cut link forwards nothing and reports no error: new connections hang, and data on existing ones is held back. It is
+delivered when the link is restored, as with TCP after a network outage.
 
-The links are in a process of their own, which runs this file as a script, so they work while the tests are busy.
+The links run in a separate process, which executes this file as a script, so they work while the tests are busy.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ _CHUNK_BYTES = 1 << 18
 
 
 class Links:
-    """The side of the test process."""
+    """Controls the links from the test process."""
 
     def __init__(self, directory: Path, names: Sequence[str], directory_flag: str) -> None:
-        """`directory` has a directory for each member. The reaper finds the script by the flag."""
+        """`directory` has a subdirectory for each member. The reaper identifies the script by the flag."""
         self._closing = threading.Lock()
         self._process = subprocess.Popen(
             [sys.executable, "-I", "-S", __file__, f"{directory_flag}{directory}", *names],
@@ -37,36 +37,36 @@ class Links:
             cwd=directory,
             start_new_session=True,
         )
-        self._answer()  # it listens
+        self._wait_for_ack()  # the links are listening
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Cut these links, and make all others whole. A pair is one direction: the member that connects comes first."""
+        """Cut these links, and restore all others. Each pair is (dialing member, listening member)."""
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(sorted(pairs)).encode() + b"\n")
         self._process.stdin.flush()
-        self._answer()
+        self._wait_for_ack()
 
     def close(self) -> None:
-        """May be called again, also by another thread."""
+        """Idempotent and thread-safe."""
         with self._closing:
             self._process.kill()
             self._process.wait()
             for pipe in (self._process.stdin, self._process.stdout):
                 assert pipe is not None
-                with suppress(BrokenPipeError):  # what was not sent yet
+                with suppress(BrokenPipeError):  # from flushing unsent data
                     pipe.close()
 
-    def _answer(self) -> None:
+    def _wait_for_ack(self) -> None:
         assert self._process.stdout is not None
         if not self._process.stdout.readline():
-            raise RuntimeError(f"the process with the links of the cluster has ended, exit code {self._process.wait()}")
+            raise RuntimeError(f"the proxy process of the cluster exited with code {self._process.wait()}")
 
 
 class _Link:
     def __init__(self, source: str, target: str) -> None:
         self.ends = (source, target)
-        self.whole = asyncio.Event()
-        self.whole.set()
+        self.connected = asyncio.Event()
+        self.connected.set()
         self._server: asyncio.Server | None = None
 
     async def listen(self) -> None:
@@ -75,21 +75,21 @@ class _Link:
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         _, target = self.ends
-        await self.whole.wait()
+        await self.connected.wait()
         try:
-            there, back = await asyncio.open_unix_connection(f"{target}/{target}.sock")
+            peer_reader, peer_writer = await asyncio.open_unix_connection(f"{target}/{target}.sock")
         except OSError:
-            writer.close()  # the member does not run
+            writer.close()  # the member is not running
             return
-        await asyncio.gather(self._pass_on(reader, back), self._pass_on(there, writer))
+        await asyncio.gather(self._forward(reader, peer_writer), self._forward(peer_reader, writer))
 
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError):
             while data := await reader.read(_CHUNK_BYTES):
-                await self.whole.wait()
+                await self.connected.wait()
                 writer.write(data)
                 await writer.drain()
-        await self.whole.wait()
+        await self.connected.wait()
         writer.close()
 
 
@@ -103,7 +103,7 @@ async def _main(names: Sequence[str]) -> None:
     while line := await commands.readline():
         cut = {tuple(pair) for pair in json.loads(line)}
         for link in links:
-            (link.whole.clear if link.ends in cut else link.whole.set)()
+            (link.connected.clear if link.ends in cut else link.connected.set)()
         os.write(1, b"\n")
 
 

@@ -1,42 +1,33 @@
-"""A member as a process: it can be killed, paused and started again, and keeps its port and its data."""
+"""A member process that can be killed, paused and restarted, and that keeps its port and its data."""
 
 from __future__ import annotations
 
-import os
-import signal
 import socket
-import subprocess
-import sys
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
+from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment
+from raftkv.system.launcher.ports import HOST, HeldPort
+from raftkv.system.launcher.process import Process
 from raftkv.system.paths import exists
-from raftkv.testing._ports import HOST, HeldPort
-from raftkv.testing._reaper import DIRECTORY_FLAG
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient, Client
-    from raftkv.testing._place import Place
+    from raftkv.testing._sandbox import Sandbox
 
-START_S: Final = 120.0
-"""A start takes half a second on a quiet machine, and more than half a minute on a very busy one."""
-STOP_S: Final = 30.0
-_LOOK_S: Final = 0.05
-_TAIL_LINES: Final = 20
+STOP_TIMEOUT_S: Final = 30.0
+_POLL_S: Final = 0.05
 
 _READY: Final = b"READY=1"
 _SERVING: Final = b"STATUS=Serving clients"
-"""What a member tells the program that started it, in the protocol of systemd."""
+"""Notifications that a member sends to its parent, in systemd's sd_notify protocol."""
 
-_NOT_FOR_MEMBERS: Final = (
-    *("ETCD", "RAFTKV_", "GRPC_"),  # they would be settings
-    *("COV_CORE_", "COVERAGE_", "PYTHONWARNINGS", "PYTHONDEVMODE", "PYTHONINSPECT"),  # they are about the tests
-)
+_TEST_VARIABLES: Final = ("COV_CORE_", "COVERAGE_", "PYTHONWARNINGS", "PYTHONDEVMODE", "PYTHONINSPECT")
+"""Environment variables that are meant for the tests, not for members."""
 
 
 class MemberFailed(Exception):
-    """A member did not start, or ended by itself. The text has the last lines of its log."""
+    """A member did not start, or exited unexpectedly. The message includes the end of its log."""
 
 
 class Member:
@@ -44,44 +35,32 @@ class Member:
 
     def __init__(
         self,
-        place: Place,
+        place: Sandbox,
         name: str,
         initial_cluster: str,
         flags: Sequence[str],
         finds_leader: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`finds_leader`: whether enough members run for a leader. If not, a start does not wait for one."""
+        """`finds_leader` returns whether a quorum is running. If not, a start does not wait for a leader."""
         self.name: Final = name
         self.directory: Final = place.directory / name
         self.data_dir: Final = self.directory / "data"
         self.log_path: Final = self.directory / "log"
         self.directory.mkdir()
-        self._place = place
+        self._sandbox = place
         self._finds_leader = finds_leader
         self._port: Final = HeldPort()
         self.port: Final = self._port.number
-        """Of the clients. It stays the same for the member's whole life, and no other process gets it."""
+        """The client port. It stays reserved for this member across restarts."""
         self.endpoint: Final = f"{HOST}:{self.port}"
         self.url: Final = f"{place.scheme}://{self.endpoint}"
-        self._command: Final = (
-            *(sys.executable, "-m", "raftkv", "serve"),
-            f"--name={name}",
-            f"{DIRECTORY_FLAG}{self.data_dir}",
-            f"--listen-client-urls={self.url}",
-            f"--advertise-client-urls={self.url}",
-            "--socket-reuse-port",  # see HeldPort
-            f"--listen-peer-urls={peer_url(name)}",
-            f"--initial-advertise-peer-urls={peer_url(name)}",
-            f"--initial-cluster={initial_cluster}",
-            f"--initial-cluster-token={place.directory.name}",
-            *place.flags,
-            *flags,
+        config = MemberConfig(
+            name, self.data_dir, self.url, peer_url(name), initial_cluster, token=place.directory.name
         )
-        self._process: subprocess.Popen[bytes] | None = None
-        self._notices: socket.socket | None = None
-        self._is_paused = False
-        self._is_given_up = False
-        self._log_start = 0
+        self._command: Final = (*SERVE, *config.flags(), "--socket-reuse-port", *place.flags, *flags)
+        self._process: Final = Process(name, self.log_path, cwd=self.directory, error=MemberFailed)
+        self._notifications: socket.socket | None = None
+        self._is_closed = False
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} at {self.endpoint}, {self.state}>"
@@ -89,156 +68,124 @@ class Member:
     # --- clients
 
     def client(self, **options: Any) -> Client:
-        """A client of this member, with the right certificates and user. `options` are those of `raftkv.client.Client`,
-        such as `timeout=1`."""
+        """A client for this member, with its credentials. `options`, such as `timeout=1`, are passed to `Client`."""
         from raftkv.client import Client
 
-        return Client(self.endpoint, **self._place.options(options))
+        return Client(self.endpoint, **self._sandbox.options(options))
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """The same for asyncio."""
+        """Like `client`, for asyncio."""
         from raftkv.client import AsyncClient
 
-        return AsyncClient(self.endpoint, **self._place.options(options))
+        return AsyncClient(self.endpoint, **self._sandbox.options(options))
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """The names of the certificate files `ca`, `cert` and `key`, and `user` and `password`, as far as they are
-        needed. `client` passes them on."""
-        return dict(self._place.client_options)
+        """The credentials that a client needs: the paths `ca`, `cert` and `key`, and `user` and `password`."""
+        return dict(self._sandbox.client_options)
 
     # --- the process
 
     @property
     def state(self) -> Literal["running", "paused", "stopped"]:
-        if self._process is None or self._process.poll() is not None:
-            return "stopped"
-        return "paused" if self._is_paused else "running"
+        if self._process.is_paused:
+            return "paused"
+        return "running" if self._process.is_running else "stopped"
 
     @property
     def pid(self) -> int:
-        """Raises MemberFailed if it does not run."""
-        return self._running().pid
+        """Raises MemberFailed if the member is not running."""
+        self._process.check_running()
+        return self._process.pid
 
     def start(self) -> Self:
-        """Start it, and wait until it serves clients. Does nothing if it runs. Raises MemberFailed."""
+        """Start the member unless it is running, and wait until it serves clients. Raises MemberFailed."""
         if self.state == "stopped":
             self.spawn()
             self.wait_serving()
         return self
 
     def stop(self) -> None:
-        """End it as a service manager does, with SIGTERM. The data stays."""
-        if self.state != "stopped":
-            process = self._running()
-            process.terminate()
-            process.send_signal(signal.SIGCONT)  # a paused process does not see SIGTERM
-            try:
-                process.wait(STOP_S)
-            except subprocess.TimeoutExpired:
-                self.kill()
-                raise MemberFailed(f"{self.name} did not stop within {STOP_S:g} s\n{self.log_tail()}") from None
+        """Shut the member down with SIGTERM. Its data is kept."""
+        if not self._process.stop(STOP_TIMEOUT_S):
+            raise self._process.failure(f"did not stop within {STOP_TIMEOUT_S:g} s")
 
     def kill(self) -> None:
-        """End it at once, with SIGKILL, as a crash would. The data stays."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
+        """Simulate a crash with SIGKILL. The member's data is kept."""
+        self._process.kill()
 
     def pause(self) -> None:
-        """Freeze it with SIGSTOP, as if its machine hung. Connections stay open, and nothing is answered."""
-        process = self._running()
-        process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)  # until the last thread stands still
-        self._is_paused = True
+        """Simulate a hung machine with SIGSTOP. Connections stay open, but the member does not respond."""
+        self._process.check_running()
+        self._process.pause()
 
     def resume(self) -> None:
-        """Let it continue after `pause`."""
-        self._running().send_signal(signal.SIGCONT)
-        self._is_paused = False
+        """Undo `pause`."""
+        self._process.check_running()
+        self._process.resume()
 
     def restart(self) -> None:
-        """Stop it if it runs, then start it with the same data on the same port."""
+        """Stop the member if it is running, then start it with the same data on the same port."""
         self.stop()
         self.start()
 
-    def _running(self) -> subprocess.Popen[bytes]:
-        if self._process is None or self._process.poll() is not None:
-            raise MemberFailed(f"{self.name} does not run\n{self.log_tail()}")
-        return self._process
+    def give_up(self) -> None:
+        """Kill the member and release its port. It cannot be started again."""
+        self._is_closed = True
+        self.kill()
+        self._close_notifications()
+        self._port.release()
 
-    # --- the start in two steps, for members that need each other
+    # --- starting in two steps, for members that need a quorum to serve
 
     def spawn(self) -> None:
-        """Start it without waiting."""
-        if self._is_given_up:
-            raise RuntimeError(f"{self.name} was closed, and its data deleted: make a new one")
-        self._is_paused = False
-        self._forget_notices()
-        self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._notices.bind("")  # the kernel chooses a name that is no file
-        self._notices.settimeout(_LOOK_S)
-        address = self._notices.getsockname()[1:].decode("ascii")
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_FOR_MEMBERS)}
-        with self.log_path.open("ab") as log:
-            self._log_start = log.tell()
-            self._process = subprocess.Popen(
-                self._command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                cwd=self.directory,  # where its socket for other members is
-                env=environment | {"NOTIFY_SOCKET": f"@{address}"},
-                start_new_session=True,  # Ctrl-C is for the tests, which then end the member
-            )
+        """Start the member without waiting."""
+        if self._is_closed:
+            raise RuntimeError(f"{self.name} was closed and its data deleted; create a new one")
+        self._close_notifications()
+        self._notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._notifications.bind("")  # the kernel assigns an abstract address
+        self._notifications.settimeout(_POLL_S)
+        address = self._notifications.getsockname()[1:].decode("ascii")
+        environment = clean_environment((*SETTING_PREFIXES, *_TEST_VARIABLES))
+        self._process.spawn(self._command, environment | {"NOTIFY_SOCKET": f"@{address}"})
 
     def wait_serving(self) -> None:
-        """Until it serves clients. If there can be no leader: until it says that it waits for one."""
-        assert self._notices is not None, "spawn comes first"
-        deadline = time.monotonic() + START_S
-        while True:
-            try:
-                notice = self._notices.recv(4096)
-            except TimeoutError:
-                notice = b""
-            if _SERVING in notice or (_READY in notice and not self._finds_leader()):
-                self._forget_notices()
-                return
-            if self.state == "stopped":
-                why = f"ended with exit code {self._process and self._process.returncode} before it served"
-            elif time.monotonic() > deadline:
-                why = f"did not serve within {START_S:g} s"
-                self.kill()
-            else:
-                continue
-            raise MemberFailed(f"{self.name} {why}\n{self.log_tail()}")
+        """Wait until the member serves clients or, without a quorum, until it reports that it waits for a leader."""
+        notifications = self._notifications
+        assert notifications is not None, "call spawn first"
 
-    def _forget_notices(self) -> None:
-        if self._notices is not None:
-            self._notices.close()
-            self._notices = None
+        def is_ready() -> bool:
+            try:
+                message = notifications.recv(4096)
+            except TimeoutError:
+                return False
+            return _SERVING in message or (_READY in message and not self._finds_leader())
+
+        try:
+            self._process.wait_ready(is_ready, poll_s=0)
+        except MemberFailed:
+            self.kill()
+            raise
+        self._close_notifications()
+
+    def _close_notifications(self) -> None:
+        notifications, self._notifications = self._notifications, None
+        if notifications is not None:
+            notifications.close()
 
     # --- the log
 
     @property
     def log(self) -> str:
-        """Everything that its processes have written."""
+        """The member's output, across restarts."""
         return self.log_path.read_text(errors="replace") if exists(self.log_path) else ""
 
     def log_tail(self) -> str:
-        """The last lines since its last start, with the command, for error messages."""
-        written = self.log_path.read_bytes() if exists(self.log_path) else b""
-        lines = written[self._log_start :].decode(errors="replace").splitlines()[-_TAIL_LINES:]
-        return "\n".join((f"command: {' '.join(self._command)}", "last lines of its log:", *lines))
-
-    def give_up(self) -> None:
-        """End it and release its port: it will not be started again."""
-        self._is_given_up = True
-        self.kill()
-        self._forget_notices()
-        self._port.release()
+        """The command and the last log lines since the latest start, for error messages."""
+        return self._process.describe()
 
 
 def peer_url(name: str) -> str:
-    """A socket file in the member's own directory. So each member may reach the others through files of its own."""
+    """A Unix socket relative to the member's own directory, so that each member reaches its peers by its own links."""
     return f"unix://{name}.sock"

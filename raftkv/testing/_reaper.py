@@ -1,9 +1,9 @@
-"""Ends members and deletes directories that a test process leaves behind, however it ended.
+"""Kills the members and deletes the directories that a test process leaves behind, however it exits.
 
-A process that was killed cannot clean up. So the first member starts a second process, which runs this file as a script
-and waits for the end of the first. It gets the names of the directories before they are made.
+A killed process cannot clean up. So the test process starts a reaper, which executes this file as a script and waits
+for its parent to exit. The reaper learns of each directory before it is created.
 
-The script finds members by their command line. It needs no list of processes, which could be out of date.
+It finds members by their command line, so it needs no list of pids, which could be stale.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ import sys
 import threading
 
 DIRECTORY_FLAG = "--data-dir="
-"""Processes with this flag and a name in the directory belong to it."""
-_LOOK_S = 1.0
-_END_S = 10.0
+"""A process belongs to a directory if this flag names a path inside it."""
+_POLL_S = 1.0
+_EXIT_TIMEOUT_S = 10.0
 
 
 class Reaper:
-    """The side of the test process. Starts the script at the first directory, and again if something has ended it."""
+    """Controls the script from the test process. Starts it on first use, and again if it has died."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -32,13 +32,13 @@ class Reaper:
         self._process: subprocess.Popen[bytes] | None = None
 
     def add(self, directory: str) -> None:
-        """Call it before the directory is made."""
+        """Call before creating the directory."""
         with self._lock:
             self._directories.add(directory)
             self._send(f"+{directory}\n")
 
     def remove(self, directory: str) -> None:
-        """Call it after the directory was deleted."""
+        """Call after deleting the directory."""
         with self._lock:
             self._directories.discard(directory)
             self._send(f"-{directory}\n")
@@ -51,7 +51,7 @@ class Reaper:
                 self._process = None
 
     def disown(self) -> None:
-        """In a forked process: the script and the directories are its parent's."""
+        """Called after a fork: the script and the directories belong to the parent."""
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.close()
             self._process.returncode = 0  # it cannot be waited for here
@@ -67,12 +67,12 @@ class Reaper:
             else:
                 return
         self._process = subprocess.Popen(
-            # Isolated and without site-packages: it starts in some milliseconds, and imports nothing of the tests.
+            # Isolated and without site-packages: it starts in milliseconds, and imports nothing of the tests.
             [sys.executable, "-I", "-S", __file__, str(os.getpid())],
             stdin=subprocess.PIPE,
             bufsize=0,
             cwd="/",
-            start_new_session=True,  # Ctrl-C and the end of the terminal do not reach it
+            start_new_session=True,  # Ctrl-C and a terminal hangup do not reach it
         )
         self._write("".join(f"+{each}\n" for each in self._directories))
 
@@ -83,11 +83,11 @@ class Reaper:
 
 
 def _watch(parent: int) -> set[bytes]:
-    """The directories that are left when the test process ends."""
+    """The directories that are left when the test process exits."""
     left: set[bytes] = set()
     unread = b""
     while True:
-        if select.select([0], [], [], _LOOK_S)[0]:
+        if select.select([0], [], [], _POLL_S)[0]:
             read = os.read(0, 65536)
             if not read:
                 return left
@@ -95,7 +95,7 @@ def _watch(parent: int) -> set[bytes]:
             for line in lines:
                 (left.add if line[:1] == b"+" else left.discard)(line[1:])
         elif os.getppid() != parent:
-            return left  # a process that it forked still has the pipe
+            return left  # a process that it forked keeps the pipe open
 
 
 def _owns(directory: bytes, process: int) -> bool:
@@ -104,19 +104,19 @@ def _owns(directory: bytes, process: int) -> bool:
         with open(f"/proc/{process}/cmdline", "rb") as arguments:
             return any(each.startswith(start) for each in arguments.read().split(b"\0"))
     except OSError:
-        return False  # it has just ended
+        return False  # it has just exited
 
 
-def _end_processes_of(directory: bytes) -> None:
+def _kill_processes_of(directory: bytes) -> None:
     for process in [int(name) for name in os.listdir("/proc") if name.isdigit()]:
         if not _owns(directory, process):
             continue
         try:
             descriptor = os.pidfd_open(process)
-            # Ask again: now the descriptor cannot mean another process that has got the same number.
+            # Check again: the pid may have been reused before the descriptor was opened.
             if _owns(directory, process):
                 signal.pidfd_send_signal(descriptor, signal.SIGKILL)
-                select.select([descriptor], [], [], _END_S)
+                select.select([descriptor], [], [], _EXIT_TIMEOUT_S)
             os.close(descriptor)
         except ProcessLookupError:
             pass
@@ -126,7 +126,7 @@ def _main() -> None:
     for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(each, signal.SIG_IGN)
     for directory in _watch(int(sys.argv[1])):
-        _end_processes_of(directory)
+        _kill_processes_of(directory)
         shutil.rmtree(directory, ignore_errors=True)
 
 

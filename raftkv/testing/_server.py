@@ -12,28 +12,28 @@ from typing import Final, Self
 from raftkv.client import EtcdError
 from raftkv.testing._block import Block
 from raftkv.testing._member import Member, peer_url
-from raftkv.testing._place import Place, TlsChoice, empty, turn_auth_on
+from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
 
 _NAME: Final = "default"
 
 
 class Server(Member, Block):
-    """A member of its own, on a free port of 127.0.0.1, with a new and empty store.
+    """A single-node cluster on a free port of 127.0.0.1, with an empty store.
 
     >>> with Server() as server, server.client() as client:
     ...     client.put("greeting", "hello")
 
-    It starts with the block and is deleted with its data at the end; `async with` does the same. Without a block call
-    `start` and `close`.
+    A `with` or `async with` block starts it, and deletes it with its data on exit. Without a block, call `start` and
+    `close`.
 
-    `tls`: serve https. `client()` has the certificates; `client_options` names the files for other clients. With
-    "mutual" clients must show theirs.
-    `auth`: authentication is on, and `client()` is the user root.
+    `tls`: serve HTTPS. `client()` uses the certificates; `client_options` has their paths for other clients. With
+    "mutual", clients must present a certificate.
+    `auth`: enable authentication. `client()` logs in as root.
     `flags`: more flags for `raftkv serve`, such as "--max-txn-ops=512".
     """
 
     def __init__(self, *, tls: TlsChoice = False, auth: bool = False, flags: Sequence[str] = ()) -> None:
-        super().__init__(Place(tls, auth), _NAME, f"{_NAME}={peer_url(_NAME)}", flags)
+        super().__init__(Sandbox(tls, auth), _NAME, f"{_NAME}={peer_url(_NAME)}", flags)
         self._owner: Final = os.getpid()
         self._has_store = False
         atexit.register(self.close)
@@ -42,19 +42,19 @@ class Server(Member, Block):
         super().start()
         if not self._has_store:
             self._has_store = True
-            if self._place.has_auth:
+            if self._sandbox.has_auth:
                 with self.client() as client:
-                    turn_auth_on(client)
+                    enable_auth(client)
         return self
 
     def reset(self) -> None:
-        """Make it as new: it runs, and its store is empty. That takes some milliseconds, unless the test has ended the
-        member or changed users. Revisions go on."""
+        """Leave the member running with an empty store. This takes milliseconds, unless the test has stopped the member
+        or changed users. Revisions may continue from where they were."""
         if self.state == "paused":
             self.resume()
         if self.state == "running":
             with suppress(EtcdError), self.client() as client:
-                if empty(client, self._place.has_auth, 1):
+                if clear_store(client, self._sandbox.has_auth, 1):
                     return
         self.kill()
         shutil.rmtree(self.data_dir, ignore_errors=True)
@@ -62,8 +62,8 @@ class Server(Member, Block):
         self.start()
 
     def close(self) -> None:
-        """End it and delete its data. It cannot be started again."""
-        if os.getpid() == self._owner:  # a forked process has a copy of this object, but the member is not its own
+        """Kill the member and delete its data. It cannot be started again."""
+        if os.getpid() == self._owner:  # a forked process has a copy of this object, but does not own the member
             atexit.unregister(self.close)
             self.give_up()
-            self._place.delete()
+            self._sandbox.delete()

@@ -1,9 +1,9 @@
-"""Fixtures for pytest, found by itself where raftkv is installed: `raftkv_server`, `raftkv_client`, `raftkv_cluster`.
+"""Fixtures that pytest loads wherever raftkv is installed: `raftkv_server`, `raftkv_client`, `raftkv_cluster`.
 
-One member, and one cluster, serve all tests of a run (with pytest-xdist, of a worker). Each test finds them as new:
-running, whole and empty. A test that fails is shown with the end of their logs.
+All tests of a run (or of a pytest-xdist worker) share one server and one cluster. Before each test they are reset to be
+running, connected and empty. The report of a failed test includes the end of their logs.
 
-To choose how they start, define `raftkv_options` in conftest.py:
+To configure them, override `raftkv_options` in conftest.py:
 
     @pytest.fixture(scope="session")
     def raftkv_options():
@@ -24,7 +24,7 @@ if TYPE_CHECKING:  # pytest imports this module in every project where raftkv is
 
 @pytest.fixture(scope="session")
 def raftkv_options() -> dict[str, Any]:
-    """The arguments of `raftkv.testing.Server` and `Cluster` for the other fixtures. Define it anew to change them."""
+    """The arguments of `raftkv.testing.Server` and `Cluster` for the other fixtures. Override it to change them."""
     return {}
 
 
@@ -61,7 +61,8 @@ def raftkv_client(raftkv_server: Server) -> Iterator[Client]:
 
 @pytest.fixture
 def raftkv_cluster(_raftkv_cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three running members with empty stores, which a test may kill, pause and cut off: a `raftkv.testing.Cluster`."""
+    """Three running members with empty stores, which a test may kill, pause and partition: a
+    `raftkv.testing.Cluster`."""
     _raftkv_cluster.reset()
     yield _raftkv_cluster
     request.node.add_report_section("teardown", "raftkv log", _raftkv_cluster.log_tail())

@@ -112,7 +112,7 @@ def test_a_failed_wait_names_the_last_rejection() -> None:
 
 def test_a_start_that_fails_leaves_no_process(tmp_path: Path) -> None:
     server = Server(Program("idle", (sys.executable, "-c", "import time; time.sleep(600)")), tmp_path)
-    with pytest.raises(ServerNotServingError, match="did not answer"):
+    with pytest.raises(ServerNotServingError, match="was not ready"):
         server.start(timeout_s=0.1)
     assert not server.is_running()
 

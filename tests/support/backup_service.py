@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from raftkv.client import Client
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.support.processes import clean_environment
 from tests.support.waiting import wait_until

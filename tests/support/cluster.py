@@ -1,6 +1,6 @@
 """Clusters of real member processes, which tests can kill, pause, restart, add and remove.
 
-Also checks what all members must have in common: the leader, the list of members and the hash of the data.
+Also checks that members agree on the leader, the member list and the hash of the data.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from typing import Final, TypeVar
 import grpc
 
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.command import MemberConfig, initial_cluster
+from raftkv.system.launcher.process import tail
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
 from tests.support.processes import START_S, Program, Server
 from tests.support.waiting import WAIT_TIMEOUT_S, wait_until
@@ -22,18 +24,18 @@ T = TypeVar("T")
 
 NEW, EXISTING = "new", "existing"
 ELECTION_S: Final = 1.0
-"""The election timeout of every cluster that is not given another one: the default of both programs."""
+"""The default election timeout of raftkv and etcd."""
 REQUEST_S: Final = 5.0 + 2 * ELECTION_S
-"""How long a member works on a request that cannot be done (G-50)."""
+"""The time after which a member fails a request that cannot complete (G-50)."""
 
-_NOT_WITHOUT_A_TOKEN: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAUTHENTICATED)
-"""What a member answers that serves, and on which auth is on."""
+_AUTH_REQUIRED: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAUTHENTICATED)
+"""The codes with which a serving member rejects a request without a token."""
 _STATUS_TIMEOUT_S: Final = 1.0
-_TAIL_BYTES: Final = 6000
+_TAIL_LINES: Final = 30
 
 
 class Member(Server):
-    """One member process of a cluster. Ports and directory stay over restarts."""
+    """One member process of a cluster. It keeps its ports and directory across restarts."""
 
     def __init__(
         self,
@@ -48,43 +50,36 @@ class Member(Server):
         self.initial_cluster: str = f"{name}={self.peer_url}"
         self.state = NEW
         self.once: tuple[str, ...] = ()
-        """Flags of the next start only."""
-        self.paused = False
+        """Flags for the next start only."""
         self._id = 0
         self._client: MemberClient | None = None
 
+    def config(self) -> MemberConfig:
+        return MemberConfig(self.name, self.data_dir, self.client_url, self.peer_url, self.initial_cluster, self.state)
+
     def command(self, extra_flags: Sequence[str] = ()) -> list[str]:
-        return [
-            *self.program.command,
-            f"--name={self.name}",
-            f"--data-dir={self.data_dir}",
-            f"--listen-client-urls={self.client_url}",
-            f"--advertise-client-urls={self.client_url}",
-            f"--listen-peer-urls={self.peer_url}",
-            f"--initial-advertise-peer-urls={self.peer_url}",
-            f"--initial-cluster={self.initial_cluster}",
-            f"--initial-cluster-state={self.state}",
-            *self._extra_flags,
-            *self.once,
-            *extra_flags,
-        ]
+        return super().command([*self.once, *extra_flags])
 
     @property
     def client(self) -> MemberClient:
-        """One channel for the member's whole life; it finds a restarted process again by itself."""
+        """One channel for the member's whole life; it reconnects after a restart."""
         if self._client is None:
             self._client = MemberClient(self.endpoint)
         return self._client
 
     @property
     def id(self) -> int:
-        """The member id; known from the moment when the member first served."""
+        """The member id, known once the member has served."""
         assert self._id, f"{self.name} has not served yet"
         return self._id
 
     @property
+    def paused(self) -> bool:
+        return self._process.is_paused
+
+    @property
     def is_serving(self) -> bool:
-        """Whether the process runs and may answer: it is neither ended nor paused."""
+        """Whether the process is running and not paused."""
         return self.is_running() and not self.paused
 
     def spawn(self) -> None:
@@ -93,40 +88,35 @@ class Member(Server):
 
     def wait_serving(self, timeout_s: float = START_S) -> None:
         super().wait_serving(timeout_s)
-        # The client's channel may still rest after its last failed try; no test is to meet that.
-        self._id = wait_until(f"{self.name} tells its id", self._ask_id, timeout_s)
+        # The client's channel may still be in reconnect backoff. Wait here, so that no test sees that.
+        self._id = wait_until(f"{self.name} reports its id", self._fetch_id, timeout_s)
 
-    def _ask_id(self) -> int:
+    def _fetch_id(self) -> int:
         try:
             return self.client.status().header.member_id
         except grpc.RpcError as rejection:
-            if rejection_of(rejection)[0] in _NOT_WITHOUT_A_TOKEN and self._id:
+            if rejection_of(rejection)[0] in _AUTH_REQUIRED and self._id:
                 return self._id
             raise
 
     def pause(self) -> None:
         """Send SIGSTOP and wait until the process is stopped."""
-        self.send_signal(signal.SIGSTOP)
-        self.paused = True
-        wait_until(f"{self.name} stands still", lambda: _state_of(self.pid) == "T")
+        self._process.check_running()
+        self._process.pause()
 
     def resume(self) -> None:
-        self.paused = False
-        self.send_signal(signal.SIGCONT)
-
-    def kill9(self) -> None:
-        super().kill9()
-        self.paused = False
+        self._process.check_running()
+        self._process.resume()
 
     def wipe(self) -> None:
-        """Delete what there is of the data directory of a member that does not run. It will have another id."""
+        """Delete the data directory of a stopped member. It will get a new id."""
         assert not self.is_running()
         if self.data_dir.exists():
             shutil.rmtree(self.data_dir)
         self._id = 0
 
     def end(self) -> None:
-        """Kill the process if it runs, and close the client. For the end of a test."""
+        """Teardown: kill the process if it is running, and close the client."""
         if self._client is not None:
             self._client.close()
             self._client = None
@@ -135,9 +125,7 @@ class Member(Server):
 
     def tail(self) -> str:
         """The last lines of the member's log."""
-        if not self.log_path.exists():
-            return "(never started)"
-        return self.log_path.read_bytes()[-_TAIL_BYTES:].decode(errors="replace")
+        return tail(self.log_path, _TAIL_LINES)
 
 
 class Cluster:
@@ -151,19 +139,19 @@ class Cluster:
         self.use_initial_cluster(self.members)
 
     def new_member(self, name: str, data_dir: Path | None = None) -> Member:
-        """A member that is in no list yet and was never started."""
+        """Create a member without starting it or adding it to `members`."""
         return Member(self.program, self.directory / name, name, self.flags, data_dir)
 
     def use_initial_cluster(self, members: Iterable[Member]) -> None:
-        """Give all of these an --initial-cluster with all of them."""
+        """Set the --initial-cluster of each of these members to all of them."""
         members = list(members)
         for member in members:
-            member.initial_cluster = ",".join(f"{each.name}={each.peer_url}" for each in members)
+            member.initial_cluster = initial_cluster({each.name: each.peer_url for each in members})
 
-    # the life of processes
+    # processes
 
     def start(self) -> Cluster:
-        """Start all members that do not run, at once, and wait until they serve and agree on a leader."""
+        """Start all stopped members concurrently, and wait until they serve and agree on a leader."""
         started = [member for member in self.members if not member.is_running()]
         for member in started:
             member.spawn()
@@ -173,25 +161,24 @@ class Cluster:
         return self
 
     def restart(self, member: Member) -> None:
-        """Start one ended member and wait until it serves and agrees with the others."""
+        """Start a stopped member and wait until it serves and agrees with the others."""
         member.spawn()
         member.wait_serving()
         self.leader()
 
     def kill9(self, *members: Member) -> None:
-        """Kill these at the same time."""
+        """Kill these members simultaneously."""
         for member in members:
             member.send_signal(signal.SIGKILL)
         for member in members:
             member.wait_exit()
-            member.paused = False
 
     def end(self) -> None:
         for member in self.members:
             member.end()
 
     def discard(self) -> None:
-        """End, delete the data and keep the logs. The data of a whole test run would fill the disk."""
+        """Kill all members and delete their data, which would fill the disk. Keep the logs."""
         self.end()
         for data in self.directory.glob("*/data"):
             shutil.rmtree(data, ignore_errors=True)
@@ -218,7 +205,7 @@ class Cluster:
         return next((member for member in self.serving() if member.id == leader_id), None)
 
     def followers(self) -> list[Member]:
-        """The serving members that do not lead, in the order of their names."""
+        """The serving members other than the leader, ordered by name."""
         return self.others(self.leader())
 
     def by_name(self, name: str) -> Member:
@@ -238,7 +225,7 @@ class Cluster:
         wait_until(f"{member.name} leads", leads)
 
     def add(self, name: str, via: Member, learner: bool = False) -> tuple[Member, rpc_pb2.MemberAddResponse]:
-        """Add a new member through `via`. Tries again while the members have only just met.
+        """Add a new member through `via`. Retries while the cluster is reported as unhealthy.
 
         The process is not started. It will be started with --initial-cluster-state=existing.
         """
@@ -248,7 +235,7 @@ class Cluster:
         return member, response
 
     def admit(self, member: Member, response: rpc_pb2.MemberAddResponse) -> None:
-        """Take a member that was added into the list, with the flags that `etcdctl member add` would print (CL-27)."""
+        """Append a newly added member to `members`, with the flags that `etcdctl member add` would print (CL-27)."""
         names = {each.peer_url: each.name for each in [*self.members, member]}
         member.initial_cluster = ",".join(
             f"{each.name or names[url]}={url}" for each in response.members for url in each.peerURLs
@@ -257,21 +244,21 @@ class Cluster:
         self.members.append(member)
 
     def remove(self, member: Member, via: Member) -> rpc_pb2.MemberRemoveResponse:
-        """Remove a member through `via`. Tries again while they have only just met. Leaves its process running."""
+        """Remove a member through `via`. Retries while the cluster is reported as unhealthy. Leaves its process
+        running."""
         member_id = member.id
         response = when_healthy(lambda: via.client.remove_member(member_id))
         self.members.remove(member)
         return response
 
-    # what all must have in common
+    # consistency checks
 
     def wait_same_hash(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
         """Wait until all serving members have the same hash at one revision (MT-21). Returns the revision."""
         members = self.serving()
-        revision = wait_until("a linearizable read is answered", lambda: members[0].client.revision(), timeout_s)
-        # A compaction has no revision of its own: the log position tells that it, too, has been applied. etcd 3.5.1
-        # tells an old one for as long as no entry follows a snapshot, and its hash moves while a compaction is under
-        # way (MT-21).
+        revision = wait_until("a linearizable read succeeds", lambda: members[0].client.revision(), timeout_s)
+        # A compaction has no revision of its own: only the applied index shows that it has been applied. etcd 3.5.1
+        # reports a stale index until an entry follows a snapshot, and its hash changes during a compaction (MT-21).
         is_etcd = self.program.kind == "etcd"
         index = 0 if is_etcd else members[0].client.status().raftAppliedIndex
         for member in members:
@@ -298,50 +285,42 @@ class Cluster:
         return wait_until("all members list the same members", same, timeout_s)
 
     def logs(self) -> str:
-        """The ends of the logs of all members, also of removed ones."""
-        parts = []
-        for path in sorted(self.directory.glob(f"*/{self.program.kind}.log")):
-            text = path.read_bytes()[-_TAIL_BYTES:].decode(errors="replace")
-            parts.append(f"--- end of the log of {path.parent.name} ---\n{text}")
-        return "\n".join(parts)
+        """The last log lines of all members, including removed ones."""
+        paths = sorted(self.directory.glob(f"*/{self.program.kind}.log"))
+        return "\n".join(f"--- end of the log of {path.parent.name} ---\n{tail(path, _TAIL_LINES)}" for path in paths)
 
 
 def _hashes(members: Iterable[Member], revision: int) -> dict[str, tuple[int, int]]:
     """Name -> (hash, compact revision)."""
-    answers = {member.name: member.client.hash_kv(revision) for member in members}
-    return {name: (answer.hash, answer.compact_revision) for name, answer in answers.items()}
+    responses = {member.name: member.client.hash_kv(revision) for member in members}
+    return {name: (response.hash, response.compact_revision) for name, response in responses.items()}
 
 
 def when_healthy(change: Callable[[], T]) -> T:
-    """Ask for a membership change until it is not refused for members that have just met (CL-24, CL-32)."""
-    return _until_not_rejected("the members are together for long enough", change, UNHEALTHY)
+    """Retry a membership change until the members have been connected for long enough (CL-24, CL-32)."""
+    return _until_not_rejected("the members have been connected for long enough", change, UNHEALTHY)
 
 
 def when_in_sync(change: Callable[[], T]) -> T:
-    """Ask for a promotion until the learner has caught up (CL-42)."""
+    """Retry a promotion until the learner has caught up (CL-42)."""
     return _until_not_rejected("the learner is in sync", change, NOT_IN_SYNC)
 
 
-def _until_not_rejected(what: str, change: Callable[[], T], passing: Rejection) -> T:
-    """The answer once this refusal has passed. Every other refusal is raised."""
+def _until_not_rejected(what: str, change: Callable[[], T], transient: Rejection) -> T:
+    """Retry while the change fails with `transient`. Any other error is raised."""
 
-    answers: list[T] = []
+    responses: list[T] = []
     rejections: list[grpc.RpcError] = []
 
     def attempt() -> bool:
         try:
-            answers.append(change())
+            responses.append(change())
         except grpc.RpcError as error:
-            if rejection_of(error) != passing:
+            if rejection_of(error) != transient:
                 rejections.append(error)
-        return bool(answers or rejections)
+        return bool(responses or rejections)
 
     wait_until(what, attempt)
     if rejections:
         raise rejections[0]
-    return answers[0]
-
-
-def _state_of(pid: int) -> str:
-    """The letter that /proc gives for a process's state."""
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    return responses[0]

@@ -1,16 +1,11 @@
-"""Server processes: raftkv or the real etcd, each on free ports and with a directory of its own.
+"""Server processes for tests: raftkv or the real etcd, each on free ports and in its own directory.
 
-The only request here is Status. It is sent as raw bytes, so that a test that only needs a process does not load the
-generated messages.
+The readiness probe is a Status request sent as raw bytes, so that this module does not load the generated messages.
 """
 
 import os
-import shlex
 import shutil
 import signal
-import subprocess
-import sys
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,20 +13,25 @@ from typing import Final
 
 import grpc
 
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.command import SERVE, MemberConfig, clean_environment
+from raftkv.system.launcher.ports import HOST, free_port
+from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
 from tests.support.endpoints import open_channel
 
-START_S: Final = 120.0
-"""A start takes a second on a quiet machine, and more than half a minute on a very busy one."""
-_HOST: Final = "127.0.0.1"
+START_S: Final = START_TIMEOUT_S
 _STATUS_METHOD: Final = "/etcdserverpb.Maintenance/Status"
-_LOG_TAIL_BYTES: Final = 4096
-_POLL_S: Final = 0.02
+# By default a channel backs off for a second after a refused connection. A server is up sooner than that.
+_FAST_RECONNECT: Final = (
+    ("grpc.initial_reconnect_backoff_ms", 50),
+    ("grpc.min_reconnect_backoff_ms", 50),
+    ("grpc.max_reconnect_backoff_ms", 200),
+    ("grpc.use_local_subchannel_pool", 1),
+)
 
 
 class ServerNotServingError(Exception):
-    """The process ended, or did not answer a Status call in time. The text carries the tail of its log."""
+    """The process exited, or did not respond to Status in time. The message includes the end of its log."""
 
 
 def worker_number() -> int:
@@ -39,25 +39,19 @@ def worker_number() -> int:
     return int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 
 
-def clean_environment() -> dict[str, str]:
-    """The environment without variables that servers and tools would take for settings."""
-    unwanted = ("ETCD", "RAFTKV_", "GRPC_")
-    return {name: value for name, value in os.environ.items() if not name.startswith(unwanted)}
-
-
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A server program: how it is called in messages, and the words before the member flags."""
+    """A server program: its name in messages, and the command that precedes the member's flags."""
 
     kind: str
     command: tuple[str, ...]
 
 
-RAFTKV: Final = Program("raftkv", (sys.executable, "-m", "raftkv", "serve"))
+RAFTKV: Final = Program("raftkv", SERVE)
 
 
 class Server:
-    """One member on one data directory. May be killed and started again; ports and directory stay."""
+    """A single member. It keeps its ports and its data directory across restarts."""
 
     def __init__(
         self,
@@ -71,96 +65,70 @@ class Server:
         self.log_path = directory / f"{program.kind}.log"
         self.client_port = free_port()
         self.peer_port = free_port()
-        self.endpoint = f"{_HOST}:{self.client_port}"
+        self.endpoint = f"{HOST}:{self.client_port}"
         self.client_url = f"http://{self.endpoint}"
-        self.peer_url = f"http://{_HOST}:{self.peer_port}"
+        self.peer_url = f"http://{HOST}:{self.peer_port}"
         self._extra_flags = tuple(extra_flags)
-        self._process: subprocess.Popen[bytes] | None = None
-        self._log_start = 0
+        self._process = Process(
+            program.kind, self.log_path, cwd=directory, error=ServerNotServingError, new_session=False
+        )
         directory.mkdir(parents=True, exist_ok=True)
 
     @property
     def pid(self) -> int:
-        assert self._process is not None
+        assert self._process.pid, "the server was never started"
         return self._process.pid
 
+    def config(self) -> MemberConfig:
+        return MemberConfig("default", self.data_dir, self.client_url, self.peer_url, f"default={self.peer_url}")
+
     def command(self, extra_flags: Sequence[str] = ()) -> list[str]:
-        return [
-            *self.program.command,
-            "--name=default",
-            f"--data-dir={self.data_dir}",
-            f"--listen-client-urls={self.client_url}",
-            f"--advertise-client-urls={self.client_url}",
-            f"--listen-peer-urls={self.peer_url}",
-            f"--initial-advertise-peer-urls={self.peer_url}",
-            f"--initial-cluster=default={self.peer_url}",
-            *self._extra_flags,
-            *extra_flags,
-        ]
+        return [*self.program.command, *self.config().flags(), *self._extra_flags, *extra_flags]
 
     def start(self, timeout_s: float = START_S) -> "Server":
-        """Start and wait until a Status call is answered. Raises ServerNotServingError, and leaves no process then."""
+        """Starts it and waits until it responds to Status. Otherwise kills it and raises ServerNotServingError."""
         self.spawn()
         try:
             self.wait_serving(timeout_s)
         except BaseException:
-            assert self._process is not None
             self._process.kill()
-            self._process.wait()
             raise
         return self
 
     def spawn(self) -> None:
-        """Start without waiting for anything."""
-        assert self._process is None or self._process.poll() is not None, "the server still runs"
-        reaper.add(str(self.data_dir))  # ends the member if this process is killed
-        with self.log_path.open("ab") as log:
-            self._log_start = log.tell()
-            self._process = subprocess.Popen(
-                self.command(),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                cwd=self.log_path.parent,
-                env=clean_environment(),
-            )
+        """Starts it without waiting."""
+        reaper.add(str(self.data_dir))  # kills the member if this process is killed
+        self._process.spawn([str(word) for word in self.command()], clean_environment())
 
     def wait_serving(self, timeout_s: float = START_S) -> None:
-        deadline = time.monotonic() + timeout_s
-        with open_channel(self.endpoint, _RECONNECT_AT_ONCE) as channel:
+        last_error = None
+
+        def responds() -> bool:
+            nonlocal last_error
+            try:
+                status(b"", timeout=1.0)
+            except grpc.RpcError as error:
+                last_error = error
+                return error.code() is grpc.StatusCode.INVALID_ARGUMENT  # it serves, but requires a user
+            return True
+
+        with open_channel(self.endpoint, _FAST_RECONNECT) as channel:
             status = channel.unary_unary(_STATUS_METHOD)
-            while True:
-                if not self.is_running():
-                    raise ServerNotServingError(
-                        f"{self.program.kind} ended with exit code {self._exit_code()} before it served"
-                        f"\n{shlex.join(self.command())}\n{self.log_tail()}"
-                    )
-                try:
-                    status(b"", timeout=1.0)
-                    return
-                except grpc.RpcError as error:
-                    if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
-                        return  # auth is on: it serves, and asks for a user
-                    if time.monotonic() > deadline:
-                        raise ServerNotServingError(
-                            f"{self.program.kind} did not answer Status within {timeout_s:.0f} s ({error})"
-                            f"\n{shlex.join(self.command())}\n{self.log_tail()}"
-                        ) from error
-                time.sleep(_POLL_S)
+            try:
+                self._process.wait_ready(responds, timeout_s)
+            except ServerNotServingError as error:
+                raise error from last_error
 
     def is_running(self) -> bool:
-        return self._process is not None and self._process.poll() is None
+        return self._process.is_running
 
     def wait_exit(self, timeout_s: float = 20.0) -> int:
-        """Exit code; negative is a signal's number. Raises subprocess.TimeoutExpired."""
-        assert self._process is not None
+        """The exit code, negative for a signal. Raises subprocess.TimeoutExpired."""
         return self._process.wait(timeout_s)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Deliver a signal. Raises ServerNotServingError if the process had ended: that is a finding."""
-        assert self._process is not None
-        if self._process.poll() is not None:
-            raise ServerNotServingError(f"{self.program.kind} had already ended\n{self.log_tail()}")
+        """Raises ServerNotServingError if the process has already exited, which no test expects."""
+        self._process.check_running()
         self._process.send_signal(number)
 
     def kill9(self) -> None:
@@ -168,43 +136,19 @@ class Server:
         self.wait_exit()
 
     def terminate(self, timeout_s: float = 20.0) -> int:
-        """SIGTERM, then the exit code."""
+        """Sends SIGTERM and returns the exit code."""
         self.send_signal(signal.SIGTERM)
         return self.wait_exit(timeout_s)
 
     def stop(self) -> None:
-        """End the process in whatever state it is, delete its data and keep its log. For the end of a test.
-
-        The data of a whole test run would fill the disk.
-        """
-        if self._process is not None and self._process.poll() is None:
-            self._process.terminate()
-            try:
-                self._process.wait(10.0)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
+        """Teardown: stops the process in any state and deletes its data, which would fill the disk. Keeps the log."""
+        self._process.stop()
         shutil.rmtree(self.data_dir, ignore_errors=True)
         reaper.remove(str(self.data_dir))
 
     def log_text(self) -> str:
-        """What the process wrote since its last start."""
-        with self.log_path.open("rb") as log:
-            log.seek(self._log_start)
-            return log.read().decode(errors="replace")
+        """The output since the latest start."""
+        return self._process.log_text()
 
     def log_tail(self) -> str:
-        text = self.log_text()[-_LOG_TAIL_BYTES:]
-        return f"--- end of {self.log_path} ---\n{text}" if text else f"--- {self.log_path} is empty ---"
-
-    def _exit_code(self) -> int | None:
-        return None if self._process is None else self._process.poll()
-
-
-# A channel backs off for a second after the first refused connect; a server is up sooner than that.
-_RECONNECT_AT_ONCE: Final = (
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 50),
-    ("grpc.max_reconnect_backoff_ms", 200),
-    ("grpc.use_local_subchannel_pool", 1),
-)
+        return f"--- end of {self.log_path} ---\n{self._process.log_tail()}"

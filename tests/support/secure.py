@@ -1,6 +1,6 @@
-"""Servers and clusters that use TLS, with the certificates of one authority.
+"""Servers and clusters that use TLS, with certificates from one CA.
 
-The clients in the other helpers can reach them: see `endpoints`.
+They register their credentials in `endpoints`, so the clients of the other support modules can connect.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from tests.support.endpoints import secure
 from tests.support.processes import Program, Server
 
 ADMIN: Final = "admin"
-"""Common name of the client that helpers are, where a name is asked for."""
+"""The common name in the certificate of these clients."""
 
 
 def credentials(authority: Authority, pair: Pair | None = None, *others: Authority) -> grpc.ChannelCredentials:
-    """Of a client with this certificate, that trusts these authorities."""
+    """Credentials for a client that presents `pair` and trusts these CAs."""
     files = (None, None) if pair is None else (pair.key.read_bytes(), pair.cert.read_bytes())
     roots = b"".join(each.ca.read_bytes() for each in (authority, *others))
     return grpc.ssl_channel_credentials(roots, *files)
 
 
 def reach(endpoint: str, authority: Authority, admin: Pair, *others: Authority) -> None:
-    """The helpers' clients use TLS for this endpoint, with this certificate."""
+    """Make the support clients use TLS with this certificate for this endpoint."""
     secure(endpoint, credentials(authority, admin, *others), ca=authority.ca, cert=admin.cert, key=admin.key)
 
 
 def client_flags(authority: Authority, pair: Pair) -> list[str]:
-    """What makes a server's client port TLS, with one certificate of the authority."""
+    """Flags that enable mutual TLS on the client port."""
     return [
         f"--cert-file={pair.cert}",
         f"--key-file={pair.key}",
@@ -52,13 +52,13 @@ def peer_flags(authority: Authority, pair: Pair) -> list[str]:
 
 
 def ctl_flags(authority: Authority, pair: Pair | None = None) -> list[str]:
-    """The same for etcdctl."""
+    """TLS flags for etcdctl."""
     own = [] if pair is None else [f"--cert={pair.cert}", f"--key={pair.key}"]
     return [f"--cacert={authority.ca}", *own]
 
 
 class SecureServer(Server):
-    """A member of its own whose client port is TLS. `admin` is who the helpers' clients are."""
+    """A single member with TLS on its client port. `admin` is the certificate of the support clients."""
 
     def __init__(self, program: Program, directory: Path, flags: Sequence[str] = (), admin: str = ADMIN) -> None:
         self.authority = Authority(directory / "pki")
@@ -69,18 +69,18 @@ class SecureServer(Server):
         self.become(self.admin)
 
     def become(self, admin: Pair) -> None:
-        """The helpers' clients show this certificate instead."""
+        """Make the support clients present this certificate instead."""
         self.admin = admin
         reach(self.endpoint, self.authority, admin)
 
     def start_with(self, *flags: str) -> None:
-        """`start`, with flags that were not known before."""
+        """Add flags, then start."""
         self._extra_flags += flags
         self.start()
 
 
 class SecureMember(Member):
-    """A member whose client port and peer port are TLS."""
+    """A member with TLS on its client and peer ports."""
 
     def __init__(
         self, cluster: SecureCluster, directory: Path, name: str, flags: Sequence[str], data_dir: Path | None
@@ -97,7 +97,7 @@ class SecureMember(Member):
 
 
 class SecureCluster(Cluster):
-    """Members that have one authority."""
+    """A cluster whose members share one CA."""
 
     def __init__(self, program: Program, directory: Path, size: int = 3, flags: Sequence[str] = ()) -> None:
         self.authority = Authority(directory / "pki")

@@ -19,18 +19,18 @@ from raftkv.rpc.codes import Code, RpcError
 CALL_TIMEOUT_S: Final = 60.0
 _LIMITS: Final = CHANNEL_LIMITS._replace(recv_window_bytes=16 << 20)
 """The window of Go's gRPC client grows to this size during a list."""
-CONFLICT: Final = "an object was not as its last writer had left it"
+CONFLICT: Final = "an object changed since its last write"
 _NUMBERS: Final[dict[bytes, Callable[[bytes], int]]] = {
     TXN_PATH: messages.written_revision,
     RANGE_PATH: messages.read_revision,
     messages.GRANT_PATH: messages.granted_lease,
-    messages.REVOKE_PATH: lambda _answer: 0,
+    messages.REVOKE_PATH: lambda _response: 0,
 }
-"""Method -> what a sequence wants to know of its answer."""
+"""Method -> a function that extracts the number that a sequence needs from the response."""
 
 
 class Listener(Protocol):
-    """Counts what happens."""
+    """Records responses and errors."""
 
     def on_response(self, call: Call, took_s: float, size_bytes: int) -> None: ...
 
@@ -51,7 +51,7 @@ class ApiServer:
 
     @classmethod
     async def connect(cls, host: str, port: int, listener: Listener) -> ApiServer:
-        """Raises LoadError if the server does not answer."""
+        """Raises LoadError if the server does not respond."""
         return cls(await connect(host, port, len(Resource), limits=_LIMITS), listener)
 
     def close(self) -> None:
@@ -71,16 +71,16 @@ class ApiServer:
             self._watches[resource] = _Watch(self._channels[resource], resource, revision, self._listener)
         await asyncio.gather(*(watch.created for watch in self._watches.values()))
 
-    def ask_progress(self) -> None:
-        """Asks how far the watch of pods is, as for a list from memory that must not be old."""
-        self._watches[Resource.PODS].ask_progress()
+    def request_progress(self) -> None:
+        """Requests a progress notification for pods, as a consistent list from the watch cache does."""
+        self._watches[Resource.PODS].request_progress()
 
     def watched(self, resource: Resource) -> int:
-        """Number of events that have come."""
+        """Number of events received."""
         return self._watches[resource].events
 
     async def revoke_leases(self) -> None:
-        """Removes the events that have not run out, so that they do not disturb the next measurement."""
+        """Removes the events that have not expired, so that they do not disturb the next measurement."""
         for lease in self.leases.forget():
             try:
                 await self._channels[Resource.EVENTS].unary_future(messages.REVOKE_PATH, messages.revoke(lease))
@@ -97,7 +97,7 @@ class ApiServer:
 
 
 class _Running:
-    """A sequence whose calls are made, each after the answer to the one before."""
+    """Executes a sequence, making each call after the response to the previous one."""
 
     __slots__ = ("_call", "_channels", "_listener", "_on_end", "_sent_s", "_sequence")
 
@@ -113,18 +113,18 @@ class _Running:
         self._sent_s = perf_counter()
         self._channels[call.resource].unary(call.path, call.message, self._on_done, None, CALL_TIMEOUT_S)
 
-    def _on_done(self, _ctx: object, code: Code, text: str, answer: bytes) -> None:
+    def _on_done(self, _ctx: object, code: Code, text: str, response: bytes) -> None:
         took_s = perf_counter() - self._sent_s
         if code is not Code.OK:
             self._fail(code, text)
             return
         call = self._call
         try:
-            number = _NUMBERS[call.path](answer)
+            number = _NUMBERS[call.path](response)
         except messages.ConflictError:
             self._fail(Code.FAILED_PRECONDITION, CONFLICT)
             return
-        self._listener.on_response(call, took_s, len(answer))
+        self._listener.on_response(call, took_s, len(response))
         try:
             following = self._sequence.send(number)
         except StopIteration:
@@ -165,8 +165,8 @@ class _Watch:
         self._call: Final = channel.stream(WATCH_PATH, self, (("hasleader", "true"),))
         self._call.send(messages.watch(PREFIXES[resource], revision))
 
-    def ask_progress(self) -> None:
-        self._call.send(messages.ASK_PROGRESS)
+    def request_progress(self) -> None:
+        self._call.send(messages.PROGRESS_REQUEST)
 
     def on_message(self, message: bytes) -> None:
         response = rpc_pb2.WatchResponse.FromString(message)

@@ -12,11 +12,12 @@ from bench.harness import subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
 from bench.harness.progress import Steps, progress
-from bench.harness.servers import HOST, NO_QUOTA, Server, running
-from bench.harness.table import Figure, comparison, number
+from bench.harness.servers import NO_QUOTA, Server, running
+from bench.harness.table import Series, comparison, number
 from bench.scenarios.registry.driver import PARTS, Attempt, Part, best_of, measure
 from bench.scenarios.registry.scale import CALL_BOUND_MS, Scale
 from bench.scenarios.registry.traffic import Traffic
+from raftkv.system.launcher.ports import HOST
 
 
 def add_commands(commands: Commands) -> None:
@@ -52,8 +53,8 @@ def _run(arguments: argparse.Namespace) -> int:
                         cluster.check_running()
                 for part, attempt in zip(parts, attempts, strict=True):
                     best[part][program.name].append(attempt)
-    figures = [figure for part in parts for figure in figures_of(part, best[part])]
-    print(comparison(figures, [program.name for program in programs]))
+    all_series = [series for part in parts for series in series_of(part, best[part])]
+    print(comparison(all_series, [program.name for program in programs]))
     print(
         f"\n- {size}. In time: no errors, p99 of calls at most {CALL_BOUND_MS:g} ms, and every list at most"
         f" {size.list_bound_ms:,.0f} ms."
@@ -81,17 +82,17 @@ async def _round(server: Server, size: Scale, parts: Sequence[Part], seconds: fl
     return best
 
 
-def figures_of(part: Part, best: Mapping[str, Sequence[Attempt]]) -> list[Figure]:
+def series_of(part: Part, best: Mapping[str, Sequence[Attempt]]) -> list[Series]:
     """`best`: subject -> the best attempt of each round."""
 
-    def figure(metric: str, unit: str, read: Callable[[Attempt], float]) -> Figure:
-        return Figure(part.title, metric, unit, {subject: list(map(read, own)) for subject, own in best.items()})
+    def series(metric: str, unit: str, read: Callable[[Attempt], float]) -> Series:
+        return Series(part.title, metric, unit, {subject: list(map(read, own)) for subject, own in best.items()})
 
     return [
-        figure(part.metric, "/s", part.rate),
-        figure("p99 of calls", " ms", lambda attempt: attempt.calls.p99_ms),
-        figure("longest list", " ms", lambda attempt: attempt.list_max_ms),
-        figure("server CPU", " cores", lambda attempt: attempt.calls.server_cores),
-        figure("its main thread", " cores", lambda attempt: attempt.calls.loop_cores),
-        figure("generator CPU", " cores", lambda attempt: attempt.calls.generator_cores),
+        series(part.metric, "/s", part.rate),
+        series("p99 of calls", " ms", lambda attempt: attempt.calls.p99_ms),
+        series("longest list", " ms", lambda attempt: attempt.list_max_ms),
+        series("server CPU", " cores", lambda attempt: attempt.calls.server_cores),
+        series("its main thread", " cores", lambda attempt: attempt.calls.loop_cores),
+        series("generator CPU", " cores", lambda attempt: attempt.calls.generator_cores),
     ]

@@ -63,11 +63,11 @@ async def measure(traffic: Traffic, server_pid: int, seconds: float, replacing: 
         traffic.start(replacing, listing)
         await asyncio.sleep(seconds * WARMUP_SHARE)
         traffic.lists, traffic.writes = Histogram(), 0
-        window, began_s = Window(traffic.calls, [server_pid]), perf_counter()
+        window, started_s = Window(traffic.calls, [server_pid]), perf_counter()
         await asyncio.sleep(seconds / 2)
         if not replacing and not listing:  # API servers compact every five minutes, not in each attempt
             await traffic.compact()
-        await asyncio.sleep(max(began_s + seconds - perf_counter(), 0))
+        await asyncio.sleep(max(started_s + seconds - perf_counter(), 0))
         calls, writes, lists = window.end(), traffic.writes, traffic.lists.count
     await traffic.stop()
     return Attempt(

@@ -1,4 +1,4 @@
-"""Requests in the forms that kube-apiserver uses, and the numbers that it takes from the answers.
+"""Requests in the forms that kube-apiserver uses, and the numbers that it takes from the responses.
 
 Transactions are put together from bytes: with protobuf's classes, encoding one would take as long as sending it.
 """
@@ -27,7 +27,7 @@ _LEASE: Final = b"\x18"
 
 
 class ConflictError(Exception):
-    """An object was not as its last writer had left it. No other client writes here, so the server has lost a write."""
+    """An object has changed since its last write. No other client writes here, so the server has lost a write."""
 
 
 def put(key: bytes, value: bytes, revision: int, lease: int = 0) -> bytes:
@@ -73,7 +73,7 @@ def watch(prefix: bytes, revision: int) -> bytes:
     return rpc_pb2.WatchRequest(create_request=create).SerializeToString()
 
 
-ASK_PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()).SerializeToString()
+PROGRESS_REQUEST: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()).SerializeToString()
 
 
 def grant(ttl_s: int) -> bytes:
@@ -84,10 +84,10 @@ def revoke(lease: int) -> bytes:
     return rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString()
 
 
-def compact_turn(turn: int, revision: int) -> bytes:
-    """Before each compaction the API servers agree in this way which one of them does it."""
+def claim_compaction(version: int, revision: int) -> bytes:
+    """Before each compaction the API servers use this transaction to decide which of them runs it."""
     request = rpc_pb2.TxnRequest(
-        compare=[rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=turn)],
+        compare=[rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=version)],
         success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=COMPACT_KEY, value=b"%d" % revision))],
         failure=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=COMPACT_KEY))],
     )
@@ -98,19 +98,19 @@ def compact(revision: int) -> bytes:
     return rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
 
 
-def written_revision(answer: bytes) -> int:
+def written_revision(encoded: bytes) -> int:
     """The revision of a successful transaction. Raises ConflictError."""
-    response = rpc_pb2.TxnResponse.FromString(answer)
+    response = rpc_pb2.TxnResponse.FromString(encoded)
     if not response.succeeded:
         raise ConflictError
     return response.header.revision
 
 
-def read_revision(answer: bytes) -> int:
+def read_revision(response: bytes) -> int:
     """The revision of the store when a range was read. Does not parse the objects."""
     # The header is the first field, and shorter than 128 bytes.
-    return rpc_pb2.ResponseHeader.FromString(answer[2 : 2 + answer[1]]).revision
+    return rpc_pb2.ResponseHeader.FromString(response[2 : 2 + response[1]]).revision
 
 
-def granted_lease(answer: bytes) -> int:
-    return rpc_pb2.LeaseGrantResponse.FromString(answer).ID
+def granted_lease(response: bytes) -> int:
+    return rpc_pb2.LeaseGrantResponse.FromString(response).ID

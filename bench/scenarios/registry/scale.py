@@ -1,4 +1,4 @@
-"""The size of a Kubernetes cluster, what it asks of its store, and how long the store may take."""
+"""The size of a Kubernetes cluster, the load that it puts on its store, and the latency bounds."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Final, NamedTuple
 API_SERVERS: Final = 2
 """Each watches everything."""
 HEARTBEAT_S: Final = 10
-"""After this time a kubelet renews the lease of its node."""
+"""The interval at which a kubelet renews the lease of its node."""
 NODE_STATUS_S: Final = 300
-"""After this time a kubelet reports the status of its node again, changed or not."""
+"""The interval at which a kubelet reports the status of its node, changed or not."""
 BURST_PER_S: Final = 10_000 / 60
 """Pods that are replaced in a second during a rollout: the scheduler binds 10,000 a minute."""
 LISTED_PER_S: Final = 5_000
-"""Pods in a second that clients get by lists of all pods."""
+"""Pods per second that clients receive by listing all pods."""
 
 CALL_BOUND_MS: Final = 125.0
 """Bound for p99 of a call that reads or writes one object.
@@ -23,7 +23,7 @@ a read, a write, and the write twice again because the object was changed meanwh
 server.
 """
 LIST_BOUND_MS_PER_POD: Final = 0.1
-"""Bound for a list of all pods, for each of them.
+"""Bound for a list of all pods, per pod.
 
 Kubernetes promises 30 s for a list, also with 150,000 pods. Half of the time is for the API server, which decodes and
 encodes every object.

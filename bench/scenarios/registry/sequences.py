@@ -1,6 +1,6 @@
 """Calls that belong together, such as those for a pod that is replaced, and the objects that they are about.
 
-A sequence is a generator: it yields a call, and gets the number that matters of its answer.
+A sequence is a generator: it yields a call, and receives the revision or lease id from the response.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from bench.scenarios.registry import messages
 
 EVENT_TTL_S: Final = 3600
 EVENT_LIFE_S: Final = 2
-"""After this time in place of an hour events are removed, so that a measurement has as many removed as written. Their
-lease is revoked, which the server does itself when a lease runs out."""
+"""Events are removed after this time instead of an hour, so that a measurement removes as many as it writes. Their
+lease is revoked, just as the server does when a lease expires."""
 LEASE_REUSE_S: Final = 1
-"""In place of a minute. New events get the same lease for so long ..."""
+"""New events share a lease for this long (a minute in Kubernetes) ..."""
 LEASE_EVENTS: Final = 1000
 """... but no more events than this."""
 
@@ -87,7 +87,7 @@ class _Lease:
         return self.events >= LEASE_EVENTS or monotonic() > self.granted_s + LEASE_REUSE_S
 
     @property
-    def is_over(self) -> bool:
+    def is_expired(self) -> bool:
         return self.writing == 0 and monotonic() > self.granted_s + EVENT_LIFE_S
 
 
@@ -99,15 +99,14 @@ class EventLeases:
         self._older: Final[deque[_Lease]] = deque()
 
     def write(self, key: bytes, value: bytes) -> Sequence:
-        """Creates an event. If the newest lease has been used enough, replaces it, and removes what has lived enough.
-        Events that are written meanwhile get the old one.
-        """
+        """Creates an event. If the newest lease has been used enough, replaces it, and revokes leases older than
+        EVENT_LIFE_S. Concurrent events still get the old one."""
         if self._newest.id == 0 or self._newest.is_used_up:
             self._newest.events, self._newest.granted_s = 0, monotonic()  # so that no other event does the same
             granted = yield Call(Resource.EVENTS, messages.GRANT_PATH, messages.grant(EVENT_TTL_S))
             self._older.append(self._newest)
             self._newest = _Lease(granted)
-            while self._older and self._older[0].is_over:
+            while self._older and self._older[0].is_expired:
                 old = self._older.popleft()
                 if old.id:
                     yield Call(Resource.EVENTS, messages.REVOKE_PATH, messages.revoke(old.id))
@@ -146,7 +145,7 @@ class Pods:
         revision = yield _put(Resource.PODS, key, _values(_RUNNING_BYTES, 2)[at], revision)  # is to be deleted
         yield from self._event(leases)  # Killing
         yield _get(key)
-        revision = yield _put(Resource.PODS, key, _values(_RUNNING_BYTES, 3)[at], revision)  # has ended
+        revision = yield _put(Resource.PODS, key, _values(_RUNNING_BYTES, 3)[at], revision)  # has terminated
         yield Call(Resource.PODS, TXN_PATH, messages.delete(key, revision))
         self._generations[number] += 1
         key = self._key(number)
@@ -170,7 +169,7 @@ class Pods:
             revision = revision or read_at
 
     def _page_starts(self) -> Iterator[bytes]:
-        """Instead of the last key of the page before: reading it from the answer would take long."""
+        """The first key of each page. Parsing the previous response to find it would be too slow."""
         names = sorted((number % _NAMESPACES, number) for number in range(self.count))
         yield PREFIXES[Resource.PODS]
         for _, number in names[messages.PAGE_KEYS :: messages.PAGE_KEYS]:
@@ -197,7 +196,7 @@ class Nodes:
         self.count: Final = count
         self._status: Final = array("q", bytes(8 * count))
         self._leases: Final = array("q", bytes(8 * count))
-        self._turns = 0
+        self._writes = 0
 
     def create(self, number: int) -> Sequence:
         yield from self.renew(number)
@@ -214,8 +213,8 @@ class Nodes:
         self._status[number] = yield _put(Resource.NODES, key, self._next(_NODE_BYTES, number), self._status[number])
 
     def _next(self, size_bytes: int, number: int) -> bytes:
-        self._turns += 1
-        return _values(size_bytes, self._turns % 2)[number % _DISTINCT]
+        self._writes += 1
+        return _values(size_bytes, self._writes % 2)[number % _DISTINCT]
 
 
 def _put(resource: Resource, key: bytes, value: bytes, revision: int) -> Call:

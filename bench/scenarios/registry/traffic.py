@@ -1,4 +1,4 @@
-"""The load of a whole Kubernetes cluster: at fixed rates, or as much as the store answers."""
+"""The load of a whole Kubernetes cluster: at fixed rates, or as fast as the store responds."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from raftkv.rpc.codes import Code
 FILLING: Final = 128
 """Number of objects that are created at a time before the load."""
 PROGRESS_S: Final = 0.1
-"""Pause between two questions of an API server how far its watch of pods is."""
+"""The interval between an API server's progress requests."""
 DRAIN_TIMEOUT_S: Final = 60.0
-"""For the last answers and events."""
+"""For the last responses and events."""
 _POLL_S: Final = 0.01
 _LARGEST_GET: Final = 50_000
-"""Bytes. Larger answers are pages."""
+"""Bytes. Larger responses are pages."""
 
 
 class Traffic:
@@ -45,19 +45,19 @@ class Traffic:
         self._nodes: Final = Nodes(size.nodes)
         self._free_pods: Final = deque(range(size.pods))
         self._free_nodes: Final = deque(range(size.nodes))
-        """Those without calls under way."""
+        """Pods and nodes without calls in flight."""
         self._expected: Final = dict.fromkeys(Resource, 0)
-        """Events that every watch must have got."""
+        """Events that every watch must have received."""
         self._pacers: list[Pacer] = []
         self._in_flight = 0
         """Sequences and lists."""
-        self._turn = 0
-        self._list_turn = 0
+        self._api_index = 0
+        self._list_count = 0
         self._compactions = 0
         self._compact_at = 0
 
     async def connect(self, host: str, port: int) -> None:
-        """Raises LoadError if the server does not answer."""
+        """Raises LoadError if the server does not respond."""
         for _ in range(scale.API_SERVERS):
             self._apis.append(await ApiServer.connect(host, port, self))
 
@@ -71,7 +71,7 @@ class Traffic:
         creating = iter([*map(self._nodes.create, nodes), *map(self._pods.create, pods)])
         created = 0
 
-        def on_end(_well: bool) -> None:
+        def on_end(_succeeded: bool) -> None:
             nonlocal created
             created += 1
             on_created(created)
@@ -91,13 +91,13 @@ class Traffic:
 
     def start(self, replacing: int = 0, listing: int = 0) -> None:
         """`replacing`: number of pods that are replaced at a time. `listing`: number of clients that list all pods
-        again and again. 0: the fixed rates of `scale`.
+        repeatedly. 0: the fixed rates of `scale`.
         """
         self.calls.running = True
         rates: list[tuple[float, Callable[[], None]]] = [
             (self._size.heartbeats_per_s, partial(self._visit_node, self._nodes.renew)),
             (self._size.node_status_per_s, partial(self._visit_node, self._nodes.report)),
-            (1 / PROGRESS_S, self._ask_progress),
+            (1 / PROGRESS_S, self._request_progress),
         ]
         if replacing:
             for _ in range(min(replacing, self._size.pods)):
@@ -115,7 +115,7 @@ class Traffic:
             pacer.start()
 
     async def stop(self) -> None:
-        """Waits for the last answers and events. Raises LoadError if some are missing."""
+        """Waits for the last responses and events. Raises LoadError if some are missing."""
         self.calls.running = False
         for pacer in self._pacers:
             pacer.stop()
@@ -126,8 +126,8 @@ class Traffic:
 
     async def compact(self) -> None:
         """Removes old versions, but keeps those since the last compaction, as the API servers do. Raises LoadError."""
-        turn = messages.compact_turn(self._compactions, self._compact_at)
-        revision = messages.written_revision(await self._apis[0].call(TXN_PATH, turn))
+        request = messages.claim_compaction(self._compactions, self._compact_at)
+        revision = messages.written_revision(await self._apis[0].call(TXN_PATH, request))
         await self._apis[0].call(messages.COMPACT_PATH, messages.compact(self._compact_at))
         self._compactions += 1
         self._compact_at = revision
@@ -155,42 +155,46 @@ class Traffic:
         number = self._free_pods.popleft()
         api = self._next_api()
 
-        def on_end(well: bool) -> None:
-            if well:
+        def on_end(succeeded: bool) -> None:
+            if succeeded:
                 self._free_pods.append(number)
             if again:
-                self._repeat(partial(self._replace_pod, again=True), well)
+                self._repeat(partial(self._replace_pod, again=True), succeeded)
 
         self._run(api, self._pods.replace(number, api.leases), on_end)
 
     def _visit_node(self, visit: Callable[[int], Sequence]) -> None:
         if self._free_nodes:
             number = self._free_nodes.popleft()
-            self._run(self._next_api(), visit(number), lambda well: self._free_nodes.append(number) if well else None)
+            self._run(
+                self._next_api(),
+                visit(number),
+                lambda succeeded: self._free_nodes.append(number) if succeeded else None,
+            )
 
     def _list_pods(self, *, again: bool = False) -> None:
-        """In turns by pages and by a stream."""
-        began_s = perf_counter()
+        """Alternates between paginated and streamed lists."""
+        started_s = perf_counter()
 
-        def on_end(well: bool) -> None:
-            if well:
-                self.lists.record(int((perf_counter() - began_s) * 1e6))
+        def on_end(succeeded: bool) -> None:
+            if succeeded:
+                self.lists.record(int((perf_counter() - started_s) * 1e6))
             if again:
-                self._repeat(partial(self._list_pods, again=True), well)
+                self._repeat(partial(self._list_pods, again=True), succeeded)
 
-        self._list_turn += 1
-        if self._list_turn % 2:
+        self._list_count += 1
+        if self._list_count % 2:
             self._run(self._next_api(), self._pods.list_in_pages(), on_end)
         else:
             self._next_api().stream_list(Resource.PODS, self._counted(on_end))
 
-    def _ask_progress(self) -> None:
+    def _request_progress(self) -> None:
         for api in self._apis:
-            api.ask_progress()
+            api.request_progress()
 
-    def _repeat(self, what: Callable[[], None], well: bool) -> None:
+    def _repeat(self, what: Callable[[], None], succeeded: bool) -> None:
         if self.calls.running:
-            if well:
+            if succeeded:
                 what()
             else:
                 asyncio.get_running_loop().call_later(RETRY_S, lambda: what() if self.calls.running else None)
@@ -198,8 +202,8 @@ class Traffic:
     # --- sequences
 
     def _next_api(self) -> ApiServer:
-        self._turn = (self._turn + 1) % len(self._apis)
-        return self._apis[self._turn]
+        self._api_index = (self._api_index + 1) % len(self._apis)
+        return self._apis[self._api_index]
 
     def _run_next(self, sequences: Iterator[Sequence], on_end: OnEnd) -> None:
         following = next(sequences, None)
@@ -212,9 +216,9 @@ class Traffic:
     def _counted(self, on_end: OnEnd) -> OnEnd:
         self._in_flight += 1
 
-        def ended(well: bool) -> None:
+        def ended(succeeded: bool) -> None:
             self._in_flight -= 1
-            on_end(well)
+            on_end(succeeded)
 
         return ended
 
@@ -222,7 +226,7 @@ class Traffic:
         give_up_s = perf_counter() + DRAIN_TIMEOUT_S
         while self._in_flight:
             if perf_counter() > give_up_s:
-                raise LoadError(f"{self._in_flight} sequences of calls have no answer after {DRAIN_TIMEOUT_S:g} s")
+                raise LoadError(f"{self._in_flight} sequences of calls have no response after {DRAIN_TIMEOUT_S:g} s")
             await asyncio.sleep(_POLL_S)
 
     async def _all_watched(self) -> None:
@@ -233,7 +237,7 @@ class Traffic:
             await asyncio.sleep(_POLL_S)
 
     def _missing(self) -> int:
-        """Number of events that watches have not got. After an error a write may have happened or not."""
+        """Number of events that watches have not received. After an error a write may have happened or not."""
         if self.calls.errors:
             return 0
         return sum(abs(self._expected[resource] - api.watched(resource)) for api in self._apis for resource in WATCHED)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.devcluster import table
 from raftkv.cli.devcluster.changes import ChangeLog
 from raftkv.errors import StartError, UsageError
+from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.devcluster import launcher
 from raftkv.tools.devcluster.directory import (
@@ -206,7 +207,7 @@ def logs(args: ParsedArgs) -> None:
     for member in members:
         if len(members) > 1:
             _say(f"--- {member.log} ---")
-        _say(launcher.tail(member.log, max(1, args["lines"])))
+        _say(tail(member.log, max(1, args["lines"])))
 
 
 @_subcommand

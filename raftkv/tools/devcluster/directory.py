@@ -1,22 +1,19 @@
 """The directory of a local cluster: its members, their ports, data and logs.
 
-    cluster.json    the members; written once, when the cluster is made
+    cluster.json    the members; written once, when the cluster is created
     m1/             data of a member
-    m1.log          everything that its process has ever written
+    m1.log          its output, across restarts
     m1.pid          its current or last process (see processes.py)
 
-Owns these names and the members' command lines. Never connects to a member.
+This module defines the layout and the members' command lines. It never connects to a member.
 """
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import json
 import os
 import secrets
-import socket
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -24,14 +21,15 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.errors import StartError
+from raftkv.system.launcher.command import SERVE, MemberConfig, initial_cluster
+from raftkv.system.launcher.ports import HOST, is_in_use
 from raftkv.system.paths import contents, exists
 from raftkv.tools.devcluster.processes import DetachedProcess
 
-HOST: Final = "127.0.0.1"
 SIZES: Final = (3, 5)
 DEFAULT_SIZE: Final = 3
 DEFAULT_BASE_PORT: Final = 2379
-"""etcdctl's default port, so that it finds m1 without a flag."""
+"""The default client port, so that clients reach m1 without --endpoints."""
 _FORMAT: Final = 1
 _DESCRIPTION_NAME: Final = "cluster.json"
 
@@ -73,7 +71,7 @@ class LocalMember:
 class LocalCluster:
     directory: Path
     token: str
-    """Random, so that two clusters that use the same ports one after the other never mix."""
+    """Random, so that successive clusters on the same ports get different cluster ids."""
     members: tuple[LocalMember, ...]
 
     @classmethod
@@ -105,10 +103,10 @@ class LocalCluster:
             return cls(directory, str(found["token"]), members)
         except FileNotFoundError:
             return None
-        except (ValueError, KeyError, TypeError) as damage:
+        except (ValueError, KeyError, TypeError) as error:
             raise StartError(
-                f"{path} does not describe a cluster ({damage})", "Choose another directory with --dir"
-            ) from damage
+                f"{path} does not describe a cluster ({error})", "Choose another directory with --dir"
+            ) from error
 
     def save(self) -> None:
         members = [
@@ -126,33 +124,23 @@ class LocalCluster:
         return ",".join(each.endpoint for each in self.members)
 
     def member(self, name: str) -> LocalMember | None:
-        """By number or name: 2, m2."""
+        """Looks a member up by number or name: "2" or "m2"."""
         return next((each for each in self.members if name in (each.name, each.name[1:])), None)
 
     def command(self, member: LocalMember) -> list[str]:
         """The command line that starts this member."""
-        return [
-            sys.executable,
-            "-m",
-            "raftkv",
-            "serve",
-            f"--name={member.name}",
-            f"--data-dir={member.data_dir.absolute()}",
-            f"--listen-client-urls={member.client_url}",
-            f"--advertise-client-urls={member.client_url}",
-            f"--listen-peer-urls={member.peer_url}",
-            f"--initial-advertise-peer-urls={member.peer_url}",
-            f"--initial-cluster={','.join(f'{each.name}={each.peer_url}' for each in self.members)}",
-            f"--initial-cluster-token={self.token}",
-        ]
+        peers = initial_cluster({each.name: each.peer_url for each in self.members})
+        data_dir = member.data_dir.absolute()
+        config = MemberConfig(member.name, data_dir, member.client_url, member.peer_url, peers, token=self.token)
+        return [*SERVE, *config.flags()]
 
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Makes the directory if it is missing, and locks it.
+    """Creates the directory if it is missing, and locks it.
 
-    Only one command at a time may make the cluster, or start and stop its members. Two commands could start the same
-    member twice, and the pid file would know only one of the processes.
+    Only one command at a time may create the cluster, or start and stop its members. Otherwise two commands could start
+    the same member, and the pid file would record only one of the processes.
     """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -169,19 +157,16 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def reject_taken_ports(members: Iterable[LocalMember], instead: str) -> None:
-    """Checks all ports before anything is started. `instead`: a command that uses other ports. Raises StartError."""
+    """Checks all ports before anything is started. `instead` is a command that uses other ports. Raises StartError."""
     taken = []
     for port in [port for member in members for port in (member.client_port, member.peer_port)]:
-        with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((HOST, port))
-            except OSError as failure:
-                if failure.errno != errno.EADDRINUSE:
-                    raise StartError(
-                        f"cannot listen on {HOST}:{port}: {failure.strerror}", f"Choose other ports: {instead}"
-                    ) from failure
+        try:
+            if is_in_use(port):
                 taken.append(str(port))
+        except OSError as error:
+            raise StartError(
+                f"cannot listen on {HOST}:{port}: {error.strerror}", f"Choose other ports: {instead}"
+            ) from error
     if taken:
         ports = f"port {taken[0]} is" if len(taken) == 1 else f"ports {', '.join(taken)} are"
         raise StartError(

@@ -1,4 +1,4 @@
-"""Commands to suggest, written so that they work in the current directory as they are."""
+"""Suggested commands, which can be pasted into a shell in the current directory."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from raftkv.tools.devcluster.directory import DEFAULT_SIZE, LocalCluster
 DEFAULT_DIR: Final = Path("raftkv.cluster")
 
 
-def typed(directory: Path, verb: str, *words: str) -> str:
-    """`raftkv cluster VERB …` for the cluster in that directory."""
+def typed(directory: Path, subcommand: str, *words: str) -> str:
+    """`raftkv cluster SUBCOMMAND …` for the cluster in that directory."""
     where = [] if directory == DEFAULT_DIR else ["--dir", str(directory)]
-    return shlex.join([program(), "cluster", verb, *words, *where])
+    return shlex.join([program(), "cluster", subcommand, *words, *where])
 
 
 def on_other_ports(cluster: LocalCluster, directory: Path) -> str:
-    """The command that makes a cluster of the same size in `directory`, on ports that are probably free."""
+    """The command that creates a cluster of the same size in `directory`, on ports that are probably free."""
     port = cluster.members[0].client_port
     words = ["--base-port", str(port + 10_000 if port < 50_000 else 12379)]
     if len(cluster.members) != DEFAULT_SIZE:
@@ -46,7 +46,7 @@ def what_next(cluster: LocalCluster) -> str:
 
 
 def program() -> str:
-    """`raftkv` if the shell finds the program of this environment, or if there is none; otherwise its path."""
+    """`raftkv` if this environment's executable is on PATH or does not exist; otherwise the path to it."""
     ours = Path(sys.executable).parent / "raftkv"
     found = shutil.which("raftkv")
     if not exists(ours) or (found is not None and Path(found).resolve() == ours.resolve()):

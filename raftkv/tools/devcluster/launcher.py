@@ -1,7 +1,7 @@
-"""Starting members of a local cluster, and waiting until they serve.
+"""Starts the members of a local cluster, and waits until they serve.
 
-Owns the order: check all ports, so that nothing is started if one is taken; start all processes, because none can
-serve before there is a quorum; then wait, until they serve or one of them ends.
+All ports are checked first, so that nothing is started if one is taken. All processes are started before waiting,
+because none can serve without a quorum.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.errors import StartError
+from raftkv.system.launcher.process import tail
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, reject_taken_ports
 from raftkv.tools.devcluster.hints import on_other_ports
 from raftkv.tools.devcluster.processes import State
@@ -21,17 +22,17 @@ WAIT_S: Final = 60.0
 _POLL_S: Final = 0.1
 _TAIL_LINES: Final = 8
 
-Say = Callable[[str], None]
+Output = Callable[[str], None]
 
 
-def spawn(cluster: LocalCluster, members: Sequence[LocalMember], say: Say, join: bool = False) -> None:
+def spawn(cluster: LocalCluster, members: Sequence[LocalMember], output: Output, join: bool = False) -> None:
     """Raises StartError if a port is taken, before anything is started. The caller holds the lock of the directory."""
-    # A cluster keeps its ports, so another one needs a directory of its own.
+    # A cluster keeps its ports, so other ports need another directory.
     reject_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
     for member in members:
         state = ["--initial-cluster-state=existing"] if join else []
         pid = member.process.start([*cluster.command(member), *state], member.log)
-        say(f"{member.name}  pid {pid:<7} clients {member.client_url}  peers {member.peer_url}  log {member.log}")
+        output(f"{member.name}  pid {pid:<7} clients {member.client_url}  peers {member.peer_url}  log {member.log}")
 
 
 def can_elect(cluster: LocalCluster) -> bool:
@@ -40,10 +41,10 @@ def can_elect(cluster: LocalCluster) -> bool:
     return running >= cluster.quorum
 
 
-def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress: Say) -> View:
-    """Returns when there is a leader and all started members serve. `progress` gets what it is waiting for.
+def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress: Output) -> View:
+    """Returns when there is a leader and all started members serve. Reports the current wait to `progress`.
 
-    Raises StartError when one of them ends, or after WAIT_S.
+    Raises StartError if one of them exits, or after WAIT_S.
     """
     deadline = time.monotonic() + WAIT_S
     while True:
@@ -62,14 +63,3 @@ def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress
             raise StartError(f"{missing} within {WAIT_S:.0f} s", f"See the logs in {cluster.directory}")
         progress(f"waiting for {', '.join(waiting)}" if waiting else "waiting for a leader")
         time.sleep(_POLL_S)
-
-
-def tail(path: Path, lines: int) -> str:
-    """The last lines of a log; empty if the file does not exist."""
-    try:
-        with path.open("rb") as log:
-            log.seek(max(0, path.stat().st_size - 512 * lines))
-            text = log.read().decode(errors="replace")
-    except FileNotFoundError:
-        return ""
-    return "".join(text.splitlines(keepends=True)[-lines:]).rstrip("\n")

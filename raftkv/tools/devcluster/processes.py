@@ -1,7 +1,7 @@
 """Processes that outlive the command that started them, and how a later command recognises them.
 
 The kernel reuses pids. So the pid file also has the start time of the process and the id of the boot: together they
-name one process. Signals go to a pidfd that was opened before the check, so they cannot reach another process.
+identify one process. Signals go to a pidfd that was opened before the check, so they cannot reach another process.
 """
 
 from __future__ import annotations
@@ -16,17 +16,18 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.observability.health.commands import LOCAL, SUPERVISOR_VARIABLE
+from raftkv.system.launcher.command import clean_environment
 
 _POLL_S: Final = 0.02
 _STATE, _START_TICKS = 0, 19
-"""Fields of /proc/<pid>/stat, counted from behind the command's name."""
+"""Fields of /proc/<pid>/stat, counted from the first one after the command name."""
 
 
 class State(Enum):
     RUNNING = "running"
     PAUSED = "paused"
     DEAD = "dead"
-    """Ended, or never started."""
+    """Exited, or never started."""
 
 
 class _Identity(NamedTuple):
@@ -43,11 +44,11 @@ class DetachedProcess:
         self._pid_file = pid_file
 
     def start(self, command: Sequence[str], log: Path) -> int:
-        """Starts it in its own session, so that Ctrl-C and the end of this command do not reach it. Returns the pid.
+        """Starts it in its own session, so that it survives Ctrl-C and the exit of this command. Returns the pid.
 
         Its output is appended to `log`. It does not inherit ETCD_* variables. Raises OSError.
         """
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
+        environment = clean_environment(("ETCD_",))
         environment[SUPERVISOR_VARIABLE] = LOCAL
         outputs = os.O_WRONLY | os.O_CREAT | os.O_APPEND
         pid = os.posix_spawn(
@@ -61,7 +62,7 @@ class DetachedProcess:
             ),
             setsid=True,
         )
-        # It is our child and not waited for, so its entry in /proc exists even if it has ended already.
+        # It is our child and not waited for, so its entry in /proc exists even if it has already exited.
         identity = _Identity(pid, _stat(pid)[1], _boot_id())
         try:
             self._write(identity)
@@ -73,7 +74,7 @@ class DetachedProcess:
 
     @property
     def pid(self) -> int | None:
-        """None if it has ended."""
+        """None if it has exited."""
         identity = self._read()
         return identity.pid if identity is not None and _state(identity) is not State.DEAD else None
 
@@ -83,7 +84,7 @@ class DetachedProcess:
         return State.DEAD if identity is None else _state(identity)
 
     def send(self, number: signal.Signals) -> bool:
-        """False if it has ended, and no signal was sent. Raises PermissionError."""
+        """False if it has exited, and no signal was sent. Raises PermissionError."""
         identity = self._read()
         if identity is None:
             return False
@@ -92,7 +93,7 @@ class DetachedProcess:
         except ProcessLookupError:
             return False
         try:
-            # Check after opening: from then on the descriptor can only mean this process.
+            # Check after opening: from then on the descriptor can only refer to this process.
             if _state(identity) is State.DEAD:
                 return False
             signal.pidfd_send_signal(descriptor, number)
@@ -117,14 +118,14 @@ class DetachedProcess:
         new.rename(self._pid_file)
 
     def _read(self) -> _Identity | None:
-        """None also for a file in another format: its pid may belong to any process."""
+        """None if the file is missing or malformed: its pid could belong to any process."""
         try:
             fields = json.loads(self._pid_file.read_bytes())
             identity = _Identity(**fields)
         except (FileNotFoundError, ValueError, TypeError):
             return None
-        sound = type(identity.pid) is int and identity.pid > 1 and type(identity.start_ticks) is int
-        return identity if sound else None
+        is_valid = type(identity.pid) is int and identity.pid > 1 and type(identity.start_ticks) is int
+        return identity if is_valid else None
 
 
 def _state(identity: _Identity) -> State:
@@ -134,7 +135,7 @@ def _state(identity: _Identity) -> State:
         letter, start_ticks = _stat(identity.pid)
     except (FileNotFoundError, ProcessLookupError):
         return State.DEAD
-    # A zombie has ended; its parent has not collected it yet.
+    # A zombie has exited, but has not been reaped yet.
     if start_ticks != identity.start_ticks or letter in "ZX":
         return State.DEAD
     return State.PAUSED if letter in "Tt" else State.RUNNING

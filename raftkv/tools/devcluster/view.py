@@ -14,7 +14,8 @@ from raftkv.observability.health.collector import collect
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
-from raftkv.tools.devcluster.directory import HOST, LocalCluster, LocalMember
+from raftkv.system.launcher.ports import HOST
+from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 

@@ -14,7 +14,7 @@ from raftkv.config.urls import Url
 from raftkv.observability.health.commands import COMPOSE, LOCAL, SYSTEMD, Commands, legend
 from raftkv.observability.health.drift import QUOTA
 from raftkv.observability.health.readings import is_etcd, quota_bytes
-from raftkv.tools.devcluster.directory import HOST
+from raftkv.system.launcher.ports import HOST
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView

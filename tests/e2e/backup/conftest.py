@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 from tests.e2e.backup.histories_support import LocalBackup
 from tests.support.backup_service import S3_KEYS, Backup
 from tests.support.processes import Server

@@ -36,7 +36,7 @@ from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import decode_entries, encode_entries
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.encryption import NO_IDENTITIES
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, plan, read_catalog, read_restorable

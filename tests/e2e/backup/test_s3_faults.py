@@ -15,7 +15,7 @@ from xml.sax.saxutils import escape
 
 import pytest
 
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup.errors import BackupError, TargetError
 from raftkv.tools.backup.targets import s3
 from raftkv.tools.backup.targets.s3_settings import read_settings

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 from tests.support.certificates import Authority
 from tests.support.etcd_names import EtcdNames
 from tests.support.secure import client_flags, ctl_flags, peer_flags

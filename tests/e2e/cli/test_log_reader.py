@@ -10,7 +10,8 @@ from pathlib import Path
 
 from tests.support.endpoints import open_channel
 from tests.support.member_client import MemberClient
-from tests.support.processes import RAFTKV, Server, clean_environment
+from tests.support.processes import RAFTKV, START_S, Server, clean_environment
+from tests.support.waiting import wait_until
 
 PATIENCE_S = 30.0
 
@@ -20,11 +21,10 @@ def test_a_member_whose_log_is_not_read_serves_and_ends(tmp_path: Path) -> None:
     reader, writer = os.pipe()
     with subprocess.Popen(server.command(), stderr=writer, stdout=writer, env=clean_environment()) as process:
         try:
-            server._process = process
-            server.wait_serving()
+            client = MemberClient(server.endpoint)
+            wait_until("the member serves", client.status, START_S)
             _fill(writer)
             os.close(writer)
-            client = MemberClient(server.endpoint)
             client.put(b"a")
             with open_channel(server.endpoint, ()) as channel:  # this is worth a line
                 channel.unary_unary("/etcdserverpb.Maintenance/Defragment")(b"", timeout=PATIENCE_S)

@@ -106,7 +106,7 @@ def test_etcd_has_all_data_or_fails_after_a_kill_at_any_point(etcd: Program, mem
 def test_etcd_fails_on_a_directory_that_raftkv_made(etcd: Program, member: Member) -> None:
     restart(member, CONVERTING)
     member.client.put(b"key", b"of raftkv")
-    with pytest.raises(ServerNotServingError, match="ended with exit code"):
+    with pytest.raises(ServerNotServingError, match="failed to start"):
         restart(member, etcd)
     restart(member, CONVERTING)
     assert member.client.value(b"key") == b"of raftkv"

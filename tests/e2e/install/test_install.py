@@ -10,7 +10,7 @@ from shutil import copytree, ignore_patterns, which
 
 import pytest
 
-from raftkv.testing._ports import HeldPort
+from raftkv.system.launcher.ports import HeldPort
 from raftkv.version import RAFTKV_VERSION
 from tests.support.processes import START_S, clean_environment
 from tests.support.waiting import wait_until

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.client import Client
-from raftkv.testing._place import empty
+from raftkv.testing._sandbox import clear_store
 from tests.support.processes import RAFTKV, Server
 
 
@@ -31,7 +31,7 @@ def new_member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 def _emptied(server: Server) -> Iterator[Client]:
     with Client(server.endpoint, timeout=60) as client:
-        assert empty(client, has_auth=False, members=1)
+        assert clear_store(client, has_auth=False, members=1)
         yield client
         for user in client.auth.users():
             client.auth.delete_user(user)

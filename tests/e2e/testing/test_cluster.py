@@ -43,7 +43,7 @@ def test_a_paused_leader_no_longer_counts(cluster):
     assert leader.state == "running"
 
 
-def test_a_leader_that_is_cut_off_cannot_write(cluster):
+def test_a_partitioned_leader_cannot_write(cluster):
     old = cluster.wait_for_leader()
     cluster.partition(old)
     with old.client(timeout=1) as client, pytest.raises(EtcdError):
@@ -100,7 +100,7 @@ def test_reset_repairs_and_empties(cluster):
 def test_reset_brings_a_removed_member_back(cluster):
     with cluster.client(timeout=60) as client:
         removed = next(each for each in client.members.list() if each.name == "m1")
-        # Refused until the members have been connected for a while.
+        # Rejected until the members have been connected for a while.
         wait_until("m1 is removed", lambda: succeeds(client.members.remove, removed.id))
     cluster.reset()
     with cluster.client() as client:
@@ -116,15 +116,12 @@ def test_wrong_names_are_rejected(cluster):
         Cluster(0)
 
 
-def test_tls_authentication_and_asyncio():
-    async def use():
-        async with Cluster(3, tls=True, auth=True) as cluster, cluster.async_client(timeout=60) as client:
-            await client.put("greeting", "hello")
-            assert await asyncio.to_thread(cluster.wait_for_leader)
-            await asyncio.to_thread(cluster.reset)
-            return await client.get("greeting")
-
-    assert asyncio.run(use()) is None
+async def test_tls_authentication_and_asyncio():
+    async with Cluster(3, tls=True, auth=True) as cluster, cluster.async_client(timeout=60) as client:
+        await client.put("greeting", "hello")
+        assert await asyncio.to_thread(cluster.wait_for_leader)
+        await asyncio.to_thread(cluster.reset)
+        assert await client.get("greeting") is None
 
 
 def succeeds(call, *arguments):

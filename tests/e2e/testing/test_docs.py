@@ -1,4 +1,4 @@
-"""The examples of docs/guide/testing.md do what they say."""
+"""The examples of docs/guide/testing.md work."""
 
 import re
 import subprocess

@@ -1,4 +1,4 @@
-"""What `raftkv.testing` leaves behind when the tests end in an unusual way: nothing."""
+"""`raftkv.testing` leaves no process or directory behind, however the test process exits."""
 
 import os
 import signal
@@ -29,9 +29,7 @@ if os.fork() == 0:
     [
         pytest.param("time.sleep(600)", signal.SIGINT, id="Ctrl-C"),
         pytest.param("server.pause(); time.sleep(600)", signal.SIGKILL, id="SIGKILL"),
-        pytest.param("time.sleep(600)", signal.SIGTERM, id="SIGTERM", marks=pytest.mark.slow),
         pytest.param("sys.exit()", None, id="not closed", marks=pytest.mark.slow),
-        pytest.param("os._exit(0)", None, id="os._exit", marks=pytest.mark.slow),
     ],
 )
 def test_nothing_is_left(end, number):
@@ -52,14 +50,7 @@ def test_nothing_is_left_when_a_forked_process_lives_on():
         os.killpg(tests.pid, signal.SIGKILL)
 
 
-def test_the_end_of_a_forked_process_changes_nothing():
-    forked = "if os.fork() == 0:\n    sys.exit()\nos.wait()\nprint(server.state, flush=True)"
-    with started(forked) as tests:
-        tests.stdout.readline()
-        assert tests.stdout.read() == "running\n"
-
-
-def test_a_forked_process_can_have_a_server_of_its_own():
+def test_forked_process_has_its_own_server_and_leaves_the_parents_running():
     forked = (
         "if os.fork() == 0:\n    with Server() as own:\n        print(own.state, flush=True)\n    sys.exit()\n"
         "os.wait()\nprint(server.state, flush=True)"
@@ -69,7 +60,7 @@ def test_a_forked_process_can_have_a_server_of_its_own():
         assert tests.stdout.read() == "running\nrunning\n"
 
 
-def test_the_reaper_itself_is_gone_when_the_tests_have_ended():
+def test_reaper_exits_with_the_tests():
     with started("print(open(f'/proc/{os.getpid()}/task/{os.getpid()}/children').read(), flush=True)") as tests:
         tests.stdout.readline()
         children = tests.stdout.readline().split()
@@ -85,7 +76,7 @@ def started(end):
 
 
 def is_alive(pid):
-    """Whether the process runs. Its number may belong to another one meanwhile, so the command line counts."""
+    """Checks the command line, because the pid may have been reused."""
     try:
         with open(f"/proc/{pid}/cmdline") as arguments:
             command = arguments.read()

@@ -1,4 +1,4 @@
-"""The fixtures for pytest, in a run of their own as in a user's project."""
+"""The fixtures for pytest, in a separate pytest run, as in a user's project."""
 
 import subprocess
 import sys
@@ -8,11 +8,11 @@ import pytest
 USES = """
 import pytest
 
-@pytest.mark.parametrize("turn", range(4))
-def test_store(turn, raftkv_client, raftkv_server):
+@pytest.mark.parametrize("number", range(4))
+def test_store(number, raftkv_client, raftkv_server):
     assert raftkv_client.count(prefix="") == 0
-    raftkv_client.put("turn", str(turn))
-    if turn == 1:
+    raftkv_client.put("number", str(number))
+    if number == 1:
         raftkv_server.kill()
 """
 FAILS = """
@@ -34,8 +34,9 @@ def raftkv_options():
     return {"auth": True}
 """
 OPTED = """
-def test_options(raftkv_client):
+def test_options(raftkv_client, raftkv_cluster):
     assert raftkv_client.auth.is_enabled()
+    assert raftkv_cluster.wait_for_leader()
 """
 
 
@@ -70,19 +71,13 @@ def test_a_failed_test_shows_the_log(run):
 
 
 @pytest.mark.slow
-def test_options(run):
+def test_options_apply_to_server_and_cluster(run):
     code, output = run(conftest=OPTIONS, test_opted=OPTED)
     assert code == 0, output
 
 
 def test_a_project_that_does_not_use_them_imports_no_client(run):
     code, output = run(test_without=WITHOUT)
-    assert code == 0, output
-
-
-@pytest.mark.slow
-def test_the_cluster(run):
-    code, output = run(test_cluster="def test_cluster(raftkv_cluster):\n    assert raftkv_cluster.wait_for_leader()")
     assert code == 0, output
 
 

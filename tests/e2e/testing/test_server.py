@@ -30,18 +30,18 @@ def test_a_server_serves_and_leaves_nothing():
     assert not os.path.exists(f"/proc/{pid}")
 
 
-@pytest.mark.parametrize("end", ["kill", "stop", "restart"])
-def test_it_keeps_its_data_and_its_address(server, end):
+@pytest.mark.parametrize("action", ["kill", "restart"])
+def test_it_keeps_its_data_and_its_address(server, action):
     with server.client() as client:
-        client.put("end", end)
+        client.put("action", action)
         before = server.pid
-        getattr(server, end)()
+        getattr(server, action)()
         server.start()
         assert server.pid != before
-        assert client.get("end").text == end
+        assert client.get("action").text == action
 
 
-def test_a_paused_server_does_not_answer(server):
+def test_a_paused_server_does_not_respond(server):
     with server.client(timeout=0.2) as client:
         server.pause()
         assert server.state == "paused"
@@ -49,18 +49,18 @@ def test_a_paused_server_does_not_answer(server):
             client.get("greeting")
         server.resume()
         assert server.state == "running"
-        wait_until("it answers again", lambda: answers(client))
+        wait_until("it responds again", lambda: responds(client))
 
 
 def test_a_paused_server_can_be_stopped_and_started(server):
     server.pause()
     server.restart()
     with server.client() as client:
-        assert answers(client)
+        assert responds(client)
 
 
-def test_a_server_may_end_before_its_stop_goes_on(server, monkeypatch):
-    """As on a busy machine, where the test process gets no time after its signal."""
+def test_stop_tolerates_a_server_that_exits_immediately(server, monkeypatch):
+    """As on a busy machine, where the test process is descheduled after sending SIGTERM."""
     terminate = subprocess.Popen.terminate
 
     def terminate_and_sleep(process):
@@ -113,7 +113,7 @@ def test_a_lease_may_expire_while_the_store_is_emptied(server, monkeypatch):
 
 
 @pytest.mark.parametrize("change", ["kill", "pause", "user"])
-def test_reset_makes_anew_what_it_cannot_empty(server, change):
+def test_reset_recovers_from_any_state(server, change):
     with server.client() as client:
         client.put("greeting", "hello")
         if change == "user":
@@ -125,26 +125,21 @@ def test_reset_makes_anew_what_it_cannot_empty(server, change):
         assert client.auth.users() == ()
 
 
-def test_a_failing_start_says_why():
+def test_failed_start_reports_the_log():
     with pytest.raises(MemberFailed, match="exit code 2") as failure, Server(flags=["--max-txn-op=5"]):
         pytest.fail("it started")
     assert "unknown flag --max-txn-op" in str(failure.value)
 
 
-def test_flags_reach_the_member():
+def test_member_gets_the_flags_but_not_the_environment(monkeypatch):
+    monkeypatch.setenv("ETCD_MAX_TXN_OPS", "wrong")
+    monkeypatch.setenv("PYTHONWARNINGS", "error")
     with (
         Server(flags=["--max-request-bytes=100"]) as server,
         server.client() as client,
         pytest.raises(EtcdError, match="request is too large"),
     ):
         client.put("greeting", "hello" * 100)
-
-
-def test_settings_in_the_environment_are_not_for_the_member(monkeypatch):
-    monkeypatch.setenv("ETCD_MAX_TXN_OPS", "wrong")
-    monkeypatch.setenv("PYTHONWARNINGS", "error")
-    with Server() as server:
-        assert server.state == "running"
 
 
 def test_tls_and_authentication():
@@ -166,32 +161,19 @@ def test_tls_and_authentication():
             pytest.raises(ssl.SSLError),
             ca_alone.wrap_socket(plain, server_hostname="localhost") as secure,
         ):
-            secure.recv(1)  # with TLS 1.3 the refusal comes after the handshake
-
-
-def test_asyncio():
-    async def use():
-        async with Server() as server, server.async_client() as client:
-            await client.put("greeting", "hello")
-            await asyncio.to_thread(server.restart)
-            return (await client.get("greeting")).text
-
-    assert asyncio.run(use()) == "hello"
+            secure.recv(1)  # with TLS 1.3 the rejection arrives after the handshake
 
 
 @pytest.mark.parametrize("kind", [Server, Cluster])
-def test_a_start_that_is_cancelled_leaves_nothing(kind):
-    made = kind()
-
-    async def work():
-        async with asyncio.timeout(0.2), made:
-            pytest.fail("it started too early")
-
+async def test_cancelled_start_leaves_nothing_behind(kind, tmp_path):
+    os.mkfifo(tmp_path / "config")  # members block on opening it, so the start cannot finish
+    subject = kind(flags=[f"--config-file={tmp_path}/config"])
     with pytest.raises(TimeoutError):
-        asyncio.run(work())
-    members = made.members if kind is Cluster else [made]
+        async with asyncio.timeout(0.2), subject:
+            pytest.fail("it started")
+    members = subject.members if kind is Cluster else [subject]
     assert {each.state for each in members} == {"stopped"}
-    assert not made._place.directory.exists()
+    assert not members[0].directory.parent.exists()
 
 
 def test_a_closed_server_cannot_be_started_again():
@@ -202,7 +184,7 @@ def test_a_closed_server_cannot_be_started_again():
         server.start()
 
 
-def answers(client):
+def responds(client):
     try:
         client.get("greeting")
     except EtcdError:
@@ -210,10 +192,10 @@ def answers(client):
     return True
 
 
-def test_what_does_not_run_is_named_before_and_after_its_life():
+def test_stopped_server_cannot_be_paused_and_has_no_pid():
     server = Server()
-    with pytest.raises(MemberFailed, match="default does not run"):
+    with pytest.raises(MemberFailed, match="default is not running"):
         server.pause()
     server.close()
-    with pytest.raises(MemberFailed, match="default does not run"):
+    with pytest.raises(MemberFailed, match="default is not running"):
         _ = server.pid

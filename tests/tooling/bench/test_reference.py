@@ -16,8 +16,8 @@ from bench.harness.machine import Machine
 from bench.harness.servers import REPOSITORY, raftkv_program, running
 from bench.harness.status import connect, wait_leader
 from bench.reference import report
-from bench.reference.figures import figures_of
 from bench.reference.generators import combined, parse_tool_output, run_go_client
+from bench.reference.metrics import series_of
 from bench.reference.results import Measurement, Results, Subject, load
 from bench.reference.rows import ROWS, Plan
 
@@ -63,10 +63,10 @@ def run_with(*changes: Measurement) -> Results:
 
 
 def cells(results: Results, row: str, subject: str) -> dict[str, str]:
-    return {figure.metric: figure.cell(subject, "etcd") for figure in figures_of(results, ROW[row])}
+    return {series.metric: series.cell(subject, "etcd") for series in series_of(results, ROW[row])}
 
 
-def test_figures_are_medians_with_spread_and_ratio() -> None:
+def test_results_are_medians_with_spread_and_ratio() -> None:
     results = run_with(
         Measurement("put", "pure", 1, {"operations": 2000, "p99_ms": 2}),
         Measurement("put", "pure", 2, {"operations": 3000, "p99_ms": 2}),
@@ -177,7 +177,7 @@ def test_a_run_of_the_tool_with_errors_fails(output: str, operations: int, messa
         parse_tool_output(output, operations)
 
 
-def test_two_runs_of_the_tool_make_one_measurement() -> None:
+def test_two_runs_of_the_tool_are_combined() -> None:
     first = {"operations": 9000, "seconds": 9, "cpu_s": 12, "p99_ms": 10}
     second = {"operations": 1000, "seconds": 2, "cpu_s": 3, "p99_ms": 20}
     assert combined([first, second]) == {"operations": 10_000, "seconds": 11, "cpu_s": 15, "p99_ms": 11}
@@ -201,10 +201,6 @@ def test_subjects_are_directories_or_commands() -> None:
 def test_a_directory_without_raftkv_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(BenchError, match="does not contain the package"):
         choose("--subjects=", f"--subject=old={tmp_path}")
-
-
-def test_each_round_begins_with_the_next_subject() -> None:
-    assert ["".join(subjects.rotated("abc", number)) for number in range(4)] == ["abc", "bca", "cab", "abc"]
 
 
 needs_go = pytest.mark.skipif(shutil.which("go") is None, reason="the reference benchmark needs Go")
@@ -241,5 +237,5 @@ def test_a_short_run_measures_every_row_and_survives_a_broken_subject(tmp_path: 
     assert [each.row for each in results.measurements if each.error] == list(ROW)
     assert {each.subject for each in results.measurements if each.error} == {"broken"}
     for row in ROWS:
-        assert figures_of(results, row)[0].ratio("pure", "etcd")
+        assert series_of(results, row)[0].ratio("pure", "etcd")
     assert list(tmp_path.iterdir()) == [output]

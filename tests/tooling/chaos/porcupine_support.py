@@ -1,4 +1,4 @@
-"""Builds porcupine's judge, and translates our histories for it."""
+"""Builds the Porcupine checker, and translates our histories for it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def build(directory: Path) -> Path:
     return program
 
 
-def judged(program: Path, histories: Sequence[list[Call]]) -> list[Result]:
+def porcupine_verdicts(program: Path, histories: Sequence[list[Call]]) -> list[Result]:
     done = subprocess.run((program,), input=json.dumps(histories), capture_output=True, text=True, check=True)
     return [VERDICTS[word] for word in done.stdout.split()]
 
@@ -50,11 +50,11 @@ def _cells(key: str, value: str | None, revision: int) -> list[Call]:
 
 
 def call_of(op: Op) -> Call | None:
-    """None: it had no effect, and says nothing."""
+    """None: it had no effect, and observed nothing."""
     if op.outcome is Outcome.FAILED or (op.outcome is Outcome.UNKNOWN and op.kind is Kind.READ):
         return None
-    answered = op.outcome is Outcome.OK
-    call = _times(op.called_s, op.returned_s if answered else NEVER)
+    succeeded = op.outcome is Outcome.OK
+    call = _times(op.called_s, op.returned_s if succeeded else NEVER)
     # A delete of nothing fits every state without the key; one that says so and shows a value fits none.
     decides = op.kind is Kind.CAS or (op.kind is Kind.DELETE and op.seen is not None)
     call |= {"group": op.key, "took": op.took or not decides, "revision": op.revision}
@@ -64,7 +64,7 @@ def call_of(op: Op) -> Call | None:
         call["writes"] = [{"key": op.key, "value": op.value}]
     if op.kind is Kind.DELETE:
         call["deletes"] = [op.key]
-    if answered and (op.kind in (Kind.READ, Kind.DELETE) or not op.took):
+    if succeeded and (op.kind in (Kind.READ, Kind.DELETE) or not op.took):
         call["before"] = _cells(op.key, op.seen, op.seen_revision)
     return call
 

@@ -1,4 +1,4 @@
-"""Short ways to write histories down."""
+"""Shorthands for writing histories."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ def cas(
     key: str = "k",
     member: str = "m1",
 ) -> Op:
-    """A compare-and-set that took."""
+    """A compare-and-set that succeeded."""
     op = _op(Kind.CAS, key, called, returned, member)
     op.value, op.expected_revision, op.revision, op.took = value, expected_revision, revision, True
     return op
 
 
 def missed(cas: Op, seen: str | None, at: int, store: int) -> Op:
-    """The same compare-and-set, which found something else."""
+    """The same compare-and-set, with a failed comparison."""
     return replace(cas, took=False, seen=seen, seen_revision=at, revision=store)
 
 
@@ -58,12 +58,12 @@ def delete(called: float, returned: float, seen: str | None, at: int, revision: 
 
 
 def unknown(op: Op) -> Op:
-    """The same call without an answer."""
+    """The same call with an unknown outcome."""
     return replace(
         op, outcome=Outcome.UNKNOWN, returned_s=NEVER, took=False, seen=None, seen_revision=0, revision=0, error="gone"
     )
 
 
 def failed(op: Op) -> Op:
-    """The same call, refused."""
-    return replace(op, outcome=Outcome.FAILED, took=False, seen=None, seen_revision=0, revision=0, error="refused")
+    """The same call, rejected."""
+    return replace(op, outcome=Outcome.FAILED, took=False, seen=None, seen_revision=0, revision=0, error="rejected")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import ClassVar, Self
 
@@ -20,7 +19,7 @@ def hash_of(number: int) -> HashKV:
 
 
 class FakeClient:
-    """Answers from tables by member."""
+    """Responds from per-member tables."""
 
     rejections: ClassVar[dict[str, int]] = {}
     """Puts that fail before one works."""
@@ -58,41 +57,41 @@ class FakeClient:
 
 @pytest.fixture(autouse=True)
 def _fake_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aftermath, "_AGAIN_S", 0.01)
+    monkeypatch.setattr(aftermath, "_RETRY_INTERVAL_S", 0.01)
     for table in (FakeClient.rejections, FakeClient.hashes, FakeClient.revisions, FakeClient.asked):
         table.clear()
 
 
-def test_every_member_takes_a_write_in_the_end() -> None:
+async def test_writes_are_retried_until_they_succeed() -> None:
     FakeClient.rejections["m2"] = 3
-    after = asyncio.run(aftermath.writes_again(MEMBERS, FakeClient, within_s=5))
+    after = await aftermath.writes_again(MEMBERS, FakeClient, within_s=60)
     assert after.alive == ("m1", "m2", "m3")
     assert after.verdict.result is Result.PASSED
     assert FakeClient.rejections["m2"] == 0
 
 
-def test_a_member_that_takes_none_fails_the_run_and_is_named() -> None:
+async def test_member_that_accepts_no_write_fails_the_check() -> None:
     FakeClient.rejections["m3"] = 1_000_000
-    after = asyncio.run(aftermath.writes_again(MEMBERS, FakeClient, within_s=0.1))
+    after = await aftermath.writes_again(MEMBERS, FakeClient, within_s=0.1)
     assert after.alive == ("m1", "m2")
     assert after.verdict.result is Result.FAILED
-    assert after.verdict.evidence == ("m3 accepted no write within 0.1 s after the faults; last answer: no leader yet",)
+    assert after.verdict.evidence == ("m3 accepted no write within 0.1 s after the faults; last error: no leader yet",)
 
 
-def test_the_same_hash_everywhere() -> None:
+async def test_equal_hashes_pass() -> None:
     FakeClient.hashes.update(dict.fromkeys(MEMBERS, hash_of(0xABC)))
     FakeClient.revisions["m2"] = 7
-    assert asyncio.run(aftermath.same_hashes(MEMBERS, FakeClient)).result is Result.PASSED
+    assert (await aftermath.same_hashes(MEMBERS, FakeClient)).result is Result.PASSED
     assert FakeClient.asked == [7, 7, 7], "a revision that all have applied"
 
 
-def test_one_member_that_differs() -> None:
+async def test_different_hash_fails() -> None:
     FakeClient.hashes.update(dict.fromkeys(MEMBERS, hash_of(0xABC)), m3=hash_of(0xDEF))
-    found = asyncio.run(aftermath.same_hashes(MEMBERS, FakeClient))
+    found = await aftermath.same_hashes(MEMBERS, FakeClient)
     assert found.result is Result.FAILED
     assert "m3 0x00000def" in found.evidence[0]
 
 
-def test_a_member_that_does_not_answer_leaves_it_undecided() -> None:
+async def test_unresponsive_member_leaves_the_check_undecided() -> None:
     FakeClient.hashes.update(m1=hash_of(0xABC), m2=hash_of(0xABC))
-    assert asyncio.run(aftermath.same_hashes(MEMBERS, FakeClient, within_s=0.1)).result is Result.UNDECIDED
+    assert (await aftermath.same_hashes(MEMBERS, FakeClient, within_s=0.1)).result is Result.UNDECIDED

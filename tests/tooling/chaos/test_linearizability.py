@@ -32,9 +32,9 @@ NEVER = math.inf
 GOOD = {
     "nothing at all": [],
     "one after the other": [call(0, 1, "write", 1), call(2, 3, "read", 1)],
-    "a read beside a write may see the old": [call(0, 9, "write", 1), call(1, 2, "read", 0)],
+    "a read concurrent with a write may see the old value": [call(0, 9, "write", 1), call(1, 2, "read", 0)],
     "or the new": [call(0, 9, "write", 1), call(1, 2, "read", 1)],
-    "a write without an answer may have happened": [call(0, NEVER, "write", 1), call(5, 6, "read", 1)],
+    "a write without a response may have happened": [call(0, NEVER, "write", 1), call(5, 6, "read", 1)],
     "or not": [call(0, NEVER, "write", 1), call(5, 6, "read", 0)],
     "or happen late": [call(0, NEVER, "write", 1), call(5, 6, "read", 0), call(7, 8, "read", 1)],
     "intervals that touch overlap": [call(0, 1, "write", 1), call(1, 2, "read", 0)],
@@ -50,14 +50,14 @@ BAD = {
     "a stale read": [call(0, 1, "write", 1), call(2, 3, "read", 0)],
     "a value from nowhere": [call(0, 1, "read", 7)],
     "the old after the new": [call(0, 9, "write", 1), call(1, 2, "read", 1), call(3, 4, "read", 0)],
-    "a write without an answer, undone": [call(0, NEVER, "write", 1), call(5, 6, "read", 1), call(7, 8, "read", 0)],
+    "a write without a response, undone": [call(0, NEVER, "write", 1), call(5, 6, "read", 1), call(7, 8, "read", 0)],
     "two readers that disagree": [
         call(0, 4, "write", 1),
         call(0, 4, "write", 2),
         call(5, 6, "read", 1),
         call(7, 8, "read", 2),
     ],
-    "a write seen before it was asked for": [call(0, 1, "read", 1), call(2, 3, "write", 1)],
+    "a write seen before it was requested": [call(0, 1, "read", 1), call(2, 3, "write", 1)],
 }
 
 
@@ -67,7 +67,7 @@ def test_a_good_history_has_an_order(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_has_none(name: str) -> None:
+def test_a_bad_history_has_no_order(name: str) -> None:
     assert search(BAD[name], 0, step) is Order.IMPOSSIBLE
 
 
@@ -97,7 +97,7 @@ def _possible(order: tuple[Interval[Action], ...]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Interval[Action]]:
-    """Few calls, moments and values, so that intervals overlap and touch, and values repeat."""
+    """Few calls, times and values, so that intervals overlap and touch, and values repeat."""
     found = []
     for _ in range(draw(st.integers(0, 6))):
         called = draw(st.integers(0, 8))
@@ -108,40 +108,40 @@ def histories(draw: st.DrawFn) -> list[Interval[Action]]:
 
 @given(histories())
 @settings(max_examples=400, deadline=None)
-def test_the_search_agrees_with_its_twin(history: list[Interval[Action]]) -> None:
+def test_search_agrees_with_brute_force(history: list[Interval[Action]]) -> None:
     assert (search(history, 0, step) is Order.EXISTS) == every_order(history)
 
 
 @given(histories())
 @settings(max_examples=200, deadline=None)
-def test_the_first_failure_is_the_first(history: list[Interval[Action]]) -> None:
+def test_first_failure_finds_the_shortest_invalid_prefix(history: list[Interval[Action]]) -> None:
     """Up to the culprit's return there is no order; up to every earlier return there is one."""
     if search(history, 0, step) is not Order.IMPOSSIBLE:
         return
     failure = first_failure(history, 0, step)
     assert failure is not None
-    culprit, beginning = failure
-    moment = history[culprit].returned
-    assert [index for index, _ in until(history, moment)] == beginning
-    assert not every_order([each for _, each in until(history, moment)])
+    culprit, prefix = failure
+    time_s = history[culprit].returned
+    assert [index for index, _ in until(history, time_s)] == prefix
+    assert not every_order([each for _, each in until(history, time_s)])
     for each in history:
-        if each.returned < moment:
+        if each.returned < time_s:
             assert every_order([interval for _, interval in until(history, each.returned)])
 
 
-def test_a_beginning_holds_what_was_called_by_then_as_it_was_then() -> None:
-    """What has not returned yet is in it, and may come to pass or not."""
+def test_prefix_treats_calls_in_flight_as_pending() -> None:
     over, in_flight, later = call(0, 1, "write", 1), call(1, 5, "write", 2), call(4, 5, "read", 2)
     assert until([over, in_flight, later], 3) == [(0, over), (1, in_flight._replace(returned=NEVER))]
 
 
-def test_without_time_the_search_does_not_guess() -> None:
-    """Twenty concurrent writes and a read that fits none: more configurations than the moment allows."""
+def test_search_is_undecided_after_its_deadline() -> None:
+    """Twenty concurrent writes and a read that fits none: more configurations than fit before the first check of the
+    deadline."""
     history = [call(0, 1, "write", value) for value in range(1, 21)] + [call(2, 3, "read", 99)]
     assert search(history, 0, step, give_up_at=monotonic() - 1) is Order.UNDECIDED
 
 
-def test_many_calls_that_never_return_do_not_hold_it_up() -> None:
+def test_many_pending_calls_do_not_slow_the_search() -> None:
     history = [call(0, NEVER, "write", value) for value in range(1, 40)]
     history += [call(index, index + 0.5, "read", 0) for index in range(1, 200)]
     assert search(history, 0, step, give_up_at=monotonic() + 10) is Order.EXISTS

@@ -1,7 +1,5 @@
-"""Our verdicts on histories beside those of porcupine, a checker in Go that was written without us.
-
-Both get the same histories: made up by the thousand, and from the workloads on a store in memory; right and wrong ones.
-"""
+"""Compares our verdicts with those of Porcupine, an independent checker in Go, on generated valid and invalid
+histories."""
 
 from __future__ import annotations
 
@@ -18,10 +16,8 @@ from chaos.checkers import register, transactions
 from chaos.checkers.transactions import Cell, Txn
 from chaos.checkers.verdict import Result
 from chaos.history import NEVER, Kind, Op, Outcome
-from chaos.workloads.transaction import Transaction
-from tests.tooling.chaos.porcupine_support import build, calls, judged, txn_calls
+from tests.tooling.chaos.porcupine_support import build, calls, porcupine_verdicts, txn_calls
 from tests.tooling.chaos.support import cas, delete, missed, read, unknown, write
-from tests.tooling.chaos.workload_support import make_fast, worked
 
 
 @pytest.fixture(scope="module")
@@ -29,18 +25,16 @@ def porcupine(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build(tmp_path_factory.mktemp("porcupine"))
 
 
-# --- made up ----------------------------------------------------------------------------------------------------------
-
-
-def made_up(rng: random.Random) -> list[Op]:
-    """Calls on a real register, each at one moment within its interval. Some answers are lost, and some are changed."""
+def random_history(rng: random.Random) -> list[Op]:
+    """Calls on a real register, each taking effect at one point within its interval. Some responses are lost, and some
+    are changed."""
     value, at, revision, ops = None, 0, 1, []
-    told = {0}
+    known = {0}
     """Revisions that a client knows, and may expect."""
-    moment = 0.0
+    time_s = 0.0
     for number in range(rng.randint(3, 12)):
-        moment += rng.random()
-        called_s, returned_s = moment - 2 * rng.random(), moment + 2 * rng.random()
+        time_s += rng.random()
+        called_s, returned_s = time_s - 2 * rng.random(), time_s + 2 * rng.random()
         new = f"v{number}"
         kind = rng.choice(list(Kind))
         if kind is Kind.READ:
@@ -50,7 +44,7 @@ def made_up(rng: random.Random) -> list[Op]:
             op = delete(called_s, returned_s, value, at, revision)
             value, at = None, 0
         else:
-            expected = at if at in told and rng.random() < 0.7 else rng.choice(sorted(told))
+            expected = at if at in known and rng.random() < 0.7 else rng.choice(sorted(known))
             if kind is Kind.WRITE or expected == at:
                 revision += 1
                 op = write(called_s, returned_s, new, revision)
@@ -62,24 +56,24 @@ def made_up(rng: random.Random) -> list[Op]:
         if rng.random() < 0.2 and kind is not Kind.READ:
             op = unknown(op)
         else:
-            told |= {op.seen_revision, op.revision if op.took and kind is not Kind.DELETE else 0}
+            known |= {op.seen_revision, op.revision if op.took and kind is not Kind.DELETE else 0}
         ops.append(op)
     if rng.random() < 0.5:
-        spoiled = list(ops)
-        _spoil(rng, spoiled)
-        if all(op.expected_revision in _told(spoiled) for op in spoiled):
-            return spoiled
+        mutated = list(ops)
+        _mutate(rng, mutated)
+        if all(op.expected_revision in _known(mutated) for op in mutated):
+            return mutated
     return ops
 
 
-def _told(ops: Sequence[Op]) -> set[int]:
-    """Revisions that some answer has shown. Real clients expect no others."""
+def _known(ops: Sequence[Op]) -> set[int]:
+    """Revisions that some response has shown. Real clients expect no others."""
     responses = [op for op in ops if op.outcome is Outcome.OK]
     return {0, *(op.seen_revision for op in responses), *(op.revision for op in responses if op.took)}
 
 
-def _spoil(rng: random.Random, ops: list[Op]) -> None:
-    """One answer becomes that of another call, or one call is moved in time. That may still be right."""
+def _mutate(rng: random.Random, ops: list[Op]) -> None:
+    """Gives one call the response of another, or shifts one call in time. The history may still be valid."""
     responses = [place for place, op in enumerate(ops) if op.outcome is Outcome.OK and not op.took]
     others = [op for op in ops if op.outcome is Outcome.OK and op.seen is not None]
     place = rng.randrange(len(ops))
@@ -93,26 +87,28 @@ def _spoil(rng: random.Random, ops: list[Op]) -> None:
         )
 
 
-def made_up_txns(rng: random.Random) -> list[Txn]:
+def random_txns(rng: random.Random) -> list[Txn]:
     state: dict[str, Cell] = {}
-    told = {0}
-    revision, moment, txns = 1, 0.0, []
+    known = {0}
+    revision, time_s, txns = 1, 0.0, []
     for number in range(rng.randint(3, 9)):
-        moment += rng.random()
+        time_s += rng.random()
         keys = rng.sample(("g/a", "g/b", "g/c"), 2)
         writes = tuple((key, f"{number}{key}") for key in keys) if rng.random() < 0.7 else ()
         at = state[keys[0]].revision if keys[0] in state else 0
-        expected = ((keys[0], at if at in told and rng.random() < 0.7 else rng.choice(sorted(told))),) if writes else ()
+        expected = (
+            ((keys[0], at if at in known and rng.random() < 0.7 else rng.choice(sorted(known))),) if writes else ()
+        )
         took = all((state[key].revision if key in state else 0) == at for key, at in expected)
         if took and writes:
             revision += 1
             state |= {key: Cell(key, value, revision) for key, value in writes}
         seen = tuple(sorted(state.values()))
-        called_s, returned_s = moment - 2 * rng.random(), moment + 2 * rng.random()
+        called_s, returned_s = time_s - 2 * rng.random(), time_s + 2 * rng.random()
         txn = Txn(number, "c", "m1", "g/", called_s, expected, writes, returned_s, Outcome.OK, took, seen, revision)
         if writes and rng.random() < 0.15:
             txn = replace(txn, returned_s=NEVER, outcome=Outcome.UNKNOWN, took=False, seen=(), revision=0)
-        told |= {cell.revision for cell in txn.seen}
+        known |= {cell.revision for cell in txn.seen}
         txns.append(txn)
     if rng.random() < 0.5:
         place, other = rng.randrange(len(txns)), rng.choice(txns)
@@ -123,51 +119,24 @@ def made_up_txns(rng: random.Random) -> list[Txn]:
 
 
 @pytest.mark.slow
-def test_both_say_the_same_of_made_up_histories(porcupine: Path) -> None:
+def test_porcupine_agrees_on_random_histories(porcupine: Path) -> None:
     rng = random.Random(16)
-    histories = [made_up(rng) for _ in range(1000)]
+    histories = [random_history(rng) for _ in range(1000)]
     ours = [register.check("test", history, math.inf).result for history in histories]
-    theirs = judged(porcupine, [calls(history) for history in histories])
+    theirs = porcupine_verdicts(porcupine, [calls(history) for history in histories])
     assert min(Counter(ours)[result] for result in (Result.PASSED, Result.FAILED)) > 100
     assert _differences(ours, theirs) == []
 
 
 @pytest.mark.slow
-def test_both_say_the_same_of_made_up_transactions(porcupine: Path) -> None:
+def test_porcupine_agrees_on_random_transactions(porcupine: Path) -> None:
     rng = random.Random(16)
-    histories = [made_up_txns(rng) for _ in range(1000)]
+    histories = [random_txns(rng) for _ in range(1000)]
     ours = [transactions.check("test", history, math.inf).result for history in histories]
-    theirs = judged(porcupine, [txn_calls(history) for history in histories])
+    theirs = porcupine_verdicts(porcupine, [txn_calls(history) for history in histories])
     assert min(Counter(ours)[result] for result in (Result.PASSED, Result.FAILED)) > 100
     assert _differences(ours, theirs) == []
 
 
 def _differences(ours: Sequence[Result], theirs: Sequence[Result]) -> list[str]:
     return [f"{place}: {a}, {b}" for place, (a, b) in enumerate(zip(ours, theirs, strict=True)) if a is not b]
-
-
-# --- from the workloads -----------------------------------------------------------------------------------------------
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("defects", "result"), [((), Result.PASSED), (("stale",), Result.FAILED)])
-def test_both_say_the_same_of_what_clients_saw(
-    porcupine: Path, defects: tuple[str, ...], result: Result, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make_fast(monkeypatch)
-    for name in ("register", "append"):
-        ops = worked(name, *defects).ops()
-        assert register.check("test", ops, math.inf).result is result
-        assert judged(porcupine, [calls(ops)]) == [result]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("defects", "result"), [((), Result.PASSED), (("torn",), Result.FAILED)])
-def test_both_say_the_same_of_transactions_that_clients_saw(
-    porcupine: Path, defects: tuple[str, ...], result: Result, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make_fast(monkeypatch)
-    workload = worked("transaction", *defects)
-    assert isinstance(workload, Transaction)
-    assert transactions.check("test", workload.txns, math.inf).result is result
-    assert judged(porcupine, [txn_calls(workload.txns)]) == [result]

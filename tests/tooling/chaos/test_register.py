@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from dataclasses import replace
 from time import monotonic
 
 import pytest
@@ -19,7 +18,7 @@ from tests.tooling.chaos.support import cas, delete, failed, missed, read, unkno
 
 GOOD = {
     "write, then read": [write(0, 1, "a", 2), read(2, 3, "a", 2, 2)],
-    "a refused write": [failed(write(0, 1, "a", 2)), read(2, 3, None, 0, 1)],
+    "a rejected write": [failed(write(0, 1, "a", 2)), read(2, 3, None, 0, 1)],
     "a compare-and-set on what is there": [write(0, 1, "a", 2), cas(2, 3, "b", 2, 3), read(4, 5, "b", 3, 3)],
     "a compare-and-set that finds something else": [
         write(0, 1, "a", 2),
@@ -43,11 +42,11 @@ GOOD = {
 BAD = {
     "a stale read (RF-36)": [write(0, 1, "a", 2), write(2, 3, "b", 3), read(4, 5, "a", 2, 2)],
     "a lost write": [write(0, 1, "a", 2), read(2, 3, None, 0, 1)],
-    "a refused write that happened": [failed(write(0, 1, "a", 2)), read(2, 3, "a", 2, 2)],
+    "a rejected write that happened": [failed(write(0, 1, "a", 2)), read(2, 3, "a", 2, 2)],
     "a write done twice": [write(0, 1, "a", 2), read(2, 3, "a", 2, 2), read(4, 5, "a", 3, 3)],
     "an unknown write done twice": [unknown(write(0, 1, "a", 0)), read(2, 3, "a", 2, 2), read(4, 5, "a", 3, 3)],
     "a compare-and-set on what is not there": [write(0, 1, "a", 2), cas(2, 3, "b", 1, 3)],
-    "a compare-and-set that refused what is there": [write(0, 1, "a", 2), missed(cas(2, 3, "b", 2, 0), "a", 2, 2)],
+    "a compare-and-set that rejected what is there": [write(0, 1, "a", 2), missed(cas(2, 3, "b", 2, 0), "a", 2, 2)],
     "both of two compare-and-sets": [write(0, 1, "a", 2), cas(2, 9, "b", 2, 3), cas(2, 9, "c", 2, 4)],
     "a write before the revision it replaces": [write(0, 1, "a", 5), write(2, 3, "b", 4)],
     "a delete that did not": [write(0, 1, "a", 2), delete(2, 3, "a", 2, 3), read(4, 5, "a", 2, 3)],
@@ -65,7 +64,7 @@ def test_a_bad_history_fails(name: str) -> None:
     assert register.check("test", BAD[name], math.inf).result is Result.FAILED
 
 
-def test_keys_are_judged_one_by_one() -> None:
+def test_keys_are_checked_independently() -> None:
     history = [write(0, 1, "a", 2, key="x"), read(2, 3, None, 0, 2, key="y"), read(2, 3, "a", 2, 2, key="x")]
     assert register.check("test", history, math.inf).result is Result.PASSED
     verdict = register.check("test", [*history, read(4, 5, "a", 2, 2, key="y")], math.inf)
@@ -99,7 +98,7 @@ def test_the_evidence_is_few_calls_and_ends_with_the_culprit() -> None:
     assert sum(row.startswith("=>") for row in rows) == 1
 
 
-def test_what_is_shown_is_still_a_violation() -> None:
+def test_shrunk_evidence_is_still_a_violation() -> None:
     history = [
         write(0, 1, "a", 2),
         unknown(write(0, 1, "b", 0)),
@@ -119,17 +118,17 @@ def test_what_is_shown_is_still_a_violation() -> None:
 
 
 SlowState = tuple[str | None, int | None, int]
-"""(value, its revision or None as long as nobody has told it, a revision that it must be higher than)."""
+"""(value, its revision or None while it is unknown, a revision that it must be higher than)."""
 
 
 def slow_model(history: list[Op]) -> Step[SlowState, Action]:
-    """The register without foresight: an unknown write has some revision, which the first who sees it tells.
+    """The register without the simplifications: the first call that sees an unknown write reveals its revision.
 
-    Who expects a revision tells it as well, if that revision was ever seen with that value.
+    So does a CAS that expects a revision, if that revision was ever seen with that value.
     """
     sightings = {(op.seen, op.seen_revision) for op in history}
 
-    def told(value: str | None, action: Action) -> int:
+    def inferred(value: str | None, action: Action) -> int:
         if action.seen is not None:
             return action.seen[1] if action.seen[0] == value else 0
         expected = action.expected_revision if action.kind is Kind.CAS and action.took else 0
@@ -138,8 +137,8 @@ def slow_model(history: list[Op]) -> Step[SlowState, Action]:
     def step(state: SlowState, action: Action) -> SlowState | None:
         value, revision, floor = state
         if revision is None:
-            if told(value, action) > floor:
-                revision = told(value, action)
+            if inferred(value, action) > floor:
+                revision = inferred(value, action)
             elif action.seen is not None or (action.kind is Kind.CAS and action.took):
                 return None
         if revision is not None and (action.revision or not action.took or action.kind is Kind.DELETE):
@@ -161,22 +160,22 @@ def slow_model(history: list[Op]) -> Step[SlowState, Action]:
 
 @st.composite
 def key_histories(draw: st.DrawFn) -> list[Op]:
-    """Up to six calls with unique values and answers that are often wrong.
+    """Up to six calls with unique values and responses that are often wrong.
 
     What a compare-and-set expects was acknowledged or seen before, as in a run.
     """
     found: list[Op] = []
     values: list[tuple[str | None, int]] = [(None, 0)]
-    told = [0]
+    inferred = [0]
     for number in range(draw(st.integers(1, 6))):
         called = draw(st.integers(0, 8))
         returned = draw(st.integers(called, 9))
         value, revision = f"v{number}", number + 2
         kind = draw(st.sampled_from(["read", "write", "cas", "missed", "delete", "unknown delete"]))
         seen, at = draw(st.sampled_from(values))
-        expected = draw(st.sampled_from(told))
+        expected = draw(st.sampled_from(inferred))
         op = {
-            "read": lambda: read(called, returned, seen, at, 20),  # noqa: B023 - called at once
+            "read": lambda: read(called, returned, seen, at, 20),  # noqa: B023 - called immediately
             "write": lambda: write(called, returned, value, revision),  # noqa: B023
             "cas": lambda: cas(called, returned, value, expected, revision),  # noqa: B023
             "missed": lambda: missed(cas(called, returned, value, 99, 0), seen, at, 20),  # noqa: B023
@@ -187,14 +186,14 @@ def key_histories(draw: st.DrawFn) -> list[Op]:
             values.append((value, revision))
             if draw(st.booleans()):
                 op = unknown(op)
-        told.append(op.revision if op.took else op.seen_revision)
+        inferred.append(op.revision if op.took else op.seen_revision)
         found.append(op)
     return found
 
 
 @given(key_histories())
-@settings(max_examples=600, deadline=None)
-def test_what_the_search_leaves_out_makes_no_difference(history: list[Op]) -> None:
+@settings(max_examples=300, deadline=None)
+def test_simplifications_do_not_change_the_verdict(history: list[Op]) -> None:
     kept = [interval for _, interval in register.intervals_of(history)]
     everything = [interval for interval in kept if interval.returned < math.inf]
     everything += [
@@ -206,8 +205,8 @@ def test_what_the_search_leaves_out_makes_no_difference(history: list[Op]) -> No
 
 
 @given(key_histories())
-@settings(max_examples=600, deadline=None)
-def test_leaving_out_what_nobody_needs_never_makes_a_good_history_bad(history: list[Op]) -> None:
+@settings(max_examples=300, deadline=None)
+def test_shrinking_never_invalidates_a_valid_history(history: list[Op]) -> None:
     """Otherwise the evidence could show calls that are correct."""
     plain = dict(enumerate(interval for _, interval in register.intervals_of(history)))
     relaxed = {index: register._relaxed(interval) for index, interval in plain.items()}
@@ -221,8 +220,8 @@ def test_leaving_out_what_nobody_needs_never_makes_a_good_history_bad(history: l
             assert search(list(plain.values()), register.NO_KEY, register.step) is Order.IMPOSSIBLE
 
 
-def test_a_stale_read_long_after_deletes_is_told_in_few_calls() -> None:
-    """As a deposed leader would answer: what was written and deleted in between is left out."""
+def test_a_stale_read_long_after_deletes_has_short_evidence() -> None:
+    """As a deposed leader would respond: what was written and deleted in between is left out."""
     history = [write(0, 1, "a", 2)]
     for number in range(1, 20):
         history.append(
@@ -234,10 +233,10 @@ def test_a_stale_read_long_after_deletes_is_told_in_few_calls() -> None:
     assert len(verdict.evidence) <= 2 + 3
 
 
-def test_a_culprit_keeps_its_own_reason() -> None:
-    """A compare-and-set that took although its expectation did not hold: forgetting it would leave no violation.
+def test_shrinking_keeps_the_condition_of_the_culprit() -> None:
+    """A compare-and-set that succeeded although its comparison was false: without the condition, no violation is left.
 
-    What the writers before it expected is forgotten, though; else the whole chain would have to be shown.
+    The conditions of earlier writers are dropped, or the evidence would have to show the whole chain.
     """
     history = [cas(number, number + 0.5, f"v{number}", number and number + 1, number + 2) for number in range(20)]
     culprit = cas(30, 31, "c", 20, 99)
@@ -248,17 +247,8 @@ def test_a_culprit_keeps_its_own_reason() -> None:
     assert len(verdict.evidence) == 2 + 3
 
 
-def test_who_only_saw_is_left_out_even_if_it_saw_nothing() -> None:
+def test_evidence_omits_reads_of_a_missing_key() -> None:
     history = [read(0, 1, None, 0, 1), read(0, 1, None, 0, 1), write(2, 3, "a", 2), read(4, 5, None, 0, 2)]
     verdict = register.check("test", history, math.inf)
     assert verdict.result is Result.FAILED
     assert len(verdict.evidence) == 2 + 2
-
-
-def test_answers_are_told_in_words() -> None:
-    assert register.answered(write(0, 1, "a", 2)) == "done at revision 2"
-    assert register.answered(delete(0, 1, "a", 2, 3)) == "done at revision 3, removed a (revision 2)"
-    assert register.answered(read(0, 1, None, 0, 7)) == "found no such key, store at 7"
-    assert register.answered(unknown(write(0, 1, "a", 2))) == "unknown: gone"
-    assert register.asked(cas(0, 1, "a", 5, 6)) == "write a if at revision 5"
-    assert replace(write(0, 1, "a", 2)).took

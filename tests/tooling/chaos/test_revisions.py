@@ -10,7 +10,7 @@ def result(*ops: Op) -> Result:
     return revisions.check("test", ops).result
 
 
-def test_what_overlaps_may_be_told_in_either_order() -> None:
+def test_overlapping_calls_may_have_revisions_in_either_order() -> None:
     assert result(write(0, 5, "a", 3), write(1, 6, "b", 2, key="x"), read(2, 4, None, 0, 1, key="y")) is Result.PASSED
 
 
@@ -27,7 +27,7 @@ def test_a_read_may_be_of_the_same_revision_but_a_write_may_not() -> None:
     assert result(read(0, 1, "a", 3, 3), write(2, 3, "b", 3)) is Result.FAILED
 
 
-def test_a_compare_and_set_that_found_something_else_counts_as_a_read() -> None:
+def test_a_compare_and_set_that_fails_counts_as_a_read() -> None:
     assert result(write(0, 1, "a", 3), missed(cas(2, 3, "b", 1, 0), "a", 3, 3)) is Result.PASSED
     assert result(write(0, 1, "a", 3), missed(cas(2, 3, "b", 1, 0), None, 0, 2)) is Result.FAILED
 
@@ -36,7 +36,7 @@ def test_two_writes_never_have_the_same_revision_even_if_they_overlap() -> None:
     assert result(write(0, 5, "a", 3), write(0, 5, "b", 3, key="x")) is Result.FAILED
 
 
-def test_the_highest_of_all_that_ended_counts_not_the_last() -> None:
+def test_call_is_compared_with_the_highest_earlier_revision() -> None:
     assert (
         result(write(0, 1, "a", 9), read(0, 2, None, 0, 4, key="x"), read(3, 4, None, 0, 5, key="x")) is Result.FAILED
     )
@@ -51,5 +51,5 @@ def test_a_read_shows_its_key_at_the_revision_that_it_names() -> None:
     assert result(*writes, read(3, 4, "b", 5, 4)) is Result.FAILED
 
 
-def test_calls_without_an_answer_say_nothing() -> None:
+def test_unsuccessful_calls_are_ignored() -> None:
     assert result(unknown(write(0, 1, "a", 9)), failed(write(0, 1, "b", 9)), read(2, 3, None, 0, 1)) is Result.PASSED

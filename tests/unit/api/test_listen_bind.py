@@ -15,7 +15,7 @@ from raftkv.api.listeners import BoundUrl, Purpose, Serving
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.server.security.tls import MemberTls
-from raftkv.testing._ports import free_port
+from raftkv.system.launcher.ports import free_port
 
 
 @pytest.fixture

@@ -103,7 +103,7 @@ def test_au_60_the_grpcio_server_takes_the_last_common_name_too(
 ) -> None:
     authority = Authority(tmp_path)
     names = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, each) for each in ("Users", "ann")])
-    monkeypatch.setattr("tests.support.certificates._name", lambda _name: names)
+    monkeypatch.setattr("raftkv.system.certificates.subject", lambda _name: names)
     assert grpcio_tls.common_name_in({"x509_pem_cert": [authority.issue("ann").cert.read_bytes()]}) == "ann"
     assert grpcio_tls.common_name_in({}) is None
 
@@ -137,7 +137,7 @@ def _make_old(authority: Authority, pair: Pair) -> None:
     certificate, signature = x509.load_pem_x509_certificate(pair.cert.read_bytes()), b""
     content = certificate.tbs_certificate_bytes.replace(VERSION_3, VERSION_2)
     while len(signature) != len(certificate.signature):
-        signature = authority._key.sign(content, ec.ECDSA(hashes.SHA256()))
+        signature = authority._pair.key.sign(content, ec.ECDSA(hashes.SHA256()))
     old = certificate.public_bytes(Encoding.DER).replace(certificate.tbs_certificate_bytes, content)
     write(pair.cert, ssl.DER_cert_to_PEM_cert(old.replace(certificate.signature, signature)).encode())
 

@@ -181,7 +181,7 @@ def test_a_certificate_that_python_cannot_read_ends_only_its_connection(
     """An exception here would end all handshakes of the port, now and later."""
     authority, server_pair = authority_in(tmp_path)
     latin1 = x509.OtherName(x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3"), b"\x0c\x04j\xf6rg")
-    monkeypatch.setattr("tests.support.certificates._general", lambda _name: latin1)
+    monkeypatch.setattr("raftkv.system.certificates.alternative_name", lambda _name: latin1)
     client = context_of(authority, authority.issue("odd", "odd"))
     layer, transport, owner, stats = in_server_role(server_tls(settings(authority, server_pair)))
     layer._owner = _Eager(owner)  # type: ignore[assignment]  # there is no running loop here

@@ -11,8 +11,9 @@ from cryptography import x509
 
 from raftkv.config import Config, load
 from raftkv.errors import StartError
-from raftkv.server.security.self_signed import keep_self_signed, make_self_signed
+from raftkv.server.security.self_signed import keep_self_signed
 from raftkv.server.security.tls import MemberTls, load_tls
+from raftkv.system.certificates import self_signed
 from tests.support.certificates import Authority, Pair
 
 HTTPS_PEERS = (
@@ -162,7 +163,7 @@ def test_tls_08_files_that_are_given_come_first(tmp_path: Path) -> None:
 
 
 def test_tls_08_names_and_years() -> None:
-    pem, _ = make_self_signed(["10.0.0.1", "::1", "localhost"], 2)
+    pem = self_signed(["10.0.0.1", "::1", "localhost"], 2).cert_pem
     certificate = x509.load_pem_x509_certificate(pem)
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(each) for each in names.get_values_for_type(x509.IPAddress)] == ["10.0.0.1", "::1"]
@@ -172,7 +173,7 @@ def test_tls_08_names_and_years() -> None:
 
 
 def test_tls_08_one_that_does_not_end() -> None:
-    pem, _ = make_self_signed(["localhost"], 9999)
+    pem = self_signed(["localhost"], 9999).cert_pem
     assert x509.load_pem_x509_certificate(pem).not_valid_after_utc.year == 9999
 
 
@@ -182,9 +183,7 @@ def test_tls_08_one_that_has_expired_is_replaced(tmp_path: Path, caplog: pytest.
     with caplog.at_level(logging.WARNING):
         assert keep_self_signed(tmp_path / "fixtures", ["localhost"], 1) == (cert, key)
     assert Path(cert).read_bytes() != expired
-    assert [record.getMessage() for record in caplog.records] == [
-        "the self-signed certificate has expired; making a new one"
-    ]
+    assert [record.getMessage() for record in caplog.records] == ["self-signed certificate expired, creating a new one"]
 
 
 def test_tls_08_a_place_that_cannot_be_written_to(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""What the history says of a call, by the result of the client."""
+"""How the history records each result of the client."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ def record(result: Result | EtcdError, kind: Kind) -> Op:
     return asyncio.run(history.observe(call(), "c1", "m1", kind, "k", "v" if kind is Kind.WRITE else None))
 
 
-def test_an_answer_is_recorded_with_its_interval() -> None:
+def test_response_is_recorded_with_its_interval() -> None:
     op = record(PutResult(HEADER, None), Kind.WRITE)
     assert (op.outcome, op.called_s, op.returned_s, op.revision, op.took) == (Outcome.OK, 1.0, 2.5, 7, True)
 
 
-def test_what_a_call_wrote_and_saw() -> None:
+def test_effect_and_observed_value_are_recorded() -> None:
     seen = {
         "read": record(READ, Kind.READ),
         "read of nothing": record(RangeResult.of([], HEADER, 0, False), Kind.READ),
@@ -61,13 +61,13 @@ def test_what_a_call_wrote_and_saw() -> None:
     }
 
 
-def test_a_write_without_an_answer_never_ends() -> None:
+def test_write_with_unknown_outcome_never_returns() -> None:
     op = record(OutcomeUnknown("gone"), Kind.WRITE)
     assert (op.outcome, op.returned_s) == (Outcome.UNKNOWN, NEVER)
     assert op.error.startswith("gone")
 
 
-def test_a_call_that_changed_nothing_has_ended() -> None:
+def test_rejected_call_is_recorded_as_failed() -> None:
     for error in (Refused("no"), Unavailable("no")):
         op = record(error, Kind.WRITE)
         assert (op.outcome, op.returned_s, op.error) == (Outcome.FAILED, 2.5, "no")

@@ -16,7 +16,7 @@ B3 = Event(3, "b", "v2", 1, 3, 0)
 A4 = Event(4, "a", "v3", 2, 2, 2)
 A5 = Event(5, "a", None, 0, 0, 4)
 A6 = Event(6, "a", "v4", 1, 6, 0)
-STORY = (A2, B3, A4, A5, A6)
+EVENTS = (A2, B3, A4, A5, A6)
 
 
 def watched(*batches: Sequence[Event], name: str = "w1") -> Watched:
@@ -34,19 +34,19 @@ def order(*each: Watched) -> Result:
     return watches.check_order("test", each).result
 
 
-def test_the_whole_story_is_in_order() -> None:
-    assert order(one_by_one(STORY)) is Result.PASSED
-    assert order(watched(STORY)) is Result.PASSED
+def test_ordered_events_pass() -> None:
+    assert order(one_by_one(EVENTS)) is Result.PASSED
+    assert order(watched(EVENTS)) is Result.PASSED
 
 
 @pytest.mark.parametrize("missing", [A2, A4, A5])
 def test_a_missing_event_breaks_the_chain_of_its_key(missing: Event) -> None:
-    assert order(one_by_one([event for event in STORY if event is not missing])) is Result.FAILED
+    assert order(one_by_one([event for event in EVENTS if event is not missing])) is Result.FAILED
 
 
-@pytest.mark.parametrize("place", range(len(STORY)))
-def test_an_event_that_comes_twice(place: int) -> None:
-    assert order(one_by_one([*STORY[: place + 1], *STORY[place:]])) is Result.FAILED
+@pytest.mark.parametrize("place", range(len(EVENTS)))
+def test_duplicate_event_fails(place: int) -> None:
+    assert order(one_by_one([*EVENTS[: place + 1], *EVENTS[place:]])) is Result.FAILED
 
 
 def test_events_in_the_wrong_order() -> None:
@@ -54,7 +54,7 @@ def test_events_in_the_wrong_order() -> None:
     assert order(watched([A2, A4, B3, A5])) is Result.FAILED
 
 
-def test_a_revision_comes_whole() -> None:
+def test_revision_must_arrive_in_one_response() -> None:
     """W-55: two keys of one transaction in two responses."""
     first, second = Event(2, "a", "v1", 1, 2, 0), Event(2, "b", "v1", 1, 2, 0)
     assert order(watched([first, second])) is Result.PASSED
@@ -66,7 +66,7 @@ def test_a_version_that_was_skipped() -> None:
     assert order(one_by_one([A2, A4._replace(version=3)])) is Result.FAILED
 
 
-def test_a_header_behind_its_events() -> None:
+def test_header_older_than_its_events_fails() -> None:
     behind = Watched("w1", [Batch(0.0, "m1", 1, (A2,))])
     assert order(behind) is Result.FAILED
 
@@ -75,13 +75,13 @@ def test_watchers_agree_to_the_end() -> None:
     def agreement(*each: Watched, end: int = 6) -> Result:
         return watches.check_agreement("test", each, end).result
 
-    assert agreement(one_by_one(STORY), watched(STORY, name="w2")) is Result.PASSED
-    assert agreement(one_by_one(STORY), one_by_one(STORY[:-1], name="w2")) is Result.FAILED
-    assert agreement(one_by_one(STORY), one_by_one([A2, A4, A5, A6], name="w2")) is Result.FAILED
-    assert agreement(one_by_one(STORY), one_by_one([A2, B3._replace(value="x"), A4, A5, A6])) is Result.FAILED
+    assert agreement(one_by_one(EVENTS), watched(EVENTS, name="w2")) is Result.PASSED
+    assert agreement(one_by_one(EVENTS), one_by_one(EVENTS[:-1], name="w2")) is Result.FAILED
+    assert agreement(one_by_one(EVENTS), one_by_one([A2, A4, A5, A6], name="w2")) is Result.FAILED
+    assert agreement(one_by_one(EVENTS), one_by_one([A2, B3._replace(value="x"), A4, A5, A6])) is Result.FAILED
     later = Event(7, "a", "late", 2, 6, 6)
-    assert agreement(one_by_one(STORY), one_by_one([*STORY, later])) is Result.PASSED
-    assert agreement(one_by_one(STORY), end=0) is Result.UNDECIDED
+    assert agreement(one_by_one(EVENTS), one_by_one([*EVENTS, later])) is Result.PASSED
+    assert agreement(one_by_one(EVENTS), end=0) is Result.UNDECIDED
 
 
 WRITES = (
@@ -100,16 +100,16 @@ PAST = (
 )
 
 
-def truth(events: Sequence[Event] = STORY, writes=WRITES, past=PAST) -> Result:  # type: ignore[no-untyped-def]
+def truth(events: Sequence[Event] = EVENTS, writes=WRITES, past=PAST) -> Result:  # type: ignore[no-untyped-def]
     return watches.check_truth("test", [one_by_one(events)], writes, past).result
 
 
-def test_events_are_what_was_written_and_what_the_past_holds() -> None:
+def test_events_that_match_writes_and_old_revisions_pass() -> None:
     assert truth() is Result.PASSED
 
 
 def test_an_acknowledged_write_that_nobody_saw() -> None:
-    assert truth(STORY[:-1], past=PAST[:-1]) is Result.FAILED
+    assert truth(EVENTS[:-1], past=PAST[:-1]) is Result.FAILED
 
 
 def test_an_event_that_nobody_wrote() -> None:
@@ -119,16 +119,16 @@ def test_an_event_that_nobody_wrote() -> None:
 
 
 def test_a_delete_that_nobody_made() -> None:
-    asked = WRITES[3]
-    others = [op for op in WRITES if op is not asked]
+    deletion = WRITES[3]
+    others = [op for op in WRITES if op is not deletion]
     assert truth(writes=others) is Result.FAILED
-    assert truth(writes=[*others, failed(asked)]) is Result.FAILED
-    assert truth(writes=[*others, unknown(asked)]) is Result.PASSED
+    assert truth(writes=[*others, failed(deletion)]) is Result.FAILED
+    assert truth(writes=[*others, unknown(deletion)]) is Result.PASSED
 
 
 def test_one_write_seen_at_two_revisions() -> None:
     again = Event(7, "a", "v4", 2, 6, 6)
-    assert truth((*STORY, again), past=(*PAST, Past(7, {"a": "v4"}, frozenset()))) is Result.FAILED
+    assert truth((*EVENTS, again), past=(*PAST, Past(7, {"a": "v4"}, frozenset()))) is Result.FAILED
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_one_write_seen_at_two_revisions() -> None:
         Past(5, {}, frozenset()),
     ],
 )
-def test_a_past_that_differs_from_what_was_watched(other: Past) -> None:
+def test_old_revision_that_differs_from_the_events_fails(other: Past) -> None:
     assert truth(past=[each if each.revision != other.revision else other for each in PAST]) is Result.FAILED
 
 

@@ -19,11 +19,11 @@ MAX_MEMBERS: Final = 9
 _ETC_HOSTS: Final = "/etc/hosts"
 _PROBE_TIMEOUT_S: Final = 10.0
 
-DIES_WITH_US: Final = ("setpriv", "--pdeathsig", "KILL")
-"""Prefix of a command that must end together with this process, even after kill -9."""
+KILL_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL")
+"""Prefix of a command that must die with this process, even after kill -9."""
 
 # exec, so that signals to this pid reach the member and not a shell.
-_ENTER: Final = f'mount --bind "$0" {_ETC_HOSTS} && exec {" ".join(DIES_WITH_US)} "$@"'
+_ENTER: Final = f'mount --bind "$0" {_ETC_HOSTS} && exec {" ".join(KILL_WITH_PARENT)} "$@"'
 
 AS_ROOT: Final = ("unshare", "--mount", "--propagation", "private")
 AS_USER: Final = ("unshare", "--user", "--map-root-user", "--mount", "--propagation", "private")
@@ -40,9 +40,9 @@ def host_of(number: int) -> str:
     return f"m{number}.chaos.test"
 
 
-def link_address(dialler: int, listener: int) -> str:
-    """Address of the proxy from member `dialler` to member `listener`. All of 127/8 is local."""
-    return f"127.77.{dialler}.{listener}"
+def link_address(dialer: int, listener: int) -> str:
+    """Address of the proxy from member `dialer` to member `listener`. All of 127/8 is local."""
+    return f"127.77.{dialer}.{listener}"
 
 
 def own_address(number: int) -> str:
@@ -57,13 +57,14 @@ def hosts_text(viewer: int, members: int) -> str:
     return "\n".join((f"{LOOPBACK} localhost", *links)) + "\n"
 
 
-def in_view(namespace: Sequence[str], hosts: Path, command: Sequence[str]) -> list[str]:
-    """A command line that runs `command` with `hosts` as /etc/hosts. `namespace` comes from `permitted`."""
+def with_hosts_file(namespace: Sequence[str], hosts: Path, command: Sequence[str]) -> list[str]:
+    """A command line that runs `command` with `hosts` as /etc/hosts. `namespace` comes from `namespace_prefix`."""
     return [*namespace, "sh", "-c", _ENTER, str(hosts), *command]
 
 
-def permitted(directory: Path) -> tuple[str, ...]:
-    """The command that creates a namespace here, after a test with a file in `directory`. Raises CannotRunError."""
+def namespace_prefix(directory: Path) -> tuple[str, ...]:
+    """The command prefix that creates a mount namespace here, tested with a file in `directory`. Raises
+    CannotRunError."""
     hosts = directory / "hosts.probe"
     wanted = hosts_text(1, 2)
     hosts.write_text(wanted)
@@ -71,7 +72,7 @@ def permitted(directory: Path) -> tuple[str, ...]:
     for namespace in (AS_ROOT, AS_USER) if os.geteuid() == 0 else (AS_USER,):
         try:
             done = subprocess.run(
-                in_view(namespace, hosts, ("cat", _ETC_HOSTS)),
+                with_hosts_file(namespace, hosts, ("cat", _ETC_HOSTS)),
                 capture_output=True,
                 text=True,
                 timeout=_PROBE_TIMEOUT_S,

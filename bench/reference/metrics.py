@@ -1,11 +1,11 @@
-"""Turns the raw readings of a run into figures."""
+"""Turns the raw readings of a run into the metrics that are reported."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from bench.harness.table import Figure
+from bench.harness.table import Series
 from bench.reference.results import Results, Values
 from bench.reference.rows import Kind, Row
 
@@ -47,11 +47,11 @@ def metrics_of(row: Row) -> tuple[Metric, ...]:
     return _METRICS.get(row.name, (_RATE, _P99, _CPU))
 
 
-def figures_of(results: Results, row: Row) -> list[Figure]:
+def series_of(results: Results, row: Row) -> list[Series]:
     """The first is the row's headline. A subject that failed in any round has no values."""
     readings = _readings(results, row)
-    figures = [
-        Figure(
+    all_series = [
+        Series(
             row.title,
             metric.name,
             metric.unit,
@@ -65,20 +65,20 @@ def figures_of(results: Results, row: Row) -> list[Figure]:
         ours = {subject: rounds for subject, rounds in readings.items() if subject != etcd}
         if etcd is None:
             loops = {subject: [_loop_s(values) * 1e6 for values in rounds] for subject, rounds in ours.items()}
-            figures.append(Figure(row.title, "busiest event loop", " µs", loops))
+            all_series.append(Series(row.title, "busiest event loop", " µs", loops))
         elif ours and readings.get(etcd):
             cores = {subject: list(_break_even(readings[etcd], rounds)) for subject, rounds in ours.items()}
-            figures.append(Figure(row.title, BREAK_EVEN, "", cores, higher_is_better=True))
-    return figures
+            all_series.append(Series(row.title, BREAK_EVEN, "", cores, higher_is_better=True))
+    return all_series
 
 
-def advantage(figure: Figure, subject: str, baseline: str) -> float | None:
+def advantage(series: Series, subject: str, baseline: str) -> float | None:
     """How many times better than the baseline the subject is. Below 1 it is worse."""
-    return figure.ratio(subject, baseline) if figure.higher_is_better else figure.ratio(baseline, subject)
+    return series.ratio(subject, baseline) if series.higher_is_better else series.ratio(baseline, subject)
 
 
 def caveats(results: Results) -> list[str]:
-    """Everything that makes the figures doubtful."""
+    """Everything that casts doubt on the results."""
     found = results.machine.warnings
     if not results.complete:
         found.append("The run did not finish.")

@@ -1,0 +1,110 @@
+"""Short chaos runs from end to end, and what could make a run pass without proving anything."""
+
+import json
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from chaos import cli
+from chaos.broken import _launch
+from chaos.checkers.verdict import Result, Verdict
+from chaos.errors import CannotRunError
+from chaos.faults import plan
+from chaos.harness import hosts, programs, toxiproxy_server
+from chaos.report import page, record
+from chaos.report.results import Injected, Report
+
+
+@pytest.fixture
+def run_chaos(tmp_path: Path):
+    built = toxiproxy_server.default_directory() / "server"
+    if shutil.which("toxiproxy-server") is None and not os.access(built, os.X_OK):
+        pytest.skip("Toxiproxy is not installed; `make chaos` builds it")
+    try:
+        hosts.namespace_prefix(tmp_path)
+    except CannotRunError as error:
+        pytest.skip(str(error).partition("\n")[0])
+
+    def run(arguments: str) -> tuple[int, dict]:
+        outputs = ["-o", "json", f"--report={tmp_path}/report.html", f"--keep={tmp_path}/run"]
+        command = [sys.executable, "-m", "chaos", "--seed=1", *outputs, *arguments.split()]
+        done = subprocess.run(command, cwd=programs.REPOSITORY, capture_output=True, text=True)
+        assert done.returncode in (cli.EXIT_PASSED, cli.EXIT_FAILED), done.stderr
+        return done.returncode, json.loads(done.stdout)
+
+    return run
+
+
+def violated(report: dict) -> list[dict]:
+    return [verdict for verdict in report["verdicts"] if verdict["result"] == Result.FAILED]
+
+
+@pytest.mark.slow
+@pytest.mark.crash
+def test_raftkv_violates_no_rule(run_chaos, tmp_path: Path) -> None:
+    code, report = run_chaos("--seconds=6 --faults=kill,backup --workloads=register,watch")
+    assert violated(report) == []
+    assert (code == cli.EXIT_PASSED) == report["passed"]  # an overloaded machine may leave a rule undecided
+    assert "kill" in {event["fault"] for event in report["timeline"]}
+    assert (tmp_path / "run" / "round-1" / "register.jsonl").exists()
+    assert "<svg" in (tmp_path / "report.html").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.sources
+def test_stale_reads_fail_the_run(run_chaos) -> None:
+    code, report = run_chaos("--subject=stale_reads --plain --seconds=6 --faults=latency --workloads=register")
+    assert code == cli.EXIT_FAILED
+    assert {verdict["workload"] for verdict in violated(report)} & {"register", "all"}
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("name", programs.broken_builds())
+def test_broken_build_replaces_an_existing_function(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_launch, "launch", lambda owner, attribute, _defect: 0 if hasattr(owner, attribute) else 1)
+    with pytest.raises(SystemExit, match=r"^0$"):
+        runpy.run_module(f"chaos.broken.{name}", run_name="__main__")
+
+
+def test_default_run_injects_every_fault() -> None:
+    """Killing all members is one of them. Without it, a member that never syncs its WAL would pass."""
+    for seed in range(50):
+        steps = plan.generate(seed, 60, plan.DESCRIPTIONS)
+        assert {(step.fault, step.target) for step in steps} == {(spec.fault, spec.target) for spec in plan.FAULTS}
+        assert steps == plan.generate(seed, 60, plan.DESCRIPTIONS)
+
+
+@pytest.mark.parametrize("result", [Result.FAILED, Result.UNDECIDED])
+def test_run_passes_only_if_every_rule_held_in_every_round(result: Result) -> None:
+    report = Report("raftkv", "1.0", 7, 60.0, 3)
+    assert not report.passed
+    held = Verdict("watch", "no gaps", Result.PASSED, "1,200 events")
+    report.add_verdicts([held])
+    assert report.passed
+    report.add_verdicts([held._replace(result=result)])
+    report.add_verdicts([held])
+    assert report.verdicts == [held._replace(result=result, checked="3,600 events")]
+    assert not report.passed
+
+
+def test_html_report_escapes_text() -> None:
+    script = "</pre><script>alert(1)</script>"
+    report = Report("raftkv", "1.0", 7, 60.0, 3, timeline=[Injected("cut", "leader", ["m1"], 3.0, 6.0, script)])
+    report.add_verdicts([Verdict("register", "linearizable", Result.FAILED, "1 key", (script,))])
+    assert "<script" not in page.html(report, script)
+
+
+def test_keep_rejects_a_directory_that_is_not_empty(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "precious").touch()
+    assert cli.main(["--keep", str(tmp_path)]) == cli.EXIT_USAGE
+    assert "not empty" in capsys.readouterr().err
+    assert [path.name for path in tmp_path.iterdir()] == ["precious"]
+
+
+def test_docs_have_markers_for_a_recorded_run() -> None:
+    record.check(programs.REPOSITORY / "docs" / "internals" / "reliability.md", 3)
