@@ -1,5 +1,6 @@
 """`python -m raftkv` and the installed `raftkv` command, also through links named etcd, etcdctl or etcdutl."""
 
+import gc
 import io
 import os
 import signal
@@ -21,7 +22,9 @@ def main() -> int:
     except KeyboardInterrupt:
         sys.stderr.write("raftkv: interrupted\n")
         return 128 + signal.SIGINT
-    return run(sys.argv[1:])
+    code = run(sys.argv[1:])
+    gc.freeze()  # skips the garbage collections at interpreter exit, which cost a short command a tenth of its CPU time
+    return code
 
 
 def _open_missing_streams() -> None:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
-from pathlib import Path
 from typing import Final, Self
 
 from raftkv.client._errors import EtcdError
 from raftkv.rpc.codes import Code
-from raftkv.system.part_file import open_part
 
 HASH_BYTES: Final = 32
 
@@ -18,6 +15,12 @@ class SnapshotFile:
     """Written to `path`.part, and renamed when it is complete."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
+        # Imported here: they are slow to load, and most programs never save a snapshot.
+        import hashlib
+        from pathlib import Path
+
+        from raftkv.system.part_file import open_part
+
         self._path: Final = Path(path)
         self._part: Final = self._path.with_name(f"{self._path.name}.part")
         self._file: Final = os.fdopen(open_part(self._part), "wb")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from typing import Any, Final
 
@@ -31,6 +30,8 @@ def parsed_json(data: bytes) -> Any:
     """Parses JSON, and replaces lone surrogates with question marks so that all strings can be encoded.
 
     Raises ValueError, and RecursionError if it is nested too deeply to be shown."""
+    import json  # every command imports this module, but few parse JSON
+
     found = json.loads(data.decode(errors="surrogatepass"))
     _check_depth(found)
     if _SURROGATES.search(data) is None:

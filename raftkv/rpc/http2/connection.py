@@ -9,7 +9,6 @@ Knows nothing of gRPC, sockets or clocks: callers pass the time as `now`.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
@@ -19,8 +18,6 @@ from raftkv.rpc.http2.frames import ErrorCode, Http2Error
 from raftkv.rpc.http2.outbox import OutboundStream, Outbox
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
-
-logger = logging.getLogger(__name__)
 
 MAX_RECENT_RESETS: Final = 16_384
 """How many recently reset streams are tracked, so that late frames for them are ignored. When full, the older half is
@@ -292,7 +289,9 @@ class Http2Connection(Generic[S]):
             self.stats.protocol_errors += 1
         if code is not ErrorCode.NO_ERROR:
             fields = {"code": code.name, "reason": text}
-            logger.info("closing HTTP/2 connection after protocol error", extra={"kv": fields})
+            import logging  # slow to load, and a client that works does not need it
+
+            logging.getLogger(__name__).info("closing HTTP/2 connection after protocol error", extra={"kv": fields})
         self.stats.goaways_sent += 1
         self.outbox.control(frames.goaway(self.last_peer_stream, code, text.encode()))
         self._disconnect_streams(f"connection closed: {text}")

@@ -301,14 +301,16 @@ def test_no_question_in_a_pipe(run: Run) -> None:
 # --- start ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_get_loads_no_server(member: Server) -> None:
-    """Nor anything else that is slow to load, but for what Python's own logging loads."""
-    look = (
-        "import logging, sys; before = set(sys.modules); from raftkv.cli.main import run; run(sys.argv[1:]);"
-        "print(sorted(m for m in set(sys.modules) - before if m.startswith("
-        "('raftkv.server', 'raftkv.api', 'raftkv.state.apply', 'raftkv.storage.backend', "
-        "'raftkv.config.tables', 'asyncio', 'rich', 'dataclasses', 'argparse', 'yaml', 'lmdb', 'uvloop'))))"
+def test_get_imports_nothing_that_is_slow_to_load(member: Server) -> None:
+    slow = (
+        *("raftkv.server", "raftkv.api", "raftkv.state", "raftkv.storage", "raftkv.config.tables"),
+        *("asyncio", "rich", "dataclasses", "argparse", "yaml", "lmdb", "uvloop", "hashlib", "logging", "json"),
     )
-    argv = (sys.executable, "-c", look, "get", "no such key", f"--endpoints={member.endpoint}")
+    # What protobuf imports depends on its version.
+    program = (
+        "import sys, raftkv.pb.rpc_pb2; before = set(sys.modules); from raftkv.cli.main import run; run(sys.argv[1:]);"
+        f"print(sorted(name for name in set(sys.modules) - before if name.startswith({slow})))"
+    )
+    argv = (sys.executable, "-c", program, "get", "no such key", f"--endpoints={member.endpoint}")
     done = subprocess.run(argv, capture_output=True, text=True, check=True, env=clean_environment())
     assert done.stdout == "[]\n"

@@ -199,7 +199,7 @@ def test_they_are_for_root(run: Run, member: Server) -> None:
         ("du a b", 128, "du takes one prefix at most"),
         ("du --depth=0", 4, "--depth=0 must be between 1 and 1000"),
         ("du --sort=up", 4, "--sort=up: there is no such order"),
-        ("watchers x", 128, "'x' is one argument too many"),
+        ("watchers x", 128, "unexpected argument 'x'"),
         ("top --interval=61s", 4, "--interval must be between 0.1s and 60s"),
         ("top --depth=0", 4, "--depth=0 must be between 1 and 1000"),
         ("watchers --limit=-1", 4, "--limit=-1 is less than 0"),
