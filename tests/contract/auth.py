@@ -1,7 +1,4 @@
-"""A member with users on it, and clients that call as one of them.
-
-Owns the setting up: users, roles, tokens. Knows no rule: what a user may do is written in the tests.
-"""
+"""Sets up users, roles and tokens, and builds clients that call as those users."""
 
 from __future__ import annotations
 
@@ -50,7 +47,7 @@ def with_metadata(client: Client, *metadata: tuple[str, str]) -> Client:
 
 
 class Admin(AuthCalls):
-    """Of one client."""
+    """The Auth service, through one client."""
 
     def __init__(self, client: Client) -> None:
         super().__init__(client.calls)
@@ -58,11 +55,11 @@ class Admin(AuthCalls):
 
 
 class Guarded:
-    """A member on which auth is on. Its users are `root`, with the password `secret`, and those that a test adds."""
+    """A member with auth enabled. Its users are `root`, with the password `secret`, and those that a test adds."""
 
     def __init__(self, client: Client) -> None:
-        self.nobody = client
-        """Says nothing of itself."""
+        self.anonymous = client
+        """Sends no credentials."""
         admin = Admin(client)
         admin.add_user("root", "secret")
         admin.grant_role("root", "root")
@@ -71,14 +68,14 @@ class Guarded:
         self.admin = Admin(self.root)
 
     def login(self, name: str, password: str = "pass") -> Client:
-        return with_metadata(self.nobody, ("token", Admin(self.nobody).token(name, password)))
+        return with_metadata(self.anonymous, ("token", Admin(self.anonymous).token(name, password)))
 
     def new_user(self, *permissions: tuple[Any, bytes, bytes]) -> Client:
-        """A client of a user of the test's own, whose one role has these permissions."""
+        """A client for a new user whose only role has these permissions."""
         return self.login(self.add_user(*permissions))
 
     def add_user(self, *permissions: tuple[Any, bytes, bytes]) -> str:
-        """The name of a user, which is also that of its role; the password is `pass`."""
+        """Add a user and a role of the same name, and return the name; the password is `pass`."""
         name = new_name("user")
         self.admin.add_user(name, "pass")
         self.admin.add_role(name)

@@ -1,7 +1,7 @@
-"""Lock and Election calls for contract tests: begun in the background where they wait, and what must refuse them.
+"""Lock and Election calls for contract tests: with blocking calls running in the background.
 
-Knows no rule. etcd answers every refusal of these services as UNKNOWN; raftkv sends the code that the same refusal has
-in its own service (contract section 8).
+etcd returns every error of these services as UNKNOWN; raftkv keeps the code that the error has in its own service
+(contract section 8).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ _ETCD: Final = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
 Status = tuple[grpc.StatusCode, str]
 
 
-def as_here(status: Status) -> Status:
-    """A refusal of the KV or Lease service, as Lock and Election pass it on."""
+def forwarded_status(status: Status) -> Status:
+    """An error of the KV or Lease service, as Lock and Election return it."""
     return (Code.UNKNOWN, status[1]) if _ETCD else status
 
 
@@ -43,7 +43,7 @@ def claim_keys(client: Client, name: bytes) -> list[bytes]:
 
 
 class Waiting:
-    """A call that has been sent, and may wait for as long as it likes."""
+    """A call in flight."""
 
     def __init__(self, future: Any) -> None:
         self._future = future
@@ -75,7 +75,7 @@ class Locks:
         return response
 
     def begin_lock(self, lease: int) -> Waiting:
-        """A Lock call whose claim is there."""
+        """Start a Lock call, and wait until its claim exists."""
         waiting = Waiting(self.client.calls.Lock.Lock.future(self._lock_request(lease), timeout=TIMEOUT_S))
         self.wait_claimed(lease)
         return waiting
@@ -91,7 +91,7 @@ class Locks:
         return response
 
     def begin_campaign(self, lease: int, value: bytes = b"v") -> Waiting:
-        """A Campaign call whose claim is there, with this value."""
+        """Start a Campaign call, and wait until its claim has this value."""
         request = self._campaign_request(lease, value)
         waiting = Waiting(self.client.calls.Election.Campaign.future(request, timeout=TIMEOUT_S))
         self.wait_claimed(lease, value)
@@ -123,7 +123,7 @@ class Locks:
         def there() -> bool:
             return any((kv.key, kv.value) == (key, value) for kv in claims(self.client, self.name))
 
-        wait_until("the claim is made", there)
+        wait_until("the claim exists", there)
 
     def wait_claims(self, *leases: int) -> None:
         """Until the claims are those of these leases, the oldest first."""
@@ -138,7 +138,7 @@ class Locks:
 
 
 class Observed:
-    """An Observe call; what it is sent is collected by a thread. A context manager, so that none outlives its test."""
+    """An Observe call; a thread collects its responses. A context manager, so that none outlives its test."""
 
     def __init__(self, client: Client, name: bytes, metadata: Sequence[tuple[str, str]] = ()) -> None:
         request = election_pb2.LeaderRequest(name=name)
@@ -165,13 +165,10 @@ class Observed:
         return [(kv.key, kv.value) for kv in (self.next().kv for _ in range(count))]
 
     def end(self) -> Status:
-        """How the stream ended, which must be the next thing on it."""
+        """The stream's final status, which must come next."""
         status = self._received.get(timeout=TIMEOUT_S)
-        assert isinstance(status, tuple), f"the stream goes on: {status}"
+        assert isinstance(status, tuple), f"the stream is still open: {status}"
         return status
-
-    def is_quiet(self) -> bool:
-        return self._received.empty()
 
     def __enter__(self) -> Observed:
         return self

@@ -1,4 +1,4 @@
-"""Members under contract: one per worker and RPC server for most tests, fresh ones where history matters.
+"""Members for the contract tests: most tests share one per worker; those that need an empty store start their own.
 
 Tests run on raftkv's own RPC server. Those marked `all_rpc_servers` run on grpcio's server, too.
 """
@@ -12,27 +12,24 @@ import pytest
 
 from tests.contract.auth import CHEAP_HASHES, Guarded
 from tests.contract.gateway import Gateway, Lines
-from tests.contract.support import Client, new_prefix
+from tests.contract.support import GRPCIO, Client, StartServer, new_prefix
 from tests.support.endpoints import open_channel
 from tests.support.grpc_calls import CHANNEL_OPTIONS, connect
 from tests.support.processes import Program, Server
 
 _ETCD = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
 _NATIVE = "native"
-_GRPCIO = pytest.param("grpcio", marks=pytest.mark.slow)  # the same tests again
-
-StartServer = Callable[..., Server]
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "all_rpc_servers: runs on raftkv's RPC server and on grpcio's")
-    config.addinivalue_line("markers", "native_only(reason): what the RPC server on grpcio does not do")
+    config.addinivalue_line("markers", "native_only(reason): needs a feature that the grpcio server lacks")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """All RPC servers call the same handlers, so one of them is enough for what a handler answers."""
+    """All RPC servers call the same handlers, so one of them is enough to test a handler."""
     needs_all = metafunc.definition.get_closest_marker("all_rpc_servers") is not None
-    servers = ["etcd"] if _ETCD else [_NATIVE, _GRPCIO] if needs_all else [_NATIVE]
+    servers = ["etcd"] if _ETCD else [_NATIVE, GRPCIO] if needs_all else [_NATIVE]
     for fixture, scope in (("shared_server", "session"), ("start_server", "function")):
         if fixture in metafunc.fixturenames:
             metafunc.parametrize(fixture, servers, indirect=True, scope=scope)
@@ -42,7 +39,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def shared_server(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
-    """The member that most tests share, on the RPC server that the test asks for."""
+    """The member that most tests share, on the RPC server that the test selects."""
     if subject_program.kind == "etcd":
         flags = ["--experimental-watch-progress-notify-interval=200ms"]
     else:
@@ -62,21 +59,28 @@ def shared_client(shared_server: Server) -> Iterator[Client]:
 
 @pytest.fixture
 def client(shared_client: Client) -> Iterator[Client]:
-    """A client of the shared member. Nothing else writes to it while the test runs, not even an old lease that ends."""
+    """A client of the shared member. Nothing else writes to it while the test runs, not even an expiring lease."""
     yield shared_client
     for lease_id in shared_client.leases():
-        with suppress(grpc.RpcError):  # it may run out at this moment
+        with suppress(grpc.RpcError):  # it may have just expired
             shared_client.revoke(lease_id)
 
 
 @pytest.fixture
-def slow_client(shared_server: Server) -> Iterator[Client]:
-    """A client whose receive window stays small, so that the member notices when it does not read.
+def connected_slowly() -> Iterator[Callable[[Server], Client]]:
+    """Like `connected`, but with a fixed receive window, so that a client that does not read causes backpressure.
 
-    By default grpcio grows the window with the traffic of the connection, until it buffers tens of megabytes.
+    By default grpcio grows the window with the connection's traffic, until it buffers tens of megabytes.
     """
-    with open_channel(shared_server.endpoint, [*CHANNEL_OPTIONS, ("grpc.http2.bdp_probe", 0)]) as channel:
-        yield Client(channel)
+    options = [*CHANNEL_OPTIONS, ("grpc.http2.bdp_probe", 0)]
+    with ExitStack() as stack:
+        yield lambda server: Client(stack.enter_context(open_channel(server.endpoint, options)))
+
+
+@pytest.fixture
+def slow_client(shared_server: Server, connected_slowly: Callable[[Server], Client]) -> Client:
+    """A client of the shared member, with a fixed receive window."""
+    return connected_slowly(shared_server)
 
 
 @pytest.fixture
@@ -89,7 +93,7 @@ def prefix() -> bytes:
 def start_server(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[StartServer]:
-    """`start_server("--flag=x")`: a serving member of the test's own."""
+    """`start_server("--flag=x")`: starts a member for this test alone."""
     marker = request.node.get_closest_marker("native_only")
     if marker is not None and request.param == "grpcio":
         pytest.skip(marker.args[0])
@@ -121,7 +125,7 @@ def fresh(start_server: StartServer, connected: Callable[[Server], Client]) -> C
 def guarded_server(
     shared_server: Server, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
-    """The same on which auth is on; passwords are cheap to check."""
+    """A shared member with auth enabled, and a low bcrypt cost."""
     kind = next((flag for flag in shared_server.command() if flag.startswith("--rpc-server=")), None)
     flags = [CHEAP_HASHES, *([kind] if kind else [])]
     server = Server(subject_program, tmp_path_factory.mktemp("guarded"), flags)
@@ -140,7 +144,7 @@ def guarded(guarded_server: Server) -> Iterator[Guarded]:
 
 @pytest.fixture(scope="session")
 def gateway_server(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A member that serves HTTP beside gRPC, which the one on grpcio does not."""
+    """A member that serves HTTP on its client port, which the grpcio server cannot."""
     made = Server(subject_program, tmp_path_factory.mktemp("gateway"), [CHEAP_HASHES])
     try:
         yield made.start()
@@ -167,5 +171,5 @@ def opened() -> Iterator[Callable[[Lines], Lines]]:
 
 @pytest.fixture
 def key() -> bytes:
-    """A key, and what lies below it, of this test alone."""
+    """A key, also usable as a prefix, that belongs to this test alone."""
     return new_prefix() + b"k"

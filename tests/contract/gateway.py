@@ -1,7 +1,4 @@
-"""A client of the JSON gateway for contract tests: calls, streams line by line, WebSockets.
-
-Owns requests, answers and refusals. Knows no rule: what an answer must be is written in the tests.
-"""
+"""A client of the JSON gateway for contract tests: calls, streams line by line, WebSockets."""
 
 from __future__ import annotations
 
@@ -29,12 +26,12 @@ def raw(text: str) -> bytes:
 
 
 class Gateway:
-    """Calls by JSON; a connection for each."""
+    """Makes JSON calls, each on a new connection."""
 
     def __init__(self, server: Server) -> None:
         self.endpoint = server.endpoint
 
-    def ask(
+    def request(
         self, path: str, body: str | bytes = "", method: str = "POST", **headers: str
     ) -> tuple[int, http.client.HTTPMessage, bytes]:
         with closing(http.client.HTTPConnection(self.endpoint, timeout=TIMEOUT_S)) as connection:
@@ -44,17 +41,17 @@ class Gateway:
             return response.status, response.headers, response.read()
 
     def __call__(self, path: str, request: Any = None, **headers: str) -> Any:
-        """The answer of a call that succeeds."""
-        status, fields, body = self.ask(f"/v3/{path}", json.dumps(request or {}), **headers)
+        """The response of a call that must succeed."""
+        status, fields, body = self.request(f"/v3/{path}", json.dumps(request or {}), **headers)
         assert (status, fields["content-type"]) == (200, "application/json"), body
         return json.loads(body)
 
     def rejected(self, path: str, body: Any, **headers: str) -> tuple[int, int, str]:
-        """HTTP status, gRPC code and text of a call that does not (H-30)."""
+        """HTTP status, gRPC code and text of a call that must fail (H-30)."""
         text = body if isinstance(body, str | bytes) else json.dumps(body)
-        status, fields, answer = self.ask(f"/v3/{path}", text, **headers)
+        status, fields, response = self.request(f"/v3/{path}", text, **headers)
         assert fields["content-type"] == "application/json"
-        error = json.loads(answer)
+        error = json.loads(response)
         assert error.get("details", []) == []
         return status, error["code"], error["message"]
 
@@ -66,7 +63,7 @@ class Gateway:
 
 
 class Lines:
-    """The answer of a stream, line by line as it comes (H-27)."""
+    """A streamed response, read line by line (H-27)."""
 
     def __init__(self, endpoint: str, path: str, body: str, headers: dict[str, str]) -> None:
         self._connection = http.client.HTTPConnection(endpoint, timeout=TIMEOUT_S)
@@ -75,7 +72,7 @@ class Lines:
 
     @property
     def response(self) -> http.client.HTTPResponse:
-        """Its head comes with the first line."""
+        """The headers arrive with the first line."""
         if self._response is None:
             self._response = self._connection.getresponse()
         return self._response
@@ -114,7 +111,7 @@ class Socket:
         return self._events.pop(0)
 
     def message(self) -> Any:
-        """A whole one."""
+        """The next complete message."""
         text = ""
         while True:
             event = self.event()

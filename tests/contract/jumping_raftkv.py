@@ -1,7 +1,6 @@
-"""raftkv on a machine whose clock is set all the time: `jumping_raftkv.py SPREAD_S serve ...`.
+"""raftkv with an erratic wall clock: `jumping_raftkv.py SPREAD_S serve ...`.
 
-Every look at the wall clock finds it up to SPREAD_S seconds before or behind the right time, by chance. The monotonic
-clock goes as ever.
+Each read of the wall clock is off by a random amount of up to SPREAD_S seconds. The monotonic clock is unaffected.
 """
 
 import random
@@ -15,7 +14,7 @@ def _jumping(now: Callable[[], float], spread_s: float) -> Callable[[], float]:
 
 
 if __name__ == "__main__":
-    time.time = _jumping(time.time, float(sys.argv[1]))  # before anything of raftkv takes it
+    time.time = _jumping(time.time, float(sys.argv[1]))  # before raftkv imports it
     from raftkv.cli.main import run
 
     raise SystemExit(run(sys.argv[2:]))

@@ -1,6 +1,6 @@
-"""One unary gRPC call made of bytes by hand, for metadata that no client library lets through.
+"""A hand-built unary gRPC call, for metadata that no client library would send.
 
-Owns as much of HTTP/2 as such a call takes. Sends literal header fields only; reads with `hpack`.
+Implements just enough HTTP/2 for that. Sends literal header fields only; reads with `hpack`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _DATA, _HEADERS, _SETTINGS, _GOAWAY, _WINDOW_UPDATE = 0, 1, 4, 7, 8
 _INITIAL_WINDOW_SIZE: Final = 4
 _WINDOW_BYTES: Final = 1 << 30
-"""Large enough for any answer, so that none is ever asked for."""
+"""Large enough for any response, so that no window update is needed."""
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
 _STREAM: Final = 1
 _TIMEOUT_S: Final = 20
@@ -70,6 +70,6 @@ def _frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
 def _literal(field: tuple[bytes, bytes]) -> bytes:
     """A field that changes no table (RFC 7541 section 6.2.2)."""
     name, value = field
-    assert len(name) < 127, "one byte says the length"
-    assert len(value) < 127, "one byte says the length"
+    assert len(name) < 127, "the length must fit in one byte"
+    assert len(value) < 127, "the length must fit in one byte"
     return bytes((0, len(name))) + name + bytes((len(value),)) + value

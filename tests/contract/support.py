@@ -1,7 +1,4 @@
-"""A client for contract tests: grpcio with raftkv's messages, and the shortest way to say a request.
-
-Owns requests, streams and refusals. Knows no rule: what an answer must be is written in the tests.
-"""
+"""A client for contract tests: grpcio with raftkv's messages, with short forms for requests and streams."""
 
 from __future__ import annotations
 
@@ -16,10 +13,11 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls
+from tests.support.processes import Server
 
 TIMEOUT_S: Final = 20
 _STREAM_TIMEOUT_S: Final = 240
-"""For all that a test does on one stream."""
+"""For the whole life of a stream."""
 
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
 ALL: Final = (b"\x00", b"\x00")
@@ -29,6 +27,11 @@ Message = TypeVar("Message")
 Compare = rpc_pb2.Compare
 Op = rpc_pb2.RequestOp
 Code = grpc.StatusCode
+StartServer = Callable[..., Server]
+Connected = Callable[[Server], "Client"]
+
+GRPCIO: Final = pytest.param("grpcio", marks=pytest.mark.slow)
+"""As a fixture parameter: repeats the tests on the reference RPC server."""
 
 EMPTY_KEY: Final = (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
 KEY_NOT_FOUND: Final = (Code.INVALID_ARGUMENT, "etcdserver: key not found")
@@ -44,7 +47,7 @@ CORRUPT: Final = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
 
 @contextmanager
 def rejected(status: tuple[grpc.StatusCode, str]) -> Iterator[None]:
-    """The call inside is refused with exactly this code and text (ER-01)."""
+    """Expects the call to fail with exactly this code and text (ER-01)."""
     with pytest.raises(grpc.RpcError) as raised:
         yield
     error: Any = raised.value
@@ -81,7 +84,7 @@ def txn_op(
 
 
 class Client:
-    """One channel to one member. Every method answers with the whole response message."""
+    """One channel to one member. Every method returns the whole response message."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self.channel = channel
@@ -160,8 +163,8 @@ class Client:
         )
 
     def leases(self) -> list[int]:
-        answer = self._is(rpc_pb2.LeaseLeasesResponse, self.calls.Lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest())
-        return [each.ID for each in answer.leases]
+        response = self._is(rpc_pb2.LeaseLeasesResponse, self.calls.Lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest())
+        return [each.ID for each in response.leases]
 
     def keep_alive(self) -> Stream:
         return Stream(self.calls.Lease.LeaseKeepAlive)
@@ -193,16 +196,16 @@ class Client:
         )
 
     def raw(self, path: str, message: bytes = b"", metadata: Sequence[tuple[str, str]] = ()) -> bytes:
-        """A unary call of bytes that no generated code would send."""
-        answer = self.channel.unary_unary(path)(message, timeout=TIMEOUT_S, metadata=metadata)
-        assert isinstance(answer, bytes)
-        return answer
+        """A unary call with raw bytes, which may be malformed."""
+        response = self.channel.unary_unary(path)(message, timeout=TIMEOUT_S, metadata=metadata)
+        assert isinstance(response, bytes)
+        return response
 
     @staticmethod
     def _is(kind: type[Message], call: Callable[..., Any], request: Any) -> Message:
-        answer = call(request, timeout=TIMEOUT_S)
-        assert isinstance(answer, kind)
-        return answer
+        response = call(request, timeout=TIMEOUT_S)
+        assert isinstance(response, kind)
+        return response
 
 
 # --- streams ------------------------------------------------------------------------------------------------
@@ -233,29 +236,29 @@ class Stream:
 
 
 class WatchStream(Stream):
-    """A Watch call. `until_rejected_creation` makes silence visible without waiting for it."""
+    """A Watch call. `until_rejected_creation` shows that nothing was sent, without sleeping."""
 
     def create(self, key: bytes, range_end: bytes = b"", **fields: Any) -> rpc_pb2.WatchResponse:
-        """Ask for a watcher; its created response, which must be the next thing on the stream (W-08)."""
-        self.ask(key, range_end, **fields)
+        """Create a watcher. Returns the `created` response, which must be the next message (W-08)."""
+        self.request_create(key, range_end, **fields)
         created = self.next()
         assert isinstance(created, rpc_pb2.WatchResponse)
         assert created.created
         assert not created.events
         return created
 
-    def ask(self, key: bytes, range_end: bytes = b"", **fields: Any) -> None:
+    def request_create(self, key: bytes, range_end: bytes = b"", **fields: Any) -> None:
         create = rpc_pb2.WatchCreateRequest(key=key, range_end=range_end, **fields)
         self.send(rpc_pb2.WatchRequest(create_request=create))
 
     def cancel(self, watch_id: int) -> None:
         self.send(rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id)))
 
-    def ask_progress(self) -> None:
+    def request_progress(self) -> None:
         self.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
     def events(self, count: int) -> list[kv_pb2.Event]:
-        """The next events, as many responses as they take; never part of a response."""
+        """The next `count` events, which must end on a response boundary."""
         found: list[kv_pb2.Event] = []
         while len(found) < count:
             response = self.next()
@@ -265,11 +268,11 @@ class WatchStream(Stream):
         return found
 
     def until_rejected_creation(self) -> list[rpc_pb2.WatchResponse]:
-        """Everything the server had sent or still sends before it reads one more request.
+        """Every response that precedes the server's reading of one more request.
 
-        A creation that must fail marks the place: requests of a stream are answered in order (W-20).
+        An invalid create request serves as a marker, because a stream's requests are handled in order (W-20).
         """
-        self.ask(b"b", b"a")
+        self.request_create(b"b", b"a")
         found = []
         while not ((response := self.next()).created and response.canceled):
             found.append(response)

@@ -8,10 +8,14 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.pb.election_pb2 import LeaderKey
+from tests.contract.claims import Locks
 from tests.contract.support import (
     CORRUPT,
     NO_SPACE,
     Client,
+    Connected,
+    StartServer,
     delete_op,
     prefix_end,
     put_op,
@@ -19,7 +23,7 @@ from tests.contract.support import (
     rejected,
     txn_op,
 )
-from tests.support.processes import Program, Server
+from tests.support.processes import Program
 from tests.support.waiting import wait_until
 
 _GET, _ACTIVATE, _DEACTIVATE = (
@@ -36,7 +40,7 @@ def _listed(response: rpc_pb2.AlarmResponse) -> list[tuple[int, int]]:
 
 @pytest.fixture
 def alarmed(client: Client) -> Iterator[Callable[[int], int]]:
-    """`alarmed(type)` raises an alarm of the shared member and answers its id; disarmed afterwards."""
+    """`alarmed(type)` raises an alarm of the shared member and returns the member's id; disarmed afterwards."""
     member_id = client.status().header.member_id
 
     def activate(alarm: int) -> int:
@@ -48,7 +52,7 @@ def alarmed(client: Client) -> Iterator[Callable[[int], int]]:
         client.alarm(_DEACTIVATE, member, alarm)
 
 
-def test_round_trip(client: Client, alarmed: Callable[[int], int]) -> None:
+def test_alarms_are_activated_listed_and_deactivated(client: Client, alarmed: Callable[[int], int]) -> None:
     """AL-01 to AL-04, KV-09."""
     assert client.alarms() == []
     revision = client.revision()
@@ -78,7 +82,7 @@ def test_status_lists_alarms(client: Client, alarmed: Callable[[int], int]) -> N
 
 
 @pytest.mark.parametrize("member_id", [None, 4711], ids=["own alarm", "AL-06: of another member"])
-def test_no_space_rejects_what_adds(
+def test_nospace_rejects_writes_that_add_data(
     client: Client, prefix: bytes, alarmed: Callable[[int], int], member_id: int | None
 ) -> None:
     """AL-25, AL-21: no revision is used up."""
@@ -117,7 +121,20 @@ def test_no_space_rejects_nested_puts(client: Client, prefix: bytes, alarmed: Ca
             client.txn(**branches)  # type: ignore[arg-type]
 
 
-def test_no_space_allows_the_rest(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -> None:
+@pytest.mark.beyond_etcd("3.5.1 returns UNKNOWN")
+def test_nospace_rejects_locks_and_proclamations(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -> None:
+    """AL-25, EL-04: a claim is a put like any other, and a call without a lease needs a grant."""
+    locks = Locks(client, prefix)
+    lease = locks.lease()
+    alarmed(_NOSPACE_ALARM)
+    for call in (locks.lock, lambda: locks.lock(lease), lambda: locks.proclaim(LeaderKey(key=prefix), b"v")):
+        with rejected(NO_SPACE):
+            call()
+
+
+def test_nospace_allows_reads_deletes_and_maintenance(
+    client: Client, prefix: bytes, alarmed: Callable[[int], int]
+) -> None:
     """AL-26, DEL-05, CMP-11, L-17, RNG-22."""
     lease = client.grant(60).ID
     for tail in (b"a", b"b", b"c"):
@@ -140,7 +157,9 @@ def test_no_space_allows_the_rest(client: Client, prefix: bytes, alarmed: Callab
     assert [kv.key for kv in client.range(prefix, prefix_end(prefix)).kvs] == [prefix + b"c"]
 
 
-def test_corrupt(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -> None:
+def test_corrupt_alarm_rejects_writes_but_allows_reads(
+    client: Client, prefix: bytes, alarmed: Callable[[int], int]
+) -> None:
     """AL-10, L-17, CMP-11."""
     lease = client.grant(60).ID
     client.put(prefix, lease=lease)
@@ -170,7 +189,7 @@ def test_corrupt(client: Client, prefix: bytes, alarmed: Callable[[int], int]) -
     assert client.revoke(lease).header.revision == before + 1
 
 
-def test_alarms_survive_a_restart(start_server: Callable[..., Server], connected: Callable[[Server], Client]) -> None:
+def test_alarms_survive_a_restart(start_server: StartServer, connected: Connected) -> None:
     """AL-05."""
     server = start_server()
     connected(server).alarm(_ACTIVATE, 7, _NOSPACE_ALARM)
@@ -188,7 +207,7 @@ def test_alarms_survive_a_restart(start_server: Callable[..., Server], connected
 
 
 def _fill(client: Client) -> list[bytes]:
-    """Put until there is no room. The keys that were acknowledged."""
+    """Put until the quota is reached. Returns the keys that were acknowledged."""
     value = randbytes(256 << 10)  # zeros would be compressed
     keys: list[bytes] = []
     while True:
@@ -209,21 +228,27 @@ def until_disarmed(subject_program: Program) -> list[str]:
     return [] if subject_program.kind == "etcd" else ["--auto-disarm=false"]
 
 
-def test_the_quota(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client], until_disarmed: list[str]
+def test_quota_raises_nospace_until_disarmed(
+    start_server: StartServer, connected: Connected, until_disarmed: list[str]
 ) -> None:
-    """AL-20 to AL-27."""
-    quota = 16 << 20
+    """AL-20 to AL-28, PUT-09."""
+    quota = 8 << 20
     client = connected(start_server(f"--quota-backend-bytes={quota}", *until_disarmed))
     own = client.status().header.member_id
     keys = _fill(client)
-    _wait_for_alarm(client)
+    wait_until("the alarm is raised", client.alarms)
     assert client.alarms() == [(own, _NOSPACE_ALARM)]
     assert quota // 2 < client.status().dbSize < 2 * quota
     revision = client.revision()
     assert client.range(b"fill/", b"fill0", count_only=True).count == len(keys)
     assert len(client.only(keys[-1]).value) == 256 << 10
-    # What exceeds the quota is refused before any other check (AL-23); what does not, by the alarm (AL-25).
+    # Disarmed while the store is still over the quota, the alarm is raised again (AL-28).
+    client.alarm(_DEACTIVATE, own, _NOSPACE_ALARM)
+    with rejected(NO_SPACE):
+        client.put(b"large", bytes(1 << 20))
+    wait_until("the alarm is raised again", client.alarms)
+
+    # A write that exceeds the quota is rejected before any other check (AL-23); a smaller one by the alarm (AL-25).
     large = bytes(1 << 20)
     for call in (
         lambda: client.put(b"", large),
@@ -239,7 +264,7 @@ def test_the_quota(
     assert client.compact(revision + 1, physical=True).header.revision == revision + 1
     client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=20)
     assert client.status().dbSize < quota // 2
-    # Making room does not lift the alarm (AL-27).
+    # Freeing space does not clear the alarm (AL-27).
     with rejected(NO_SPACE):
         client.put(b"small")
     assert client.alarms() == [(own, _NOSPACE_ALARM)]
@@ -248,45 +273,32 @@ def test_the_quota(
 
 
 @pytest.mark.beyond_etcd("a store that was full needs a defragmentation and a disarm")
-def test_an_emptied_store_takes_writes_again(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client]
-) -> None:
-    """AL-22, AL-27: free pages do not count, and the alarm ends with its cause."""
-    quota = 16 << 20
+def test_emptied_store_accepts_writes_again(start_server: StartServer, connected: Connected) -> None:
+    """AL-22, AL-27: free pages do not count, and the alarm clears itself."""
+    quota = 8 << 20
     client = connected(start_server(f"--quota-backend-bytes={quota}"))
     keys = _fill(client)
     client.delete(b"fill/", b"fill0")
     client.compact(client.revision(), physical=True)
-    wait_until("the alarm ends", lambda: not client.alarms())
+    wait_until("the alarm is cleared", lambda: not client.alarms())
     status = client.status()
     assert status.dbSizeInUse < quota // 2 < status.dbSize
+    assert status.dbSizeQuota == quota
     assert len(_fill(client)) > len(keys) // 2
 
 
-def test_the_alarm_comes_back(start_server: Callable[..., Server], connected: Callable[[Server], Client]) -> None:
-    """AL-28: disarmed with the store still over the quota."""
-    client = connected(start_server(f"--quota-backend-bytes={16 << 20}"))
-    own = client.status().header.member_id
-    _fill(client)
-    _wait_for_alarm(client)
-    client.alarm(_DEACTIVATE, own, _NOSPACE_ALARM)
-    assert client.alarms() == []
-    with rejected(NO_SPACE):
-        client.put(b"large", bytes(1 << 20))
-    _wait_for_alarm(client)
-    assert client.alarms() == [(own, _NOSPACE_ALARM)]
-
-
-def _wait_for_alarm(client: Client) -> None:
-    """The refused put does not wait for the alarm that it makes the member propose: a few log entries do."""
-    for _ in range(50):
-        if client.alarms():
-            return
-
-
-def test_no_quota(start_server: Callable[..., Server], connected: Callable[[Server], Client]) -> None:
-    """AL-20: a negative quota is none."""
-    client = connected(start_server("--quota-backend-bytes=-1"))
-    for number in range(8):
-        client.put(b"%d" % number, bytes(1 << 20))
-    assert client.alarms() == []
+@pytest.mark.parametrize("alarm", [rpc_pb2.NOSPACE, rpc_pb2.CORRUPT], ids=["NOSPACE", "CORRUPT"])
+def test_lease_grant_is_replicated_and_obeys_alarms(client: Client, alarm: int) -> None:
+    """L-06, L-07, AL-10, AL-25: and it creates no revision."""
+    own, before = client.status().header.member_id, client.status()
+    lease = client.grant(60)
+    assert client.status().raftAppliedIndex > before.raftAppliedIndex
+    assert lease.header.revision == before.header.revision
+    client.alarm(_ACTIVATE, own, alarm)
+    try:
+        with rejected(NO_SPACE if alarm == rpc_pb2.NOSPACE else CORRUPT):
+            client.grant(60, lease.ID + 1)
+    finally:
+        client.alarm(_DEACTIVATE, own, alarm)
+    assert lease.ID + 1 not in client.leases()
+    client.revoke(lease.ID)

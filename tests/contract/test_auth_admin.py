@@ -1,9 +1,8 @@
-"""Users, roles, and turning auth on and off (contract sections 7.1 to 7.4)."""
+"""Users, roles, and enabling and disabling auth (contract sections 7.1 to 7.4)."""
 
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable
 
 import bcrypt
 import pytest
@@ -35,31 +34,27 @@ from tests.contract.auth import (
     new_name,
     with_metadata,
 )
-from tests.contract.support import TIMEOUT_S, Client, Code, rejected
-from tests.support.processes import Server
-
-StartServer = Callable[..., Server]
-Connected = Callable[[Server], Client]
+from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, rejected
 
 BEYOND_3_5_1 = "a check that later patch releases have"
 
 
 @pytest.fixture
 def admin(client: Client) -> Admin:
-    """Of the shared member, on which auth is never on."""
+    """For the shared member, where auth is never enabled."""
     return Admin(client)
 
 
 @pytest.fixture
 def empty(start_server: StartServer, connected: Connected) -> Client:
-    """A member of the test's own, without users yet."""
+    """A new member without users."""
     return connected(start_server(CHEAP_HASHES))
 
 
 # --- without credentials, while auth is off ---------------------------------------------------------------------------
 
 
-def test_users_and_roles_can_be_made_before_auth_is_on(admin: Admin) -> None:
+def test_users_and_roles_can_be_created_before_auth_is_enabled(admin: Admin) -> None:
     """AU-05, AU-20, AU-23, AU-25, AU-26, AU-30, AU-35."""
     user, roles = new_name("user"), sorted(new_name("role") for _ in range(3))
     admin.add_user(user, "p")
@@ -74,7 +69,7 @@ def test_users_and_roles_can_be_made_before_auth_is_on(admin: Admin) -> None:
     assert admin.users() == sorted(admin.users())
 
 
-def test_what_cannot_be_done_with_a_user(admin: Admin) -> None:
+def test_user_management_errors(admin: Admin) -> None:
     """AU-20 to AU-25."""
     user, role, unknown = new_name("user"), new_name("role"), new_name("unknown")
     with rejected(USER_EMPTY):
@@ -103,7 +98,7 @@ def test_what_cannot_be_done_with_a_user(admin: Admin) -> None:
         admin.user(user)
 
 
-def test_what_cannot_be_done_with_a_role(admin: Admin) -> None:
+def test_role_management_errors(admin: Admin) -> None:
     """AU-30 to AU-34."""
     role, unknown = new_name("role"), new_name("unknown")
     with rejected(ROLE_EMPTY):
@@ -133,8 +128,8 @@ def test_what_cannot_be_done_with_a_role(admin: Admin) -> None:
 
 
 @pytest.mark.beyond_etcd(BEYOND_3_5_1)
-def test_intervals_that_hold_nothing_cannot_be_granted(admin: Admin) -> None:
-    """AU-32: before it is asked whether the role exists."""
+def test_permission_on_an_empty_range_is_rejected(admin: Admin) -> None:
+    """AU-32: checked before the role's existence."""
     role = new_name("role")
     admin.add_role(role)
     for key, range_end in ((b"", b""), (b"", b"a"), (b"b", b"a"), (b"a", b"a")):
@@ -161,7 +156,7 @@ def test_permissions_of_a_role(admin: Admin) -> None:
     assert [key for _, key, _ in admin.permissions(role)] == [b"a", b"m", b"z"]
 
 
-def test_a_deleted_role_is_taken_from_its_users(admin: Admin) -> None:
+def test_deleted_role_is_revoked_from_its_users(admin: Admin) -> None:
     """AU-31."""
     user, other, role, kept = new_name("user"), new_name("user"), new_name("role"), new_name("role")
     for each in (role, kept):
@@ -176,8 +171,8 @@ def test_a_deleted_role_is_taken_from_its_users(admin: Admin) -> None:
     assert list(admin.user(user).roles) == [kept]
 
 
-def test_a_role_that_is_taken_away(admin: Admin) -> None:
-    """AU-24, AU-23: granting twice is as granting once."""
+def test_role_is_granted_and_revoked(admin: Admin) -> None:
+    """AU-24, AU-23: granting is idempotent."""
     user, role = new_name("user"), new_name("role")
     admin.add_user(user, "p")
     admin.add_role(role)
@@ -190,8 +185,8 @@ def test_a_role_that_is_taken_away(admin: Admin) -> None:
         admin.revoke_role(user, role)
 
 
-def test_the_revision_counts_changes_of_users_and_roles(admin: Admin) -> None:
-    """AU-03, AU-06, KV-09, G-17: not refusals, nor what changes nothing. The store's revision is another."""
+def test_auth_revision_counts_changes_to_users_and_roles(admin: Admin) -> None:
+    """AU-03, AU-06, KV-09, G-17: but not rejections or no-ops. The store's revision is unaffected."""
     user, role = new_name("user"), new_name("role")
     store_revision = admin.client.revision()
     steps = (
@@ -239,7 +234,7 @@ def _any_user(admin: Admin) -> str:
 
 
 def test_login_is_rejected_while_auth_is_off(admin: Admin) -> None:
-    """AU-40, AU-11, AU-12: and turning it off again is no change."""
+    """AU-40, AU-11, AU-12: and disabling it again is a no-op."""
     user = _any_user(admin)
     for password in ("p", "wrong"):
         with rejected(NOT_ENABLED):
@@ -249,7 +244,7 @@ def test_login_is_rejected_while_auth_is_off(admin: Admin) -> None:
     assert (admin.status().enabled, admin.revision()) == (False, before)
 
 
-@pytest.mark.beyond_etcd("later patch releases look at tokens only while auth is on")
+@pytest.mark.beyond_etcd("later patch releases check tokens only while auth is on")
 def test_identities_are_ignored_while_auth_is_off(client: Client, prefix: bytes) -> None:
     """AU-13."""
     for metadata in (("token", "of nobody.5"), ("authorization", "Bearer x")):
@@ -264,7 +259,7 @@ def test_identities_are_ignored_while_auth_is_off(client: Client, prefix: bytes)
 # --- on and off -------------------------------------------------------------------------------------------------------
 
 
-def test_turning_auth_on_and_off(empty: Client) -> None:
+def test_enabling_and_disabling_auth(empty: Client) -> None:
     """AU-10, AU-11, AU-12, AU-03: it needs a root user, which can turn it off again."""
     admin = Admin(empty)
     assert (admin.status().enabled, admin.revision()) == (False, 1)
@@ -288,8 +283,8 @@ def test_turning_auth_on_and_off(empty: Client) -> None:
     empty.put(b"k")
 
 
-@pytest.mark.beyond_etcd("3.5.1 refuses any token that it does not know, also while auth is off")
-def test_turning_auth_off_forgets_all_tokens(empty: Client) -> None:
+@pytest.mark.beyond_etcd("3.5.1 rejects unknown tokens even while auth is off")
+def test_disabling_auth_invalidates_all_tokens(empty: Client) -> None:
     """AU-11."""
     guarded = Guarded(empty)
     user = guarded.new_user((BOTH, b"a", b"b"))
@@ -305,14 +300,14 @@ def test_turning_auth_off_forgets_all_tokens(empty: Client) -> None:
 # --- while auth is on -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.beyond_etcd("3.5 and 3.6 tell it to root alone")
+@pytest.mark.beyond_etcd("3.5 and 3.6 require root")
 def test_the_auth_status_needs_no_token(guarded: Guarded) -> None:
-    """AU-12: a program asks before it has a user to log in with."""
-    for client in (guarded.nobody, guarded.login(guarded.add_user())):
+    """AU-12: a client checks it before logging in."""
+    for client in (guarded.anonymous, guarded.login(guarded.add_user())):
         assert Admin(client).status().enabled
 
 
-def test_rights_to_see_and_change_users_and_roles(guarded: Guarded) -> None:
+def test_only_root_manages_users_and_roles(guarded: Guarded) -> None:
     """AU-12, AU-25, AU-26, AU-34 to AU-37: root may see all; other users see themselves and their own roles."""
     name, other = guarded.add_user((READ, b"a", b"")), guarded.add_user()
     mine = Admin(guarded.login(name))
@@ -344,11 +339,11 @@ def test_rights_to_see_and_change_users_and_roles(guarded: Guarded) -> None:
         with rejected(DENIED):
             attempt(mine)
         with rejected(USER_EMPTY):
-            attempt(Admin(guarded.nobody))
+            attempt(Admin(guarded.anonymous))
     assert guarded.admin.revision() == before
 
 
-def test_the_role_root_makes_a_user_root(guarded: Guarded) -> None:
+def test_root_role_grants_full_access(guarded: Guarded) -> None:
     """AU-04, AU-75."""
     name = guarded.add_user()
     client = guarded.login(name)
@@ -376,14 +371,14 @@ def test_root_and_its_role_cannot_be_removed(guarded: Guarded) -> None:
 
 
 @pytest.mark.beyond_etcd("3.5.1 shows no permission of it")
-def test_the_role_root_as_it_is_shown(start_server: StartServer, connected: Connected) -> None:
-    """AU-34: only where there is one to be shown (AU-04)."""
-    admin = Admin(connected(start_server(CHEAP_HASHES)))
+def test_root_role_is_shown_with_full_access(admin: Admin) -> None:
+    """AU-34: only if the role object exists (AU-04)."""
     with rejected(ROLE_NOT_FOUND):
         admin.permissions("root")
     admin.add_role("root")
     assert admin.permissions("root") == [(BOTH, b"", b"\0")]
-    assert admin.roles() == ["root"]
+    assert "root" in admin.roles()
+    admin.delete_role("root")
 
 
 def test_passwords(guarded: Guarded) -> None:
@@ -406,7 +401,7 @@ def test_passwords(guarded: Guarded) -> None:
         guarded.login(new_name("nobody"), "three")
 
 
-def test_an_empty_password_is_a_password(guarded: Guarded) -> None:
+def test_empty_password_is_valid(guarded: Guarded) -> None:
     """AU-20."""
     name = new_name("user")
     guarded.admin.add_user(name, "")
@@ -416,7 +411,7 @@ def test_an_empty_password_is_a_password(guarded: Guarded) -> None:
 
 
 def test_a_user_without_a_password(guarded: Guarded) -> None:
-    """AU-20, AU-40: only a certificate tells who that is."""
+    """AU-20, AU-40: such a user can authenticate only by certificate."""
     name = new_name("user")
     guarded.admin.add_user(name, options=auth_pb2.UserAddOptions(no_password=True))
     for password in ("", "x"):
@@ -427,7 +422,7 @@ def test_a_user_without_a_password(guarded: Guarded) -> None:
         guarded.login(name, "x")
 
 
-@pytest.mark.beyond_etcd("3.5.1 takes longer passwords and looks at 72 bytes of them")
+@pytest.mark.beyond_etcd("3.5.1 accepts longer passwords and uses their first 72 bytes")
 def test_a_password_that_is_too_long(guarded: Guarded) -> None:
     """AU-20."""
     name = new_name("user")
@@ -441,8 +436,8 @@ def test_a_password_that_is_too_long(guarded: Guarded) -> None:
     guarded.login(name, "x" * 72)
 
 
-@pytest.mark.beyond_etcd("etcd has hashes of its own making when it adds a user, and 3.5.1 always")
-def test_a_hash_instead_of_a_password(guarded: Guarded) -> None:
+@pytest.mark.beyond_etcd("etcd ignores hashedPassword in UserAdd, and 3.5.1 everywhere")
+def test_hashed_password_is_accepted(guarded: Guarded) -> None:
     """AU-20: users can be set up without knowing their passwords."""
     name = new_name("user")
     hashed = b64encode(bcrypt.hashpw(b"theirs", bcrypt.gensalt(4))).decode()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 import grpc
@@ -41,8 +42,8 @@ VALUE_PROVIDED = (Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LATER = "a check that later patch releases have"
 
 
-def _rejected_for(attempt: Callable[[], Any], status: tuple[grpc.StatusCode, str] | None) -> None:
-    """Refused with this, or done."""
+def _expect(attempt: Callable[[], Any], status: tuple[grpc.StatusCode, str] | None) -> None:
+    """Expects this error, or success if `status` is None."""
     if status is None:
         attempt()
         return
@@ -75,20 +76,20 @@ GRANTS = ((READ, b"b", b"d"), (READ, b"d", b"f"), (READ, b"e", b"h"), (READ, b"k
         (b"", b"\0", False),
     ],
 )
-def test_an_interval_is_allowed_when_grants_cover_all_of_it(
+def test_range_is_allowed_only_if_grants_cover_all_of_it(
     guarded: Guarded, prefix: bytes, key: bytes, range_end: bytes, allowed: bool
 ) -> None:
     """AU-01, AU-70, AU-71."""
     user = guarded.new_user(*((kind, prefix + first, end and prefix + end) for kind, first, end in GRANTS))
     end = range_end if range_end in (b"", b"\0") else prefix + range_end
     for serializable in (False, True):
-        _rejected_for(
+        _expect(
             lambda serializable=serializable: user.range(prefix + key, end, serializable=serializable),  # type: ignore[misc]
             None if allowed else DENIED,
         )
 
 
-def test_an_open_grant(guarded: Guarded, prefix: bytes) -> None:
+def test_open_ended_grant(guarded: Guarded, prefix: bytes) -> None:
     """AU-71: up to the last key there can be."""
     start = b"\xff" + prefix
     user = guarded.new_user((BOTH, start, b"\0"))
@@ -115,12 +116,12 @@ def test_kinds_of_permissions(guarded: Guarded, prefix: bytes, kind: int) -> Non
         (lambda: user.delete(prefix), may_write),
     ):
         before = guarded.root.revision()
-        _rejected_for(attempt, None if allowed else DENIED)
+        _expect(attempt, None if allowed else DENIED)
         if not allowed:
             assert guarded.root.revision() == before
 
 
-def test_rights_of_several_roles_join(guarded: Guarded, prefix: bytes) -> None:
+def test_permissions_of_several_roles_combine(guarded: Guarded, prefix: bytes) -> None:
     """AU-70, AU-76: each change holds for the next request."""
     name = guarded.add_user((READ, prefix + b"a", prefix + b"c"))
     user = guarded.login(name)
@@ -150,12 +151,12 @@ def _check_denied(guarded: Guarded, user: Client, txns: tuple[Txn, ...]) -> None
         with rejected(DENIED):
             user.txn(*txn)
         with rejected(USER_EMPTY):
-            guarded.nobody.txn(*txn)
+            guarded.anonymous.txn(*txn)
     assert guarded.root.revision() == before
 
 
-def test_a_transaction_needs_rights_for_all_its_keys(guarded: Guarded, prefix: bytes) -> None:
-    """AU-73, AU-74, TXN-64: compares, and both branches, whichever runs. Nothing of a denied one is done."""
+def test_txn_needs_permission_for_all_its_keys(guarded: Guarded, prefix: bytes) -> None:
+    """AU-73, AU-74, TXN-64: compares, and both branches, whichever runs. A denied transaction changes nothing."""
     mine, read_only, foreign = prefix + b"mine", prefix + b"read", prefix + b"foreign"
     user = guarded.new_user((BOTH, mine, b""), (READ, read_only, b""))
     here = Compare(key=mine, target=Compare.VERSION, version=0)
@@ -177,7 +178,7 @@ def test_a_transaction_needs_rights_for_all_its_keys(guarded: Guarded, prefix: b
 
 
 @pytest.mark.beyond_etcd("3.5.1 does not look into transactions within a transaction")
-def test_a_transaction_within_a_transaction(guarded: Guarded, prefix: bytes) -> None:
+def test_nested_txn_is_checked_too(guarded: Guarded, prefix: bytes) -> None:
     """AU-73: to any depth."""
     mine, foreign = prefix + b"mine", prefix + b"foreign"
     user = guarded.new_user((BOTH, mine, b""))
@@ -195,7 +196,7 @@ def test_a_transaction_within_a_transaction(guarded: Guarded, prefix: bytes) -> 
 
 
 def _renewed(client: Client, lease: int) -> int:
-    """The TTL that it was answered with."""
+    """The TTL in the response."""
     with client.keep_alive() as stream:
         stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         return int(stream.next().TTL)
@@ -227,7 +228,9 @@ def test_attaching_a_key_needs_write_access_to_the_keys_of_the_lease(
 
 
 @pytest.mark.beyond_etcd("3.5.1 does not look at leases of puts in a transaction")
-def test_a_transaction_puts_a_key_on_a_lease(leases: tuple[Client, int, int, int], prefix: bytes) -> None:
+def test_txn_put_with_a_lease_needs_write_access_to_its_keys(
+    leases: tuple[Client, int, int, int], prefix: bytes
+) -> None:
     """AU-73."""
     user, _, mine, mixed = leases
     user.txn([], [put_op(prefix + b"a3", lease=mine)], [])
@@ -255,20 +258,22 @@ def test_revoking_a_lease_needs_write_access_to_its_keys(
 def test_renewing_a_lease_needs_write_access_to_its_keys(
     guarded: Guarded, leases: tuple[Client, int, int, int]
 ) -> None:
-    """L-28: without the right, the stream ends without an answer."""
+    """L-28: without permission, the stream fails before any response."""
     user, empty, mine, mixed = leases
     assert [_renewed(user, each) for each in (empty, mine, 12345)] == [1000, 1000, 0]
     with rejected(DENIED):
         _renewed(user, mixed)
     with rejected(USER_EMPTY):
-        _renewed(guarded.nobody, empty)
+        _renewed(guarded.anonymous, empty)
     with rejected(INVALID_TOKEN):
-        _renewed(with_metadata(guarded.nobody, ("token", "x.1")), empty)
+        _renewed(with_metadata(guarded.anonymous, ("token", "x.1")), empty)
     assert _renewed(guarded.root, mixed) == 1000
 
 
 @pytest.mark.beyond_etcd(LATER)
-def test_rights_to_see_leases(guarded: Guarded, leases: tuple[Client, int, int, int], prefix: bytes) -> None:
+def test_reading_a_lease_needs_read_access_to_its_keys(
+    guarded: Guarded, leases: tuple[Client, int, int, int], prefix: bytes
+) -> None:
     """L-08, L-33, L-34."""
     user, empty, mine, mixed = leases
     assert user.time_to_live(mine, keys=True).keys == [prefix + b"a"]
@@ -279,24 +284,25 @@ def test_rights_to_see_leases(guarded: Guarded, leases: tuple[Client, int, int, 
     with rejected(DENIED):
         user.leases()
     assert {empty, mine, mixed} <= set(guarded.root.leases())
+    assert {empty, mine, mixed} <= set(guarded.new_user((READ, b"\0", b"\0")).leases())
     user.revoke(user.grant(100).ID)
     for attempt in (
-        lambda: guarded.nobody.grant(100),
-        lambda: guarded.nobody.revoke(empty),
-        lambda: guarded.nobody.time_to_live(empty),
-        lambda: guarded.nobody.time_to_live(empty, keys=True),
-        lambda: guarded.nobody.leases(),
+        lambda: guarded.anonymous.grant(100),
+        lambda: guarded.anonymous.revoke(empty),
+        lambda: guarded.anonymous.time_to_live(empty),
+        lambda: guarded.anonymous.time_to_live(empty, keys=True),
+        lambda: guarded.anonymous.leases(),
     ):
         with rejected(USER_EMPTY):
             attempt()
 
 
-def test_expiry_needs_no_rights(guarded: Guarded, prefix: bytes) -> None:
+def test_lease_expiry_needs_no_permission(guarded: Guarded, prefix: bytes) -> None:
     """AU-77, L-14."""
     user = guarded.new_user((BOTH, prefix, b""))
-    user.put(prefix, lease=user.grant(1).ID)
+    revision = user.put(prefix, lease=user.grant(1).ID).header.revision
     with user.watch() as stream:
-        stream.create(prefix)
+        stream.create(prefix, start_revision=revision + 1)
         (event,) = stream.events(1)
     assert event.kv.key == prefix
     assert not user.range(prefix).kvs
@@ -309,7 +315,7 @@ DENIED_REASON = REASON.format("PermissionDenied", DENIED[1])
 
 
 def test_a_watch_sees_what_its_user_may_read(guarded: Guarded, prefix: bytes) -> None:
-    """W-23: and one that is refused leaves the stream open."""
+    """W-23: and a denied one leaves the stream open."""
     user = guarded.new_user((READ, prefix + b"a", prefix + b"c"))
     with user.watch() as stream:
         for key, range_end in (
@@ -317,7 +323,7 @@ def test_a_watch_sees_what_its_user_may_read(guarded: Guarded, prefix: bytes) ->
             (prefix + b"c", b""),
             (b"", b""),
         ):
-            stream.ask(key, range_end)
+            stream.request_create(key, range_end)
             response = stream.next()
             assert (response.created, response.canceled, response.cancel_reason) == (True, True, DENIED_REASON)
             assert response.header.revision == guarded.root.revision()
@@ -328,16 +334,16 @@ def test_a_watch_sees_what_its_user_may_read(guarded: Guarded, prefix: bytes) ->
         assert event.kv.key == prefix + b"b"
 
 
-@pytest.mark.beyond_etcd("3.5.1 takes it for a watch of the first key alone, and then sends all")
+@pytest.mark.beyond_etcd("3.5.1 checks only the first key, and then sends everything")
 def test_an_open_watch_needs_an_open_grant(guarded: Guarded, prefix: bytes) -> None:
     """W-23, AU-71."""
     user = guarded.new_user((READ, prefix + b"a", prefix + b"c"))
     with user.watch() as stream:
-        stream.ask(prefix + b"a", b"\0")
+        stream.request_create(prefix + b"a", b"\0")
         assert stream.next().cancel_reason == DENIED_REASON
 
 
-def test_a_right_that_is_lost_does_not_end_a_watch(guarded: Guarded, prefix: bytes) -> None:
+def test_revoked_permission_does_not_cancel_a_watch(guarded: Guarded, prefix: bytes) -> None:
     """W-25."""
     name = guarded.add_user((READ, prefix, b""))
     with guarded.login(name).watch() as stream:
@@ -347,29 +353,29 @@ def test_a_right_that_is_lost_does_not_end_a_watch(guarded: Guarded, prefix: byt
         assert stream.events(1)[0].kv.key == prefix
 
 
-@pytest.mark.beyond_etcd("3.5.1 refuses in the name of the watch with id 0, and ends that one")
-def test_a_watch_that_is_rejected_ends_no_other(guarded: Guarded, prefix: bytes) -> None:
+@pytest.mark.beyond_etcd("3.5.1 reports the denial with watch id 0, which cancels that watch")
+def test_denied_watch_does_not_cancel_other_watches(guarded: Guarded, prefix: bytes) -> None:
     """W-23, W-25."""
     user = guarded.new_user((READ, prefix, b""))
     with user.watch() as stream:
         stream.create(prefix)
-        stream.ask(prefix + b"x")
+        stream.request_create(prefix + b"x")
         assert stream.next().cancel_reason == DENIED_REASON
         guarded.root.put(prefix)
         assert stream.events(1)[0].kv.key == prefix
 
 
-@pytest.mark.beyond_etcd("3.5.1 says permission denied for all of them, with watch id 0")
-def test_why_a_watch_is_rejected(guarded: Guarded, prefix: bytes) -> None:
+@pytest.mark.beyond_etcd("3.5.1 returns permission denied for all of them, with watch id 0")
+def test_denied_watch_reports_the_reason(guarded: Guarded, prefix: bytes) -> None:
     """W-23, W-24: the Go client compares the whole text."""
     user = guarded.new_user()
     for client, code, text in (
-        (guarded.nobody, "InvalidArgument", USER_EMPTY[1]),
-        (with_metadata(guarded.nobody, ("token", "of nobody.1")), "Unauthenticated", INVALID_TOKEN[1]),
+        (guarded.anonymous, "InvalidArgument", USER_EMPTY[1]),
+        (with_metadata(guarded.anonymous, ("token", "invalid.1")), "Unauthenticated", INVALID_TOKEN[1]),
         (user, "PermissionDenied", DENIED[1]),
     ):
         with client.watch() as stream:
-            stream.ask(prefix)
+            stream.request_create(prefix)
             response = stream.next()
             assert (response.watch_id, response.created, response.canceled) == (-1, True, True)
             assert response.cancel_reason == REASON.format(code, text)
@@ -383,57 +389,57 @@ def _snapshot(client: Client) -> None:
         pass
 
 
-def _ask(method: str, request: Any) -> Callable[[Client], Any]:
+def _call(method: str, request: Any) -> Callable[[Client], Any]:
     service, _, name = method.partition(".")
     return lambda client: getattr(getattr(client.calls, service), name)(request, timeout=TIMEOUT_S)
 
 
 FOR_ROOT = {
     "Snapshot": (_snapshot, None),
-    "Defragment": (_ask("Maintenance.Defragment", rpc_pb2.DefragmentRequest()), None),
-    "Hash": (_ask("Maintenance.Hash", rpc_pb2.HashRequest()), None),
-    "HashKV": (_ask("Maintenance.HashKV", rpc_pb2.HashKVRequest()), None),
+    "Defragment": (_call("Maintenance.Defragment", rpc_pb2.DefragmentRequest()), None),
+    "Hash": (_call("Maintenance.Hash", rpc_pb2.HashRequest()), None),
+    "HashKV": (_call("Maintenance.HashKV", rpc_pb2.HashKVRequest()), None),
     "Compact": (lambda client: client.compact(client.revision()), None),
     "Alarm ACTIVATE": (lambda client: client.alarm(action=rpc_pb2.AlarmRequest.ACTIVATE), None),
     "Alarm DEACTIVATE": (lambda client: client.alarm(rpc_pb2.AlarmRequest.DEACTIVATE, 1, 1), None),
     "MoveLeader": (
-        _ask("Maintenance.MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=9)),
+        _call("Maintenance.MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=9)),
         (Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee"),
     ),
     "Downgrade": (
-        _ask("Maintenance.Downgrade", rpc_pb2.DowngradeRequest(version="x")),
+        _call("Maintenance.Downgrade", rpc_pb2.DowngradeRequest(version="x")),
         (Code.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format"),
     ),
     "MemberRemove": (
-        _ask("Cluster.MemberRemove", rpc_pb2.MemberRemoveRequest(ID=9)),
+        _call("Cluster.MemberRemove", rpc_pb2.MemberRemoveRequest(ID=9)),
         (Code.NOT_FOUND, "etcdserver: member not found"),
     ),
     "MemberUpdate": (
-        _ask("Cluster.MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=9, peerURLs=["http://127.0.0.1:1"])),
+        _call("Cluster.MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=9, peerURLs=["http://127.0.0.1:1"])),
         (Code.NOT_FOUND, "etcdserver: member not found"),
     ),
     "MemberPromote": (
-        _ask("Cluster.MemberPromote", rpc_pb2.MemberPromoteRequest(ID=9)),
+        _call("Cluster.MemberPromote", rpc_pb2.MemberPromoteRequest(ID=9)),
         (Code.NOT_FOUND, "etcdserver: member not found"),
     ),
 }
-"""What it is asked with, and what root is answered; None: it is done."""
+"""The call, and the error that root gets; None if it succeeds."""
 
 
 @pytest.mark.beyond_etcd(LATER)
 @pytest.mark.parametrize("method", FOR_ROOT)
-def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
+def test_method_requires_root(guarded: Guarded, method: str) -> None:
     """CMP-10, AL-14, MT-26, MT-33, MT-45, CL-50."""
-    ask, response = FOR_ROOT[method]
+    call, response = FOR_ROOT[method]
     user = guarded.new_user((BOTH, b"\0", b"\0"))
     with rejected(DENIED):
-        ask(user)
-    if method != "Compact":  # which begins by asking for the revision
+        call(user)
+    if method != "Compact":  # which reads the revision first
         with rejected(USER_EMPTY):
-            ask(guarded.nobody)
+            call(guarded.anonymous)
         with rejected(INVALID_TOKEN):
-            ask(with_metadata(guarded.nobody, ("token", "of nobody.1")))
-    _rejected_for(lambda: ask(guarded.root), response)
+            call(with_metadata(guarded.anonymous, ("token", "invalid.1")))
+    _expect(lambda: call(guarded.root), response)
 
 
 @pytest.mark.beyond_etcd(LATER)
@@ -446,16 +452,16 @@ def test_what_only_root_may_do(guarded: Guarded, method: str) -> None:
         pytest.param(lambda client: client.members(), id="MemberList, linearizable"),
     ],
 )
-def test_what_every_user_may_do(guarded: Guarded, ask: Callable[[Client], Any]) -> None:
+def test_method_requires_only_a_valid_user(guarded: Guarded, call: Callable[[Client], Any]) -> None:
     """Contract section 6.8, CL-12, MT-02, AL-14."""
-    ask(guarded.new_user())
+    call(guarded.new_user())
     with rejected(USER_EMPTY):
-        ask(guarded.nobody)
+        call(guarded.anonymous)
     with rejected(INVALID_TOKEN):
-        ask(with_metadata(guarded.nobody, ("token", "of nobody.1")))
+        call(with_metadata(guarded.anonymous, ("token", "invalid.1")))
 
 
-@pytest.mark.beyond_etcd("3.5.1 asks for root before it looks at URLs")
+@pytest.mark.beyond_etcd("3.5.1 checks for root before it validates URLs")
 @pytest.mark.parametrize(
     ("ask", "status"),
     [
@@ -463,40 +469,40 @@ def test_what_every_user_may_do(guarded: Guarded, ask: Callable[[Client], Any]) 
         pytest.param(lambda client: client.put(b"k", b"v", ignore_value=True), VALUE_PROVIDED, id="Put"),
         pytest.param(lambda client: client.delete(b""), EMPTY_KEY, id="DeleteRange"),
         pytest.param(lambda client: client.txn(success=[put_op(b"k"), put_op(b"k")]), DUPLICATE_KEY, id="Txn"),
-        pytest.param(_ask("Lock.Unlock", lock_pb2.UnlockRequest()), EMPTY_KEY, id="Unlock"),
+        pytest.param(_call("Lock.Unlock", lock_pb2.UnlockRequest()), EMPTY_KEY, id="Unlock"),
         pytest.param(
-            _ask("Cluster.MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["nonsense"])), BAD_URLS, id="MemberAdd"
+            _call("Cluster.MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["nonsense"])), BAD_URLS, id="MemberAdd"
         ),
         pytest.param(
-            _ask("Cluster.MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=9, peerURLs=[""])), BAD_URLS, id="MemberUpdate"
+            _call("Cluster.MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=9, peerURLs=[""])), BAD_URLS, id="MemberUpdate"
         ),
     ],
 )
-def test_a_request_is_checked_before_its_user(
-    guarded: Guarded, ask: Callable[[Client], Any], status: tuple[Code, str]
+def test_validation_errors_precede_auth_errors(
+    guarded: Guarded, call: Callable[[Client], Any], status: tuple[Code, str]
 ) -> None:
     """LIM-02, KV-20, TXN-20, CL-20."""
-    for client in (guarded.nobody, guarded.new_user(), with_metadata(guarded.nobody, ("token", "of nobody.1"))):
+    for client in (guarded.anonymous, guarded.new_user(), with_metadata(guarded.anonymous, ("token", "invalid.1"))):
         with rejected(status):
-            ask(client)
+            call(client)
 
 
 @pytest.mark.parametrize("method", ["Proclaim", "Resign"])
 def test_an_election_call_needs_a_leader_key_from_every_user(guarded: Guarded, method: str) -> None:
     """EL-04, EL-07."""
     request = election_pb2.ProclaimRequest() if method == "Proclaim" else election_pb2.ResignRequest()
-    for client in (guarded.nobody, with_metadata(guarded.nobody, ("token", "of nobody.1"))):
+    for client in (guarded.anonymous, with_metadata(guarded.anonymous, ("token", "invalid.1"))):
         with rejected((Code.UNKNOWN, '"leader" field must be provided')):
             getattr(client.calls.Election, method)(request, timeout=TIMEOUT_S)
 
 
 def test_health_needs_no_user(guarded: Guarded) -> None:
-    """H-45: a token is not even looked at."""
-    for client in (guarded.nobody, with_metadata(guarded.nobody, ("token", "of nobody.1"))):
+    """H-45: tokens are ignored."""
+    for client in (guarded.anonymous, with_metadata(guarded.anonymous, ("token", "invalid.1"))):
         assert client.raw("/grpc.health.v1.Health/Check") == b"\x08\x01"
 
 
-def test_locks_and_elections_need_rights_on_their_keys(guarded: Guarded, prefix: bytes) -> None:
+def test_locks_and_elections_need_permission_on_their_keys(guarded: Guarded, prefix: bytes) -> None:
     """AU-73."""
     user = guarded.new_user((BOTH, prefix, prefix_end(prefix)))
     other = guarded.new_user((READ, prefix, prefix_end(prefix)))
@@ -510,7 +516,7 @@ def test_locks_and_elections_need_rights_on_their_keys(guarded: Guarded, prefix:
         other.calls.Election.Leader(election_pb2.LeaderRequest(name=prefix + b"seat"), timeout=TIMEOUT_S).kv.value
         == b"v"
     )
-    for client, text in ((other, DENIED[1]), (guarded.nobody, USER_EMPTY[1])):
+    for client, text in ((other, DENIED[1]), (guarded.anonymous, USER_EMPTY[1])):
         for call, request in (
             (client.calls.Lock.Lock, lock),
             (client.calls.Election.Campaign, campaign),
@@ -521,7 +527,7 @@ def test_locks_and_elections_need_rights_on_their_keys(guarded: Guarded, prefix:
             assert error.details() == text
 
 
-def test_the_watch_of_an_administrator_sees_all(guarded: Guarded, prefix: bytes) -> None:
+def test_root_can_watch_all_keys(guarded: Guarded, prefix: bytes) -> None:
     """AU-75."""
     user = guarded.new_user((WRITE, prefix, b""))
     with guarded.root.watch() as stream:
@@ -530,7 +536,7 @@ def test_the_watch_of_an_administrator_sees_all(guarded: Guarded, prefix: bytes)
         assert stream.events(1)[0].kv.key == prefix
 
 
-def test_a_user_that_is_deleted_can_do_nothing(guarded: Guarded, prefix: bytes) -> None:
+def test_deleted_users_tokens_are_invalid(guarded: Guarded, prefix: bytes) -> None:
     """AU-21, AU-47."""
     name = guarded.add_user((BOTH, prefix, b""))
     user = guarded.login(name)
@@ -542,3 +548,22 @@ def test_a_user_that_is_deleted_can_do_nothing(guarded: Guarded, prefix: bytes) 
     guarded.admin.add_user(name, "pass")
     with rejected(INVALID_TOKEN):
         user.put(prefix)
+
+
+@pytest.mark.beyond_etcd("RangeStream is new in 3.7")
+def test_range_stream_needs_the_same_permission_as_range(guarded: Guarded, prefix: bytes) -> None:
+    """AU-73, RNG-21. As for a Range, an invalid request is reported before an invalid token."""
+    user = guarded.new_user((READ, prefix + b"a", prefix + b"c"))
+    forged = with_metadata(guarded.anonymous, ("token", "invalid.1"))
+    allowed = rpc_pb2.RangeRequest(key=prefix + b"a", range_end=prefix + b"c")
+    no_filters = (Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
+    for client, request, status in (
+        (user, allowed, None),
+        (user, rpc_pb2.RangeRequest(key=prefix + b"a", range_end=prefix + b"d"), DENIED),
+        (guarded.anonymous, allowed, USER_EMPTY),
+        (forged, allowed, INVALID_TOKEN),
+        (forged, rpc_pb2.RangeRequest(), EMPTY_KEY),
+        (forged, rpc_pb2.RangeRequest(key=b"a", range_end=b"c", min_mod_revision=1), no_filters),
+    ):
+        with nullcontext() if status is None else rejected(status):
+            assert list(client.calls.KV.RangeStream(request, timeout=TIMEOUT_S))

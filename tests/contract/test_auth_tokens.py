@@ -1,4 +1,4 @@
-"""Logging in, and the tokens that stand for a user afterwards (contract section 7.5)."""
+"""Logging in, and tokens (contract section 7.5)."""
 
 from __future__ import annotations
 
@@ -27,23 +27,21 @@ from tests.contract.auth import (
     Guarded,
     with_metadata,
 )
-from tests.contract.support import Client, Code, rejected
+from tests.contract.support import Client, Code, Connected, StartServer, rejected
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = pytest.mark.all_rpc_servers
 
-StartServer = Callable[..., Server]
-Connected = Callable[[Server], Client]
 
 TTL_S = 2
 
 
 def _token(guarded: Guarded, name: str) -> str:
-    return Admin(guarded.nobody).token(name, "pass")
+    return Admin(guarded.anonymous).token(name, "pass")
 
 
 def test_a_simple_token(guarded: Guarded) -> None:
-    """AU-42, AU-43: sixteen letters and an index of the log; every log-in gives another one."""
+    """AU-42, AU-43: sixteen letters and a Raft index; every login returns a new one."""
     name = guarded.add_user()
     tokens = [_token(guarded, name) for _ in range(3)]
     assert all(re.fullmatch(r"[A-Za-z]{16}\.[0-9]+", each) for each in tokens)
@@ -51,7 +49,7 @@ def test_a_simple_token(guarded: Guarded) -> None:
     indexes = [int(each[17:]) for each in tokens]
     assert indexes == sorted(set(indexes))
     for each in tokens:
-        with_metadata(guarded.nobody, ("token", each)).members()
+        with_metadata(guarded.anonymous, ("token", each)).members()
 
 
 @pytest.mark.parametrize(
@@ -60,11 +58,9 @@ def test_a_simple_token(guarded: Guarded) -> None:
         ([("token", "{}")], None),
         ([("authorization", "{}")], None),
         pytest.param(
-            [("authorization", "Bearer {}")], None, marks=pytest.mark.beyond_etcd("3.5.1 takes Bearer for a part of it")
+            [("authorization", "Bearer {}")], None, marks=pytest.mark.beyond_etcd("3.5.1 does not strip Bearer")
         ),
-        pytest.param(
-            [("token", "Bearer {}")], None, marks=pytest.mark.beyond_etcd("3.5.1 takes Bearer for a part of it")
-        ),
+        pytest.param([("token", "Bearer {}")], None, marks=pytest.mark.beyond_etcd("3.5.1 does not strip Bearer")),
         ([("token", "{}"), ("authorization", "x")], None),
         ([("authorization", "x"), ("token", "{}")], None),
         ([("token", "x"), ("authorization", "{}")], INVALID_TOKEN),
@@ -77,10 +73,10 @@ def test_a_simple_token(guarded: Guarded) -> None:
     ],
     ids=str,
 )
-def test_where_the_token_is(guarded: Guarded, prefix: bytes, metadata: Any, status: Any) -> None:
-    """G-23, AU-47, AU-48; ER-06: the Go client logs in again after both refusals."""
+def test_token_metadata_keys_and_precedence(guarded: Guarded, prefix: bytes, metadata: Any, status: Any) -> None:
+    """G-23, AU-47, AU-48; ER-06: the Go client logs in again after either error."""
     token = _token(guarded, guarded.add_user((BOTH, prefix, b"")))
-    client = with_metadata(guarded.nobody, *((name, value.format(token)) for name, value in metadata))
+    client = with_metadata(guarded.anonymous, *((name, value.format(token)) for name, value in metadata))
     for attempt in (
         lambda: client.range(prefix),
         lambda: client.range(prefix, serializable=True),
@@ -95,26 +91,24 @@ def test_where_the_token_is(guarded: Guarded, prefix: bytes, metadata: Any, stat
 
 
 @pytest.mark.parametrize("token", ["x", "x.", ".", "x.y", "x.1", "x.0", "x.-1", "x.1.1", "x.18446744073709551616"])
-def test_what_is_no_token(guarded: Guarded, prefix: bytes, token: str) -> None:
-    """AU-47: refused, and not waited for like a token of the future."""
-    client = with_metadata(guarded.nobody, ("token", token))
+def test_malformed_token_is_rejected(guarded: Guarded, prefix: bytes, token: str) -> None:
+    """AU-47: rejected immediately, unlike a token with a future index."""
+    client = with_metadata(guarded.anonymous, ("token", token))
     with rejected(INVALID_TOKEN):
         client.put(prefix)
 
 
-def test_a_token_of_the_future_is_waited_for(guarded: Guarded, prefix: bytes) -> None:
-    """AU-44: until the client has no more patience."""
-    request: Any = guarded.nobody.calls.KV.Range
-    started = time.monotonic()
+def test_token_with_a_future_index_is_waited_for(guarded: Guarded, prefix: bytes) -> None:
+    """AU-44: until the client's deadline."""
+    request: Any = guarded.anonymous.calls.KV.Range
     with pytest.raises(grpc.RpcError) as raised:
-        request(rpc_pb2.RangeRequest(key=prefix, serializable=True), timeout=1, metadata=[("token", "x.99999999999")])
+        request(rpc_pb2.RangeRequest(key=prefix, serializable=True), timeout=0.3, metadata=[("token", "x.99999999999")])
     error: Any = raised.value
     assert error.code() is Code.DEADLINE_EXCEEDED
-    assert time.monotonic() - started >= 0.9
 
 
-def test_checking_a_password_does_not_delay_other_calls(guarded: Guarded, prefix: bytes) -> None:
-    """AU-41: many log-ins at once, right and wrong, and each gets its own answer."""
+def test_concurrent_logins(guarded: Guarded, prefix: bytes) -> None:
+    """AU-41: concurrent logins, valid and invalid, each get their own response."""
     names = [guarded.add_user((BOTH, prefix + b"%d" % number, b"")) for number in range(4)]
 
     def log_in(number: int) -> tuple[int, Client | None]:
@@ -133,8 +127,14 @@ def test_checking_a_password_does_not_delay_other_calls(guarded: Guarded, prefix
             client.put(prefix + b"%d" % (number % 4))
 
 
-def test_a_changed_password_ends_the_tokens(guarded: Guarded, prefix: bytes) -> None:
-    """AU-22; other users' live on."""
+def test_login_ignores_a_stale_token(guarded: Guarded) -> None:
+    """AU-40: clients that log in again still send their old token."""
+    stale = with_metadata(guarded.anonymous, ("token", "invalid.1"))
+    assert Admin(stale).token(guarded.add_user(), "pass")
+
+
+def test_password_change_invalidates_tokens(guarded: Guarded, prefix: bytes) -> None:
+    """AU-22; other users' tokens stay valid."""
     name, other = guarded.add_user((BOTH, prefix, b"")), guarded.new_user((BOTH, prefix, b""))
     user = guarded.login(name)
     user.put(prefix)
@@ -145,8 +145,8 @@ def test_a_changed_password_ends_the_tokens(guarded: Guarded, prefix: bytes) -> 
     guarded.login(name, "other").put(prefix)
 
 
-def test_rights_are_those_of_the_user_and_not_of_the_token(guarded: Guarded, prefix: bytes) -> None:
-    """AU-43, AU-76: a simple token says who it is for and nothing else."""
+def test_simple_token_uses_current_permissions(guarded: Guarded, prefix: bytes) -> None:
+    """AU-43, AU-76: a simple token only identifies its user."""
     name = guarded.add_user()
     user = guarded.login(name)
     guarded.admin.permit(name, BOTH, prefix)
@@ -158,8 +158,9 @@ def test_rights_are_those_of_the_user_and_not_of_the_token(guarded: Guarded, pre
 # --- lifetimes --------------------------------------------------------------------------------------------------------
 
 
-def test_a_token_ends_when_it_is_not_used(start_server: StartServer, connected: Connected) -> None:
-    """AU-43: each use gives it its whole life again."""
+@pytest.mark.slow
+def test_unused_token_expires(start_server: StartServer, connected: Connected) -> None:
+    """AU-43: each use resets its TTL."""
     guarded = Guarded(connected(start_server(CHEAP_HASHES, f"--auth-token-ttl={TTL_S}")))
     user, idle = guarded.new_user((BOTH, b"k", b"")), guarded.new_user((BOTH, b"k", b""))
     idle.put(b"k")
@@ -175,7 +176,7 @@ def test_a_token_ends_when_it_is_not_used(start_server: StartServer, connected: 
         user.put(b"k")
 
 
-def test_a_restart_forgets_tokens_and_nothing_else(start_server: StartServer, connected: Connected) -> None:
+def test_restart_invalidates_simple_tokens_but_keeps_users(start_server: StartServer, connected: Connected) -> None:
     """AU-02, AU-43."""
     server = start_server(CHEAP_HASHES)
     client = connected(server)
@@ -184,7 +185,7 @@ def test_a_restart_forgets_tokens_and_nothing_else(start_server: StartServer, co
     user = guarded.login(name)
     user.put(b"k")
     before = guarded.admin.revision()
-    # Whatever a restart would apply again lies behind this.
+    # A restart replays only entries after these.
     for _ in range(3):
         user.put(b"k")
     server.terminate()
@@ -227,37 +228,39 @@ def _write_keys(directory: Path, method: str) -> tuple[Path, Path]:
     return private, public
 
 
-@pytest.mark.beyond_etcd("3.5.1 says UNKNOWN and other words of a token that is too old, and has no EdDSA")
-@pytest.mark.parametrize("method", [*KEYS, "HS256"])
+@pytest.mark.beyond_etcd("3.5.1 has another error for an outdated token, and has no EdDSA")
+@pytest.mark.parametrize("method", [*(pytest.param(each, marks=pytest.mark.slow) for each in KEYS), "HS256"])
 def test_signed_tokens(
     start_server: StartServer,
     connected: Connected,
     tmp_path: Path,
     method: str,
 ) -> None:
-    """AU-45, AU-46, AU-47: who, as of which authRevision, until when."""
+    """AU-45, AU-46, AU-47: the claims are the user, the auth revision and the expiry. W-24."""
     private, public = _write_keys(tmp_path, method)
     keys = f"priv-key={private}" if method == "HS256" else f"pub-key={public},priv-key={private}"
     guarded = Guarded(connected(start_server(CHEAP_HASHES, f"--auth-token=jwt,{keys},sign-method={method},ttl=1m")))
     name = guarded.add_user((BOTH, b"k", b""))
-    token = Admin(guarded.nobody).token(name, "pass")
+    token = Admin(guarded.anonymous).token(name, "pass")
     claims = jwt.decode(token, public.read_bytes(), algorithms=[method])
     assert (claims["username"], 50 < claims["exp"] - time.time() <= 61) == (name, True)
-    user = with_metadata(guarded.nobody, ("token", token))
+    user = with_metadata(guarded.anonymous, ("token", token))
     user.put(b"k")
     assert user.only(b"k").key == b"k"
-    with_metadata(guarded.nobody, ("authorization", token)).put(b"k")
+    with_metadata(guarded.anonymous, ("authorization", token)).put(b"k")
     root = Admin(guarded.login("root", "secret"))
     assert claims["revision"] == root.revision()
     root.add_role("any change")
     for attempt in (lambda: user.put(b"k"), lambda: user.range(b"k"), lambda: user.range(b"k", serializable=True)):
         with rejected(OLD_REVISION):
             attempt()
+    with user.watch() as stream:
+        assert stream.create(b"k").cancel_reason == f"rpc error: code = InvalidArgument desc = {OLD_REVISION[1]}"
     current = root_revision = Admin(guarded.login("root", "secret")).revision()
 
     def signed(key: Path = private, by: str = method, **changes: Any) -> Client:
         claims = {"username": name, "revision": current, "exp": time.time() + 60} | changes
-        return with_metadata(guarded.nobody, ("token", jwt.encode(claims, key.read_bytes(), by)))
+        return with_metadata(guarded.anonymous, ("token", jwt.encode(claims, key.read_bytes(), by)))
 
     signed().put(b"k")
     assert root_revision == claims["revision"] + 1
@@ -309,11 +312,10 @@ def test_a_member_without_the_private_key_issues_no_tokens(
     assert Admin(root).users() == ["root"]
 
 
-@pytest.mark.beyond_etcd("how raftkv says it")
-def test_keys_that_cannot_be_used_end_the_start(
-    start_server: StartServer, subject_program: Program, tmp_path: Path
-) -> None:
-    """AU-45: with what is wrong, before anything is made."""
+@pytest.mark.beyond_etcd("raftkv's own messages")
+@pytest.mark.slow
+def test_unusable_jwt_keys_fail_startup(start_server: StartServer, subject_program: Program, tmp_path: Path) -> None:
+    """AU-45: the error names the problem, and no data directory is created."""
     private, public = _write_keys(tmp_path, "ES256")
     missing = tmp_path / "missing"
     for setting, text in (

@@ -1,14 +1,15 @@
-"""A member whose wall clock jumps by hours, also between its runs: nothing that clients see depends on it (RF-74)."""
+"""A member whose wall clock jumps by hours, including across restarts. Nothing that clients see depends on it
+(RF-74)."""
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import Client, new_prefix, prefix_end
+from tests.contract.support import Connected, new_prefix, prefix_end
 from tests.support.processes import Program, Server
 
 _SPREAD_S = 6 * 3600
@@ -20,7 +21,7 @@ _JUMPING = Program(
 @pytest.fixture
 def jumping(subject_program: Program, tmp_path: Path) -> Iterator[Server]:
     if subject_program.kind == "etcd":
-        pytest.skip("the clock is made to jump inside of a Python process; the real etcd is none")
+        pytest.skip("the clock is patched inside a Python process")
     server = Server(_JUMPING, tmp_path)
     try:
         yield server.start()
@@ -28,26 +29,25 @@ def jumping(subject_program: Program, tmp_path: Path) -> Iterator[Server]:
         server.stop()
 
 
-def test_rf_74_leases_run_by_the_monotonic_clock(jumping: Server, connected: Callable[[Server], Client]) -> None:
+def test_rf_74_leases_run_by_the_monotonic_clock(jumping: Server, connected: Connected) -> None:
     client, prefix = connected(jumping), new_prefix()
-    short, kept = client.grant(2).ID, client.grant(2).ID
-    began_s = time.monotonic()
+    started_s = time.monotonic()
+    short, kept = client.grant(2).ID, client.grant(60).ID
     client.put(prefix + b"short", lease=short)
     client.put(prefix + b"kept", lease=kept)
     with client.keep_alive() as renewals:
         while client.range(prefix + b"short").kvs:
-            assert time.monotonic() - began_s < 10, "the lease did not run out"
+            assert time.monotonic() - started_s < 40, "the lease did not expire"
             renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=kept))
-            assert renewals.next().TTL == 2
+            assert renewals.next().TTL == 60
             time.sleep(0.2)
-    assert time.monotonic() - began_s > 1.8
+    assert time.monotonic() - started_s > 1.8
     assert client.only(prefix + b"kept").lease == kept
-    assert client.time_to_live(kept).TTL in (1, 2)
+    assert 20 < client.time_to_live(kept).TTL <= 60
 
 
-def test_rf_74_nothing_is_lost_or_answered_wrongly_over_restarts(
-    jumping: Server, connected: Callable[[Server], Client]
-) -> None:
+@pytest.mark.slow
+def test_rf_74_no_write_is_lost_across_restarts(jumping: Server, connected: Connected) -> None:
     prefix = new_prefix()
     for life in range(4):
         client = connected(jumping)

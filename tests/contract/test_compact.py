@@ -2,11 +2,12 @@
 
 import pytest
 
-from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, prefix_end, rejected
+from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, Connected, StartServer, prefix_end, rejected
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("physical", [False, True])
-def test_history_before_the_revision_goes(client: Client, prefix: bytes, physical: bool) -> None:
+def test_compaction_removes_older_revisions(client: Client, prefix: bytes, physical: bool) -> None:
     """CMP-01, CMP-02, CMP-04, CMP-07."""
     revisions = [client.put(prefix, b"%d" % number).header.revision for number in range(4)]
     client.delete(prefix)
@@ -26,9 +27,10 @@ def test_history_before_the_revision_goes(client: Client, prefix: bytes, physica
     assert client.range(prefix, revision=now).count == 0
 
 
-def test_the_floor_of_a_new_store(fresh: Client) -> None:
-    """CMP-03, MT-24."""
-    fresh.put(b"a")
+def test_new_store_is_at_revision_1_and_uncompacted(fresh: Client) -> None:
+    """KV-01, CMP-03, MT-24."""
+    assert fresh.revision() == 1
+    assert fresh.put(b"a").header.revision == 2
     assert fresh.hash_kv().compact_revision == -1
     with rejected(COMPACTED):
         fresh.compact(-1)
@@ -50,7 +52,7 @@ def test_a_tombstone_at_the_revision_is_kept(client: Client, prefix: bytes) -> N
     assert (event.type, event.kv.mod_revision) == (DELETE, gone)
 
 
-def test_the_newest_of_each_key_survives(client: Client, prefix: bytes) -> None:
+def test_latest_version_of_each_key_survives(client: Client, prefix: bytes) -> None:
     """CMP-07."""
     for number in range(30):
         for _ in range(3):
@@ -61,7 +63,7 @@ def test_the_newest_of_each_key_survives(client: Client, prefix: bytes) -> None:
     assert [(kv.value, kv.version) for kv in kvs] == [(b"%d" % number, 3) for number in range(30)]
 
 
-def test_hash_kv_rejects_what_it_cannot_see(client: Client, prefix: bytes) -> None:
+def test_hash_kv_rejects_future_and_compacted_revisions(client: Client, prefix: bytes) -> None:
     """MT-20."""
     client.put(prefix)
     now = client.put(prefix).header.revision
@@ -74,7 +76,7 @@ def test_hash_kv_rejects_what_it_cannot_see(client: Client, prefix: bytes) -> No
     assert (response.compact_revision, response.header.revision) == (now, now)
 
 
-@pytest.mark.beyond_etcd("MT-20: 3.5.1 refuses the compacted revision itself")
+@pytest.mark.beyond_etcd("MT-20: 3.5.1 rejects the compacted revision itself")
 def test_hash_kv_at_the_compacted_revision(client: Client, prefix: bytes) -> None:
     """MT-20, MT-21: it stays what it was, though an older version of the key is gone."""
     client.put(prefix)
@@ -90,18 +92,29 @@ def test_hash_kv_names_its_revision(client: Client, prefix: bytes) -> None:
     """MT-24."""
     first = client.put(prefix).header.revision
     client.put(prefix)
+    assert client.hash_kv(first).hash != client.hash_kv().hash
     assert (client.hash_kv(first).hash_revision, client.hash_kv().hash_revision) == (first, first + 1)
 
 
 def test_a_hash_outlives_later_writes_and_deletion(client: Client, prefix: bytes) -> None:
-    """MT-21: neither what came later nor how far the deletion has come changes the hash of a revision."""
+    """MT-21: neither later writes nor the compaction's progress change the hash of a revision."""
     for number in range(40):
         client.put(prefix + b"%d" % (number % 7))
     client.delete(prefix + b"3")
     now = client.revision()
     client.compact(now - 5)
-    at_once = client.hash_kv(now).hash
-    assert client.hash_kv().hash == at_once
+    before = client.hash_kv(now).hash
+    assert client.hash_kv().hash == before
     client.put(prefix)
-    assert client.hash_kv(now).hash == at_once
-    assert client.hash_kv(now + 1).hash != at_once
+    assert client.hash_kv(now).hash == before
+    assert client.hash_kv(now + 1).hash != before
+
+
+def test_auto_compaction_removes_old_revisions(start_server: StartServer, connected: Connected) -> None:
+    """CMP-12."""
+    client = connected(start_server("--auto-compaction-retention=500ms"))
+    first = client.put(b"k").header.revision
+    wait_until("it compacts", lambda: client.put(b"k") and client.hash_kv().compact_revision > first)
+    with rejected(COMPACTED):
+        client.range(b"k", revision=first)
+    assert client.range(b"k").count == 1

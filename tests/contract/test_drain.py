@@ -1,6 +1,5 @@
-"""A member that stops closes every connection properly, whatever its kind: GOAWAY, an end for each stream, and
-an answer to each write that it has taken (ER-03, RF-71). What it answered is there when it comes
-back, and nothing else.
+"""A stopping member closes every kind of connection gracefully: GOAWAY, a status for each stream, and a response to
+each write that it accepted (ER-03, RF-71). After a restart it has exactly the writes that it acknowledged.
 """
 
 from __future__ import annotations
@@ -29,16 +28,16 @@ from tests.support.waiting import wait_until
 
 _WRITERS: Final = 8
 _WRITES: Final = 200
-"""By all together before the member is told to stop."""
+"""In total, before the member is stopped."""
 _STOPPED: Final = {"error": {"code": 14, "message": "etcdserver: server stopped"}}
 
 
-class Door:
-    """One way to a member: which RPC server, over which transport."""
+class Transport:
+    """Connects to a member over TCP or a Unix socket, with or without TLS."""
 
     def __init__(self, kind: str, server: Server, path: str = "") -> None:
         self.also_rejected_with = {Code.CANCELLED} if kind == "grpcio" else set()
-        """grpcio's own answer to a call that comes after it has begun to stop, and before its client knows."""
+        """grpcio's status for a call that arrives after shutdown has started, but before its client has noticed."""
         self.server = server
         self._path = path
         """Of the Unix socket; empty: TCP."""
@@ -55,7 +54,7 @@ class Door:
 
     @contextmanager
     def socket(self, protocol: str) -> Iterator[socket.socket]:
-        """Connected, and over TLS if need be with this protocol agreed on."""
+        """A connected socket. With TLS, `protocol` is negotiated by ALPN."""
         if self._path:
             raw = socket.socket(socket.AF_UNIX)
             raw.settimeout(TIMEOUT_S)
@@ -84,10 +83,16 @@ class Door:
         return context
 
 
-@pytest.fixture(params=list(product(("native", "grpcio"), ("http", "https", "unix", "unixs"))), ids="-".join)
-def door(
+@pytest.fixture(
+    params=[
+        pytest.param(each, marks=() if each in (("native", "http"), ("native", "unixs")) else pytest.mark.slow)
+        for each in product(("native", "grpcio"), ("http", "https", "unix", "unixs"))
+    ],
+    ids="-".join,
+)
+def transport(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Door]:
+) -> Iterator[Transport]:
     kind, scheme = request.param
     if subject_program.kind == "etcd":
         pytest.skip("the RPC servers are chosen by a flag of raftkv's")
@@ -97,25 +102,25 @@ def door(
     path = ""
     if scheme.startswith("unix"):
         path = str(directory / f"localhost:{server.client_port}")
-        # H-06: the socket has the name of an address.
+        # H-06: the socket file is named like an address.
         server.client_url += f",{scheme}://localhost:{server.client_port}"
     try:
-        yield Door(kind, server.start(), path)
+        yield Transport(kind, server.start(), path)
     finally:
         server.stop()
 
 
 class Writers:
-    """Threads that write, one key after the other each, until they are refused. `write(key)` raises when it is."""
+    """Threads that each write keys until `write(key)` raises."""
 
     def __init__(self, prefix: bytes, make_write: Callable[[], Callable[[bytes], None]]) -> None:
         self._prefix = prefix
-        self.answered: set[bytes] = set()
+        self.acknowledged: set[bytes] = set()
         self.rejections: list[Exception] = []
         self._threads = [threading.Thread(target=self._run, args=(make_write(), n)) for n in range(_WRITERS)]
         for thread in self._threads:
             thread.start()
-        wait_until("enough is written", lambda: len(self.answered) >= _WRITES)
+        wait_until("enough is written", lambda: len(self.acknowledged) >= _WRITES)
 
     def _run(self, write: Callable[[bytes], None], name: int) -> None:
         number = 0
@@ -126,7 +131,7 @@ class Writers:
             except Exception as rejection:
                 self.rejections.append(rejection)
                 return
-            self.answered.add(key)
+            self.acknowledged.add(key)
             number += 1
 
     def join(self) -> None:
@@ -136,15 +141,15 @@ class Writers:
         assert len(self.rejections) == _WRITERS
 
 
-def stored(door: Door, prefix: bytes) -> set[bytes]:
-    """What the member has once it is back."""
-    door.server.start()
-    with door.channel() as channel:
+def stored(transport: Transport, prefix: bytes) -> set[bytes]:
+    """The keys that the member has after a restart."""
+    transport.server.start()
+    with transport.channel() as channel:
         return {kv.key for kv in Client(channel).range(prefix, prefix_end(prefix), keys_only=True).kvs}
 
 
 class Idle:
-    """A client with an HTTP/2 connection and nothing to ask. It answers pings, and notes which GOAWAYs came."""
+    """An idle HTTP/2 connection. It acknowledges pings, and records each GOAWAY."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.goaways: list[int] = []
@@ -157,7 +162,7 @@ class Idle:
         with (
             suppress(BrokenPipeError),
             self._sock.makefile("rb") as sent,
-        ):  # the end of TLS is answered, perhaps too late
+        ):  # the TLS close_notify may be sent too late
             while head := sent.read(9):
                 payload = sent.read(int.from_bytes(head[:3], "big"))
                 if head[3] == frames.GOAWAY:
@@ -171,9 +176,10 @@ class Idle:
         assert not self._thread.is_alive()
 
 
-def test_er_03_every_stream_is_closed_and_every_write_answered(door: Door) -> None:
+def test_er_03_every_stream_is_closed_and_every_write_gets_a_response(transport: Transport) -> None:
+    """F-08, KV-10, W-34: UNAVAILABLE makes a Go client resume its watch; most other codes would cancel it."""
     prefix = new_prefix()
-    with door.channel() as channel, door.socket("h2") as sock:
+    with transport.channel() as channel, transport.socket("h2") as sock:
         client, idle = Client(channel), Idle(sock)
         lease = client.grant(60).ID
         with client.watch() as watch, client.keep_alive() as keep_alive:
@@ -181,21 +187,21 @@ def test_er_03_every_stream_is_closed_and_every_write_answered(door: Door) -> No
             keep_alive.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             assert keep_alive.next().TTL == 60
             writers = Writers(prefix, lambda: lambda key: client.put(key) and None)
-            assert door.server.terminate() == 0
+            assert transport.server.terminate() == 0
             writers.join()
             assert {rejection.code() for rejection in writers.rejections} <= {
                 Code.UNAVAILABLE,
-                *door.also_rejected_with,
+                *transport.also_rejected_with,
             }
             for stream in (watch, keep_alive):
-                assert ended(stream) is Code.UNAVAILABLE
+                assert final_code(stream) is Code.UNAVAILABLE
         idle.join()
         assert set(idle.goaways) == {frames.ErrorCode.NO_ERROR}
-    assert stored(door, prefix) == writers.answered
+    assert stored(transport, prefix) == writers.acknowledged
 
 
-def ended(stream: Stream) -> grpc.StatusCode:
-    """How, after what it had to say."""
+def final_code(stream: Stream) -> grpc.StatusCode:
+    """Drain the stream, and return its status code."""
     try:
         while True:
             stream.next()
@@ -207,29 +213,29 @@ def ended(stream: Stream) -> grpc.StatusCode:
 # --- the JSON gateway -------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture(params=["http", "https"])
-def gateway_door(
+@pytest.fixture(params=["http", pytest.param("https", marks=pytest.mark.slow)])
+def gateway_transport(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Door]:
+) -> Iterator[Transport]:
     if subject_program.kind == "etcd":
-        pytest.skip("how a gateway takes leave is not in the contract")
+        pytest.skip("the gateway's shutdown is not in the contract")
     directory = tmp_path_factory.mktemp("drain-gateway")
     server = (
         SecureServer(subject_program, directory) if request.param == "https" else Server(subject_program, directory)
     )
     try:
-        yield Door("native", server.start())
+        yield Transport("native", server.start())
     finally:
         server.stop()
 
 
-def test_er_03_h_27_h_28_streams_of_the_gateway_are_closed(gateway_door: Door) -> None:
+def test_er_03_h_27_h_28_streams_of_the_gateway_are_closed(gateway_transport: Transport) -> None:
     """Streams of lines and WebSockets get the error and an orderly end; a connection without a request is closed."""
-    prefix, door = new_prefix(), gateway_door
+    prefix, transport = new_prefix(), gateway_transport
     created = {"create_request": {"key": b64(prefix), "range_end": b64(prefix_end(prefix))}}
 
     def make_write() -> Callable[[bytes], None]:
-        connection = door.http()
+        connection = transport.http()
 
         def write(key: bytes) -> None:
             connection.request("POST", "/v3/kv/put", json.dumps({"key": b64(key), "value": "dg=="}))
@@ -239,8 +245,12 @@ def test_er_03_h_27_h_28_streams_of_the_gateway_are_closed(gateway_door: Door) -
 
         return write
 
-    with closing(door.http()) as idle, closing(door.http()) as streaming, door.socket("http/1.1") as sock:
-        web = Socket(door.server, "watch", sock)
+    with (
+        closing(transport.http()) as idle,
+        closing(transport.http()) as streaming,
+        transport.socket("http/1.1") as sock,
+    ):
+        web = Socket(transport.server, "watch", sock)
         assert isinstance(web.opening, AcceptConnection)
         idle.request("GET", "/version")
         assert idle.getresponse().read()
@@ -250,13 +260,13 @@ def test_er_03_h_27_h_28_streams_of_the_gateway_are_closed(gateway_door: Door) -
         assert json.loads(lines.readline())["result"]["created"]
         assert web.message()["result"]["created"]
         writers = Writers(prefix, make_write)
-        assert door.server.terminate() == 0
+        assert transport.server.terminate() == 0
         writers.join()
         last = json.loads(lines.read().splitlines()[-1])
         assert last == _STOPPED
-        while "error" not in (said := web.message()):
+        while "error" not in (message := web.message()):
             pass
-        assert said == _STOPPED
+        assert message == _STOPPED
         assert isinstance(web.event(), CloseConnection)
         assert idle.sock.recv(1) == b""
-    assert stored(door, prefix) == writers.answered
+    assert stored(transport, prefix) == writers.acknowledged

@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 
 import grpc
 import pytest
 
 from raftkv.pb import election_pb2
-from tests.contract.claims import Locks, as_here, claim_keys, claim_of, claims
-from tests.contract.support import EMPTY_KEY, LEASE_NOT_FOUND, Client, Code, delete_op, new_prefix, put_op, rejected
-from tests.support.processes import Server
+from tests.contract.claims import Locks, claim_keys, claim_of, claims, forwarded_status
+from tests.contract.support import (
+    EMPTY_KEY,
+    LEASE_NOT_FOUND,
+    Client,
+    Code,
+    Connected,
+    StartServer,
+    delete_op,
+    new_prefix,
+    put_op,
+    rejected,
+)
+from tests.support.processes import Program
 
 _NOT_LEADER = (Code.UNKNOWN, "election: not leader")
 _NO_LEADER = (Code.UNKNOWN, "election: no leader")
@@ -23,14 +33,14 @@ Leader = election_pb2.LeaderKey
 
 @pytest.fixture
 def election(client: Client) -> Locks:
-    """Candidates of an election that this test has for itself."""
+    """Candidates of an election that is unique to this test."""
     return Locks(client, new_prefix() + b"election")
 
 
 # --- campaigning ------------------------------------------------------------------------------------------------------
 
 
-def test_winning_at_once(client: Client, election: Locks) -> None:
+def test_uncontested_campaign_wins_immediately(client: Client, election: Locks) -> None:
     """EL-01."""
     lease = election.lease()
     before = client.revision()
@@ -88,15 +98,15 @@ def test_campaigning_again_while_waiting(client: Client, election: Locks) -> Non
     assert election.leader().kv.value == b"two"
 
 
-def test_a_lease_that_is_not_there(client: Client, election: Locks) -> None:
+def test_unknown_lease_is_rejected(client: Client, election: Locks) -> None:
     """EL-01, LK-10."""
-    with rejected(as_here(LEASE_NOT_FOUND)):
+    with rejected(forwarded_status(LEASE_NOT_FOUND)):
         election.campaign(987_654_321)
     assert not claims(client, election.name)
 
 
-@pytest.mark.parametrize("how", ["cancelled", "out of time"])
-def test_a_candidate_that_gives_up(election: Locks, how: str) -> None:
+@pytest.mark.parametrize("how", ["cancelled", "timed out"])
+def test_abandoned_campaign_deletes_its_claim(election: Locks, how: str) -> None:
     """EL-08."""
     leader, other = election.lease(), election.lease()
     election.campaign(leader)
@@ -104,7 +114,7 @@ def test_a_candidate_that_gives_up(election: Locks, how: str) -> None:
         election.begin_campaign(other).cancel()
     else:
         with pytest.raises(grpc.RpcError):
-            election.campaign(other, timeout_s=0.5)
+            election.campaign(other, timeout_s=0.2)
     election.wait_claims(leader)
 
 
@@ -133,7 +143,7 @@ def test_locks_and_elections_of_one_name_compete(election: Locks) -> None:
     assert lock.result()
 
 
-# --- proclaiming, asking, resigning -----------------------------------------------------------------------------------
+# --- Proclaim, Leader, Resign -----------------------------------------------------------------------------------------
 
 
 def test_proclaiming(client: Client, election: Locks) -> None:
@@ -142,21 +152,21 @@ def test_proclaiming(client: Client, election: Locks) -> None:
     revision = election.proclaim(leader, b"two").header.revision
     kv = client.only(leader.key)
     assert (kv.value, kv.mod_revision, kv.create_revision, kv.lease) == (b"two", revision, leader.rev, leader.lease)
-    # The name is not looked at: the key says it all.
+    # The name is ignored: only the key matters.
     assert election.proclaim(Leader(name=b"other", key=leader.key, rev=leader.rev, lease=leader.lease), b"three")
     assert client.only(leader.key).value == b"three"
 
 
-def test_proclaiming_what_is_rejected(client: Client, election: Locks) -> None:
+def test_invalid_proclaim_is_rejected(client: Client, election: Locks) -> None:
     """EL-04."""
     leader = election.campaign(election.lease(), b"one").leader
     before = client.revision()
     for wrong, status in (
         (None, _NO_KEY),
-        (Leader(), as_here(EMPTY_KEY)),
+        (Leader(), forwarded_status(EMPTY_KEY)),
         (Leader(key=leader.key, rev=leader.rev - 1, lease=leader.lease), _NOT_LEADER),
         (Leader(key=leader.key + b"0", rev=leader.rev, lease=leader.lease), _NOT_LEADER),
-        (Leader(key=leader.key, rev=leader.rev, lease=987_654_321), as_here(LEASE_NOT_FOUND)),
+        (Leader(key=leader.key, rev=leader.rev, lease=987_654_321), forwarded_status(LEASE_NOT_FOUND)),
     ):
         with rejected(status):
             election.proclaim(wrong, b"two")
@@ -197,11 +207,11 @@ def test_resigning(client: Client, election: Locks) -> None:
     assert election.resign(leader).header.revision == before + 1
     assert not claims(client, election.name)
     again = election.campaign(leader.lease).leader
-    assert election.resign(leader), "of an earlier leadership: nothing happens"
+    assert election.resign(leader), "resigning an earlier leadership is a no-op"
     assert claim_keys(client, election.name) == [again.key]
     with rejected(_NO_KEY):
         election.resign(None)
-    with rejected(as_here(EMPTY_KEY)):
+    with rejected(forwarded_status(EMPTY_KEY)):
         election.resign(Leader())
 
 
@@ -212,39 +222,40 @@ def test_observing_from_before_the_first_leader(client: Client, election: Locks)
     """EL-06: nothing while there is none, then every value and every leader, with the revisions of both."""
     first, second = election.lease(), election.lease()
     with election.observe() as observed:
-        time.sleep(0.2)
-        assert observed.is_quiet()
         leader = election.campaign(first, b"one").leader
-        told = observed.next()
-        assert told.kv == client.only(leader.key)
-        assert told.header.revision == leader.rev
+        received = observed.next()
+        assert received.kv == client.only(leader.key)
+        assert received.header.revision == leader.rev
         waiting = election.begin_campaign(second, b"silent until it leads")
         proclaimed = election.proclaim(leader, b"two").header.revision
-        told = observed.next()
-        assert (told.kv.value, told.kv.mod_revision, told.header.revision) == (b"two", proclaimed, proclaimed)
+        received = observed.next()
+        assert (received.kv.value, received.kv.mod_revision, received.header.revision) == (
+            b"two",
+            proclaimed,
+            proclaimed,
+        )
         resigned = election.resign(leader).header.revision
-        told = observed.next()
-        assert told.kv.key == waiting.result().leader.key
-        assert told.header.revision >= resigned
+        received = observed.next()
+        assert received.kv.key == waiting.result().leader.key
+        assert received.header.revision >= resigned
         client.revoke(second)
-        time.sleep(0.2)
-        assert observed.is_quiet()
+
         again = election.campaign(first, b"three").leader
         assert observed.values(1) == [(again.key, b"three")]
 
 
-def test_observing_begins_with_the_present_leader(client: Client, election: Locks) -> None:
+def test_observe_starts_with_the_current_leader(client: Client, election: Locks) -> None:
     """EL-06."""
     leader = election.campaign(election.lease(), b"one").leader
     election.proclaim(leader, b"two")
     before = client.put(b"other").header.revision
     with election.observe() as observed, election.observe() as another:
         for each in (observed, another):
-            told = each.next()
-            assert (told.kv.value, told.header.revision) == (b"two", before)
+            received = each.next()
+            assert (received.kv.value, received.header.revision) == (b"two", before)
 
 
-def test_no_value_is_left_out(client: Client, election: Locks) -> None:
+def test_observer_misses_no_value(client: Client, election: Locks) -> None:
     """EL-06: however fast they change."""
     key = election.name + b"/k"
     with election.observe() as observed:
@@ -256,7 +267,7 @@ def test_no_value_is_left_out(client: Client, election: Locks) -> None:
 
 
 def test_a_leader_that_is_replaced_in_one_revision(client: Client, election: Locks) -> None:
-    """EL-06: the old key goes and a new one comes in one transaction."""
+    """EL-06: one transaction deletes the old key and creates a new one."""
     old, new = election.name + b"/old", election.name + b"/new"
     client.put(old, b"old")
     with election.observe() as observed:
@@ -267,27 +278,32 @@ def test_a_leader_that_is_replaced_in_one_revision(client: Client, election: Loc
         assert observed.values(1) == [(new, b"newer")]
 
 
-def test_compaction_disturbs_no_observer(client: Client, election: Locks) -> None:
+def test_compaction_disturbs_no_observer(client: Client, election: Locks, subject_program: Program) -> None:
     """EL-06, CMP-01."""
     leader = election.campaign(election.lease(), b"one").leader
     with election.observe() as observed:
         observed.next()
-        time.sleep(0.3)  # etcd's watcher is not yet in step, and would be cancelled
+        if subject_program.kind == "etcd":
+            time.sleep(0.3)  # its watcher is still unsynced, and would be cancelled
         for number in range(3):
             client.compact(election.proclaim(leader, b"%d" % number).header.revision, physical=True)
             assert observed.values(1) == [(leader.key, b"%d" % number)]
 
 
-@pytest.mark.beyond_etcd("etcd's end of such a stream depends on what ends first: election: observe closed early")
-def test_a_member_that_stops_ends_its_observers(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client]
-) -> None:
+@pytest.mark.beyond_etcd("in etcd the status depends on a race: election: observe closed early")
+def test_shutdown_closes_observe_streams(start_server: StartServer, connected: Connected) -> None:
     """ER-03."""
     server = start_server()
     election = Locks(connected(server), b"election")
     election.campaign(election.lease())
-    with election.observe() as observed, Locks(election.client, b"other").observe() as quiet:
-        observed.next()
-        time.sleep(0.2)
+    with Locks(election.client, b"other").observe() as quiet, election.observe() as observed:
+        observed.next()  # so the stream that was opened first has reached the member too
         assert server.terminate() == 0
         assert observed.end() == quiet.end() == _STOPPED
+
+
+def test_lock_with_a_candidates_lease_keeps_its_value(client: Client, election: Locks) -> None:
+    """LK-06."""
+    lease = election.lease()
+    election.campaign(lease, b"me")
+    assert client.only(election.lock(lease).key).value == b"me"

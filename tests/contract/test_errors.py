@@ -1,6 +1,6 @@
-"""Every row of the error table (contract section 9) that a client can bring about: code and text (ER-01).
+"""The code and text of every error in the contract's table (section 9) that a client can trigger (ER-01).
 
-One row, one function that ends in the refused call. The rows stand in `helpers.error_rows`.
+Each row of `tests.support.error_rows` has one function here, whose last call must fail.
 """
 
 from collections.abc import Callable, Iterator
@@ -12,6 +12,7 @@ import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
 from tests.contract import raw_h2
+from tests.contract.auth import CHEAP_HASHES
 from tests.contract.support import TIMEOUT_S, Client, Code, put_op, rejected
 from tests.support.cluster import EXISTING, Member
 from tests.support.error_rows import BY_CALL, BY_NAME, ROWS
@@ -23,12 +24,12 @@ pytestmark = pytest.mark.all_rpc_servers
 
 TOKEN: Final = "token"
 PASSWORD: Final = "secret"
-NOBODY: Final = 0x7777
-"""The id of no member and of no lease."""
+UNKNOWN_ID: Final = 0x7777
+"""Not the id of any member or lease."""
 
 
 class Others:
-    """Servers beside the shared one. Each starts when the first row needs it, and is kept."""
+    """Members other than the shared one. Each starts when the first row needs it, and is kept."""
 
     def __init__(self, program: Program, directory: Path) -> None:
         self._program = program
@@ -43,19 +44,19 @@ class Others:
             member.end()
 
     def without_quorum(self) -> Client:
-        """Of the one started member of two voters."""
+        """A client of the only running member of two voters."""
         if "alone" not in self._clients:
-            client = self._start("alone")
+            client = self._start("alone", "--heartbeat-interval=20", "--election-timeout=200")
             client.calls.Cluster.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=[_free_url()]), timeout=TIMEOUT_S)
-            wait_until("it knows that it does not lead any more", lambda: client.status().leader == 0)
+            wait_until("it steps down", lambda: client.status().leader == 0)
         return self._clients["alone"]
 
     def with_learner(self) -> Client:
-        """Of a voter that has added a learner, which was never started."""
-        if "teacher" not in self._clients:
-            client = self._start("teacher")
+        """A client of a voter that has added a learner, which was never started."""
+        if "with-learner" not in self._clients:
+            client = self._start("with-learner")
             self.add_learner(client)
-        return self._clients["teacher"]
+        return self._clients["with-learner"]
 
     def add_learner(self, client: Client) -> rpc_pb2.MemberAddResponse:
         request = rpc_pb2.MemberAddRequest(peerURLs=[_free_url()], isLearner=True)
@@ -76,11 +77,13 @@ class Others:
         return self._clients["learner"]
 
     def with_auth(self) -> tuple[Client, str]:
-        """Authentication is on; a token of the user root."""
+        """A client of a member with auth enabled, and a token for root."""
         if "guarded" not in self._clients:
             secret = self._directory / "secret"
             secret.write_bytes(b"0123456789abcdef" * 2)
-            client = self._start("guarded", f"--auth-token=jwt,priv-key={secret},sign-method=HS256,ttl=10m")
+            client = self._start(
+                "guarded", CHEAP_HASHES, f"--auth-token=jwt,priv-key={secret},sign-method=HS256,ttl=10m"
+            )
             auth = client.calls.Auth
             for name in ("root", "anna"):
                 auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=TIMEOUT_S)
@@ -100,8 +103,8 @@ class Others:
         return self._clients[name]
 
 
-class Scene(NamedTuple):
-    """What rows are made with."""
+class Members(NamedTuple):
+    """The members on which errors are triggered."""
 
     client: Client
     """Of the shared member."""
@@ -111,16 +114,16 @@ class Scene(NamedTuple):
 
 @pytest.fixture(scope="module")
 def others(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Others]:
-    made = Others(subject_program, tmp_path_factory.mktemp("errors"))
+    others = Others(subject_program, tmp_path_factory.mktemp("errors"))
     try:
-        yield made
+        yield others
     finally:
-        made.close()
+        others.close()
 
 
 @pytest.fixture
-def scene(shared_client: Client, shared_server: Server, others: Others) -> Scene:
-    return Scene(shared_client, shared_server, others)
+def members(shared_client: Client, shared_server: Server, others: Others) -> Members:
+    return Members(shared_client, shared_server, others)
 
 
 def _free_url() -> str:
@@ -133,26 +136,26 @@ def token_of(client: Client, name: str) -> str:
     return token
 
 
-# --- how each row is made -------------------------------------------------------------------------------------------
+# --- triggers -------------------------------------------------------------------------------------------------------
 
 
-def _sort_option(scene: Scene) -> None:
+def _sort_option(members: Members) -> None:
     request = rpc_pb2.RangeRequest(key=b"k")
     request.sort_order = 3  # type: ignore[assignment]  # no such order
-    scene.client.calls.KV.Range(request, timeout=TIMEOUT_S)
+    members.client.calls.KV.Range(request, timeout=TIMEOUT_S)
 
 
-def _client_version(scene: Scene) -> None:
+def _client_version(members: Members) -> None:
     """No client library would send it."""
     request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
     code, text = raw_h2.call(
-        scene.server.endpoint, "/etcdserverpb.KV/Range", request, [(b"client-api-version", b"\xff3.6")]
+        members.server.endpoint, "/etcdserverpb.KV/Range", request, [(b"client-api-version", b"\xff3.6")]
     )
     raise RawError(code, text)
 
 
 class RawError(grpc.RpcError):
-    """A refusal that no client library has seen."""
+    """An error from a hand-built call."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -165,35 +168,35 @@ class RawError(grpc.RpcError):
         return self._text
 
 
-def _compacted(scene: Scene) -> None:
-    revision = scene.client.put(b"k").header.revision
-    scene.client.compact(revision)
-    scene.client.range(b"k", revision=revision - 1)
+def _compacted(members: Members) -> None:
+    revision = members.client.put(b"k").header.revision
+    members.client.compact(revision)
+    members.client.range(b"k", revision=revision - 1)
 
 
-def _alarmed(alarm: int) -> Callable[[Scene], None]:
-    def put(scene: Scene) -> None:
-        own = scene.client.status().header.member_id
-        scene.client.alarm(rpc_pb2.AlarmRequest.ACTIVATE, own, alarm)
+def _alarmed(alarm: int) -> Callable[[Members], None]:
+    def put(members: Members) -> None:
+        own = members.client.status().header.member_id
+        members.client.alarm(rpc_pb2.AlarmRequest.ACTIVATE, own, alarm)
         try:
-            scene.client.put(b"k")
+            members.client.put(b"k")
         finally:
-            scene.client.alarm(rpc_pb2.AlarmRequest.DEACTIVATE, own, alarm)
+            members.client.alarm(rpc_pb2.AlarmRequest.DEACTIVATE, own, alarm)
 
     return put
 
 
-def _lease_exists(scene: Scene) -> None:
-    lease = scene.client.grant(60).ID
+def _lease_exists(members: Members) -> None:
+    lease = members.client.grant(60).ID
     try:
-        scene.client.grant(60, lease)
+        members.client.grant(60, lease)
     finally:
-        scene.client.revoke(lease)
+        members.client.revoke(lease)
 
 
-def _cluster(method: str, **fields: Any) -> Callable[[Scene], None]:
-    def call(scene: Scene) -> None:
-        _change_members(scene.client, method, **fields)
+def _cluster(method: str, **fields: Any) -> Callable[[Members], None]:
+    def call(members: Members) -> None:
+        _change_members(members.client, method, **fields)
 
     return call
 
@@ -203,69 +206,69 @@ def _change_members(client: Client, method: str, **fields: Any) -> None:
     getattr(client.calls.Cluster, method)(request, timeout=TIMEOUT_S)
 
 
-def _promote_own(scene: Scene) -> None:
-    scene.client.put(b"k")  # the last change is applied then; etcd never answers one that comes too soon (CL-51)
-    _change_members(scene.client, "MemberPromote", ID=scene.client.status().header.member_id)
+def _promote_own(members: Members) -> None:
+    members.client.put(b"k")  # the last change is applied then; etcd never responds to one that comes too soon (CL-51)
+    _change_members(members.client, "MemberPromote", ID=members.client.status().header.member_id)
 
 
-def _promote_stranger(scene: Scene) -> None:
-    client = scene.others.with_learner()
+def _promote_unstarted(members: Members) -> None:
+    client = members.others.with_learner()
     (learner,) = [each for each in client.members().members if each.isLearner]
     _change_members(client, "MemberPromote", ID=learner.ID)
 
 
-def _maintenance(method: str, **fields: Any) -> Callable[[Scene], None]:
-    def call(scene: Scene) -> None:
+def _maintenance(method: str, **fields: Any) -> Callable[[Members], None]:
+    def call(members: Members) -> None:
         request = getattr(rpc_pb2, f"{method}Request")(**fields)
-        getattr(scene.client.calls.Maintenance, method)(request, timeout=TIMEOUT_S)
+        getattr(members.client.calls.Maintenance, method)(request, timeout=TIMEOUT_S)
 
     return call
 
 
-def _has_leader(scene: Scene) -> None:
+def _has_leader(members: Members) -> None:
     request = rpc_pb2.RangeRequest(key=b"k", serializable=True)
-    scene.others.without_quorum().calls.KV.Range(request, timeout=TIMEOUT_S, metadata=[("hasleader", "true")])
+    members.others.without_quorum().calls.KV.Range(request, timeout=TIMEOUT_S, metadata=[("hasleader", "true")])
 
 
-def _move_leader_of_follower(scene: Scene) -> None:
-    client = scene.others.without_quorum()
-    client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=NOBODY), timeout=TIMEOUT_S)
+def _move_leader_of_follower(members: Members) -> None:
+    client = members.others.without_quorum()
+    client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=UNKNOWN_ID), timeout=TIMEOUT_S)
 
 
-def _auth(method: str, *before: tuple[str, dict[str, Any]], **fields: Any) -> Callable[[Scene], None]:
+def _auth(method: str, *before: tuple[str, dict[str, Any]], **fields: Any) -> Callable[[Members], None]:
     """A call of the Auth service while authentication is off; `before` are calls that must be accepted first."""
 
-    def call(scene: Scene) -> None:
+    def call(members: Members) -> None:
         for name, values in before:
-            _ask_auth(scene.client, name, **values)
-        _ask_auth(scene.client, method, **fields)
+            _call_auth(members.client, name, **values)
+        _call_auth(members.client, method, **fields)
 
     return call
 
 
-def _ask_auth(client: Client, method: str, token: str = "", **fields: Any) -> Any:
+def _call_auth(client: Client, method: str, token: str = "", **fields: Any) -> Any:
     name = method if method.startswith("Auth") else f"Auth{method}"
     request = getattr(rpc_pb2, f"{name}Request")(**fields)
     metadata = [(TOKEN, token)] if token else None
     return getattr(client.calls.Auth, method)(request, timeout=TIMEOUT_S, metadata=metadata)
 
 
-def _root_role_missing(scene: Scene) -> None:
-    _ask_auth(scene.client, "UserAdd", name="root", password=PASSWORD)
+def _root_role_missing(members: Members) -> None:
+    _call_auth(members.client, "UserAdd", name="root", password=PASSWORD)
     try:
-        _ask_auth(scene.client, "AuthEnable")
+        _call_auth(members.client, "AuthEnable")
     finally:
-        _ask_auth(scene.client, "UserDelete", name="root")
+        _call_auth(members.client, "UserDelete", name="root")
 
 
-def _wrong_password(scene: Scene) -> None:
-    client, _ = scene.others.with_auth()
-    _ask_auth(client, "Authenticate", name="root", password="guessed")
+def _wrong_password(members: Members) -> None:
+    client, _ = members.others.with_auth()
+    _call_auth(client, "Authenticate", name="root", password="guessed")
 
 
-def _put_as(token: Callable[[Client, str], str]) -> Callable[[Scene], None]:
-    def put(scene: Scene) -> None:
-        client, root = scene.others.with_auth()
+def _put_as(token: Callable[[Client, str], str]) -> Callable[[Members], None]:
+    def put(members: Members) -> None:
+        client, root = members.others.with_auth()
         request = rpc_pb2.PutRequest(key=b"k", value=b"v")
         client.calls.KV.Put(request, timeout=TIMEOUT_S, metadata=[(TOKEN, token(client, root))])
 
@@ -273,42 +276,44 @@ def _put_as(token: Callable[[Client, str], str]) -> Callable[[Scene], None]:
 
 
 def _old_token(client: Client, root: str) -> str:
-    """A token that says as of which revision of users and roles it was given."""
+    """A signed token from an earlier auth revision."""
     token = token_of(client, "anna")
-    _ask_auth(client, "RoleAdd", root, name=f"role-{len(_ask_auth(client, 'RoleList', root).roles)}")
+    _call_auth(client, "RoleAdd", root, name=f"role-{len(_call_auth(client, 'RoleList', root).roles)}")
     return token
 
 
-def _delete_root(scene: Scene) -> None:
-    client, root = scene.others.with_auth()
-    _ask_auth(client, "UserDelete", root, name="root")
+def _delete_root(members: Members) -> None:
+    client, root = members.others.with_auth()
+    _call_auth(client, "UserDelete", root, name="root")
 
 
-MADE: Final[dict[str, Callable[[Scene], Any]]] = {
-    "ErrGRPCEmptyKey": lambda scene: scene.client.put(b""),
-    "ErrGRPCKeyNotFound": lambda scene: scene.client.put(b"never put", b"", ignore_value=True),
-    "ErrGRPCValueProvided": lambda scene: scene.client.put(b"k", b"v", ignore_value=True),
-    "ErrGRPCLeaseProvided": lambda scene: scene.client.put(b"k", lease=1, ignore_lease=True),
-    "ErrGRPCTooManyOps": lambda scene: scene.client.txn(success=[put_op(b"%d" % number) for number in range(129)]),
-    "ErrGRPCDuplicateKey": lambda scene: scene.client.txn(success=[put_op(b"k"), put_op(b"k")]),
+TRIGGERS: Final[dict[str, Callable[[Members], Any]]] = {
+    "ErrGRPCEmptyKey": lambda members: members.client.put(b""),
+    "ErrGRPCKeyNotFound": lambda members: members.client.put(b"never put", b"", ignore_value=True),
+    "ErrGRPCValueProvided": lambda members: members.client.put(b"k", b"v", ignore_value=True),
+    "ErrGRPCLeaseProvided": lambda members: members.client.put(b"k", lease=1, ignore_lease=True),
+    "ErrGRPCTooManyOps": lambda members: members.client.txn(success=[put_op(b"%d" % number) for number in range(129)]),
+    "ErrGRPCDuplicateKey": lambda members: members.client.txn(success=[put_op(b"k"), put_op(b"k")]),
     "ErrGRPCInvalidClientAPIVersion": _client_version,
     "ErrGRPCInvalidSortOption": _sort_option,
     "ErrGRPCCompacted": _compacted,
-    "ErrGRPCFutureRev": lambda scene: scene.client.range(b"k", revision=1 << 40),
+    "ErrGRPCFutureRev": lambda members: members.client.range(b"k", revision=1 << 40),
     "ErrGRPCNoSpace": _alarmed(rpc_pb2.NOSPACE),
-    "ErrGRPCLeaseNotFound": lambda scene: scene.client.revoke(NOBODY),
+    "ErrGRPCLeaseNotFound": lambda members: members.client.revoke(UNKNOWN_ID),
     "ErrGRPCLeaseExist": _lease_exists,
-    "ErrGRPCLeaseTTLTooLarge": lambda scene: scene.client.grant(9_000_000_001),
-    "ErrGRPCPeerURLExist": lambda scene: _change_members(scene.client, "MemberAdd", peerURLs=[scene.server.peer_url]),
-    "ErrGRPCMemberNotEnoughStarted": lambda scene: _change_members(
-        scene.others.without_quorum(), "MemberAdd", peerURLs=[_free_url()]
+    "ErrGRPCLeaseTTLTooLarge": lambda members: members.client.grant(9_000_000_001),
+    "ErrGRPCPeerURLExist": lambda members: _change_members(
+        members.client, "MemberAdd", peerURLs=[members.server.peer_url]
+    ),
+    "ErrGRPCMemberNotEnoughStarted": lambda members: _change_members(
+        members.others.without_quorum(), "MemberAdd", peerURLs=[_free_url()]
     ),
     "ErrGRPCMemberBadURLs": _cluster("MemberAdd", peerURLs=["no url"]),
-    "ErrGRPCMemberNotFound": _cluster("MemberRemove", ID=NOBODY),
+    "ErrGRPCMemberNotFound": _cluster("MemberRemove", ID=UNKNOWN_ID),
     "ErrGRPCMemberNotLearner": _promote_own,
-    "ErrGRPCLearnerNotReady": _promote_stranger,
-    "ErrGRPCTooManyLearners": lambda scene: scene.others.add_learner(scene.others.with_learner()),
-    "ErrGRPCRequestTooLarge": lambda scene: scene.client.put(b"k", bytes(1536 * 1024)),
+    "ErrGRPCLearnerNotReady": _promote_unstarted,
+    "ErrGRPCTooManyLearners": lambda members: members.others.add_learner(members.others.with_learner()),
+    "ErrGRPCRequestTooLarge": lambda members: members.client.put(b"k", bytes(1536 * 1024)),
     "ErrGRPCRootUserNotExist": _auth("AuthEnable"),
     "ErrGRPCRootRoleNotExist": _root_role_missing,
     "ErrGRPCUserAlreadyExist": _auth("UserAdd", ("UserAdd", {"name": "twin"}), name="twin"),
@@ -332,66 +337,69 @@ MADE: Final[dict[str, Callable[[Scene], Any]]] = {
     "ErrGRPCAuthOldRevision": _put_as(_old_token),
     "ErrGRPCNoLeader": _has_leader,
     "ErrGRPCNotLeader": _move_leader_of_follower,
-    "ErrGRPCUnhealthy": lambda scene: scene.others.add_learner(scene.others.without_quorum()),
+    "ErrGRPCUnhealthy": lambda members: members.others.add_learner(members.others.without_quorum()),
     "ErrGRPCCorrupt": _alarmed(rpc_pb2.CORRUPT),
-    "ErrGRPCNotSupportedForLearner": lambda scene: scene.others.of_learner().put(b"k"),
-    "ErrGRPCBadLeaderTransferee": _maintenance("MoveLeader", targetID=NOBODY),
+    "ErrGRPCNotSupportedForLearner": lambda members: members.others.of_learner().put(b"k"),
+    "ErrGRPCBadLeaderTransferee": _maintenance("MoveLeader", targetID=UNKNOWN_ID),
     "ErrGRPCWrongDowngradeVersionFormat": _maintenance("Downgrade", version="x"),
     "ErrGRPCInvalidDowngradeTargetVersion": _maintenance("Downgrade", version="2.0"),
 }
 
 MARKS: Final[dict[str, Any]] = {
     "ErrGRPCInvalidSortOption": pytest.mark.beyond_etcd("RNG-01: new in 3.6"),
-    "ErrGRPCInvalidClientAPIVersion": pytest.mark.beyond_etcd("G-24: 3.5.1 ends instead"),
-    "ErrGRPCAuthOldRevision": pytest.mark.beyond_etcd("3.5.1 has no row for it, and sends the text inside"),
+    "ErrGRPCInvalidClientAPIVersion": pytest.mark.beyond_etcd("G-24: 3.5.1 crashes"),
+    "ErrGRPCLearnerNotReady": pytest.mark.slow,  # the member waits for the learner until the request timeout
+    "ErrGRPCAuthOldRevision": pytest.mark.beyond_etcd("3.5.1 has no row for it, and sends its internal text"),
 }
 
 CODES_OF_ETCD: Final = {
     "ErrGRPCMemberNotEnoughStarted": Code.UNKNOWN,  # G-58
     "ErrGRPCNotSupportedForLearner": Code.UNAVAILABLE,  # G-30: until 3.5
 }
-"""Where the real etcd of the calibration run (3.5.1) has another code than raftkv."""
+"""Where the real etcd of the calibration run (3.5.1) has a different code from raftkv."""
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in MADE])
-def test_row(scene: Scene, subject_program: Program, request: pytest.FixtureRequest, name: str) -> None:
+@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in TRIGGERS])
+def test_error_has_etcds_code_and_text(
+    members: Members, subject_program: Program, request: pytest.FixtureRequest, name: str
+) -> None:
     """Section 9, ER-01."""
     row = BY_NAME[name]
     if name == "ErrGRPCInvalidClientAPIVersion" and "grpcio" in request.node.name:
         pytest.skip("grpcio's server reads bytes that are not UTF-8 as Latin-1 and so hides them")
     code = CODES_OF_ETCD.get(name, row.code) if subject_program.kind == "etcd" else row.code
     with rejected((code, row.text)):
-        MADE[name](scene)
+        TRIGGERS[name](members)
 
 
-def test_every_row_that_a_call_can_make_is_made() -> None:
-    assert MADE.keys() == {row.name for row in ROWS if row.made == BY_CALL}
+def test_every_row_that_a_call_can_trigger_has_a_trigger() -> None:
+    assert TRIGGERS.keys() == {row.name for row in ROWS if row.made == BY_CALL}
 
 
 # --- errors without a row -------------------------------------------------------------------------------------------
 
 
 class Unmapped(NamedTuple):
-    """UNKNOWN, with the text of the server's inside (G-57)."""
+    """UNKNOWN, with the server's internal text (G-57)."""
 
     text: str
-    make: Callable[[Scene], Any]
+    make: Callable[[Members], Any]
 
 
-def _unknown_action(scene: Scene) -> None:
+def _unknown_action(members: Members) -> None:
     request = rpc_pb2.DowngradeRequest(version="3.5")
     request.action = 7  # type: ignore[assignment]  # no such action
-    scene.client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
+    members.client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
 
 
-def _password_of_none(scene: Scene) -> None:
-    client, root = scene.others.with_auth()
+def _password_for_passwordless_user(members: Members) -> None:
+    client, root = members.others.with_auth()
     options = auth_pb2.UserAddOptions(no_password=True)
-    _ask_auth(client, "UserAdd", root, name="certified", options=options)
+    _call_auth(client, "UserAdd", root, name="certified", options=options)
     try:
-        _ask_auth(client, "Authenticate", name="certified", password=PASSWORD)
+        _call_auth(client, "Authenticate", name="certified", password=PASSWORD)
     finally:
-        _ask_auth(client, "UserDelete", token_of(client, "root"), name="certified")
+        _call_auth(client, "UserDelete", token_of(client, "root"), name="certified")
 
 
 @pytest.mark.parametrize(
@@ -399,12 +407,14 @@ def _password_of_none(scene: Scene) -> None:
     [
         pytest.param(Unmapped("etcdserver: unknown method", _unknown_action), id="MT-50"),
         pytest.param(
-            Unmapped("auth: authentication failed, password was given for no password user", _password_of_none),
+            Unmapped(
+                "auth: authentication failed, password was given for no password user", _password_for_passwordless_user
+            ),
             id="AU-40",
         ),
     ],
 )
-def test_an_error_without_a_row(scene: Scene, unmapped: Unmapped) -> None:
+def test_an_error_without_a_row(members: Members, unmapped: Unmapped) -> None:
     """G-57."""
     with rejected((Code.UNKNOWN, unmapped.text)):
-        unmapped.make(scene)
+        unmapped.make(members)

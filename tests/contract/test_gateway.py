@@ -1,4 +1,4 @@
-"""The JSON gateway: calls, their forms in JSON, and what is refused (contract section 10.2)."""
+"""The JSON gateway: calls, their JSON encoding, and errors (contract section 10.2)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,16 @@ import pytest
 
 from tests.contract.auth import CHEAP_HASHES
 from tests.contract.gateway import TIMEOUT_S, Gateway, Lines, b64, raw
-from tests.contract.support import new_prefix
+from tests.contract.support import StartServer, new_prefix
 from tests.support.processes import Server
 
-pytestmark = pytest.mark.native_only("the RPC server on grpcio serves no HTTP on its ports")
+pytestmark = pytest.mark.native_only("the grpcio server serves no HTTP on its ports")
 
-StartServer = Callable[..., Server]
 Opened = Callable[[Lines], Lines]
 
 MVCC: Final = "etcdserver: mvcc:"
 
-_OLD_ERRORS: Final = "3.5.1 answers a path or a method that it does not know in plain text"
+_OLD_ERRORS: Final = "3.5.1 responds to an unknown path or method in plain text"
 _OLD_JSON: Final = "3.5.1 reads JSON with another library"
 
 
@@ -46,7 +45,7 @@ def test_put_and_range(gateway: Gateway, key: bytes) -> None:
     assert "more" not in found
 
 
-def test_what_has_its_default_value_is_left_out(gateway: Gateway, key: bytes) -> None:
+def test_default_values_are_omitted(gateway: Gateway, key: bytes) -> None:
     """H-24."""
     assert set(gateway("kv/range", {"key": b64(key)})) == {"header"}
     gateway.put(key, b"")
@@ -63,7 +62,7 @@ def test_what_has_its_default_value_is_left_out(gateway: Gateway, key: bytes) ->
         {"range_end": "AA==", "limit": "2", "keys_only": False, "serializable": True, "revision": None},
     ],
 )
-def test_the_forms_of_a_request(gateway: Gateway, key: bytes, fields: Any) -> None:
+def test_equivalent_json_encodings_of_a_request(gateway: Gateway, key: bytes, fields: Any) -> None:
     """H-24."""
     for end in (b"a", b"b", b"c"):
         gateway.put(key + end)
@@ -73,7 +72,7 @@ def test_the_forms_of_a_request(gateway: Gateway, key: bytes, fields: Any) -> No
 
 
 @pytest.mark.beyond_etcd(_OLD_JSON)
-def test_other_base64(gateway: Gateway) -> None:
+def test_url_safe_and_unpadded_base64(gateway: Gateway) -> None:
     """H-24: url-safe or without padding, on input; the output is always standard."""
     key = b"\xfb\xff\xbf" + new_prefix()
     gateway("kv/put", {"key": base64.urlsafe_b64encode(key).decode(), "value": "-_-_"})
@@ -107,15 +106,15 @@ def test_transactions(gateway: Gateway, key: bytes, camel: bool) -> None:
     assert raw(second["responses"][0]["response_range"]["kvs"][0]["value"]) == b"bar"
 
 
-def test_the_old_prefix(gateway: Gateway, key: bytes) -> None:
+def test_v3beta_prefix(gateway: Gateway, key: bytes) -> None:
     """H-23."""
     gateway.put(key)
-    status, _, body = gateway.ask("/v3beta/kv/range", json.dumps({"key": b64(key)}))
+    status, _, body = gateway.request("/v3beta/kv/range", json.dumps({"key": b64(key)}))
     assert (status, json.loads(body)["count"]) == (200, "1")
 
 
 @pytest.mark.parametrize("content_type", ["text/plain", "application/x-www-form-urlencoded", "application/grpc"])
-def test_the_content_type_is_not_looked_at(gateway: Gateway, key: bytes, content_type: str) -> None:
+def test_content_type_is_ignored(gateway: Gateway, key: bytes, content_type: str) -> None:
     assert gateway("kv/range", {"key": b64(key)}, content_type=content_type)["header"]
 
 
@@ -123,7 +122,7 @@ def test_the_content_type_is_not_looked_at(gateway: Gateway, key: bytes, content
 
 
 def test_leases(gateway: Gateway) -> None:
-    """H-22, H-24: names that are no snake case."""
+    """H-22, H-24: field names that are not in snake case."""
     granted = gateway("lease/grant", {"TTL": "100"})
     lease = granted["ID"]
     assert granted["TTL"] == "100"
@@ -147,7 +146,7 @@ def test_the_cluster_and_its_member(gateway: Gateway) -> None:
     assert set(gateway("maintenance/alarm", {"action": "GET"})) == {"header"}
     status_code, code, _ = gateway.rejected("maintenance/transfer-leadership", {"targetID": "5"})
     assert (status_code, code) == (400, 9)
-    assert gateway.ask("/v3/maintenance/defragment", "{}")[2].strip() == b"{}"
+    assert gateway.request("/v3/maintenance/defragment", "{}")[2].strip() == b"{}"
     assert gateway.rejected("cluster/member/remove", {"ID": "5"}) == (404, 5, "etcdserver: member not found")
 
 
@@ -157,22 +156,23 @@ def test_the_hash_of_a_revision(gateway: Gateway) -> None:
     assert (hashed["compact_revision"], isinstance(hashed["hash"], int)) == ("-1", True)
 
 
-@pytest.mark.beyond_etcd("3.5.1 does not answer when the cluster has a member that does not run")
-def test_members_are_added_and_removed(start_server: StartServer) -> None:
-    own = Gateway(start_server())
+@pytest.mark.beyond_etcd("3.5.1 does not respond while a member is not running")
+def test_members_are_added_and_removed(gateway: Gateway) -> None:
+    own = gateway
+    [voter] = own("cluster/member/list")["members"]
     added = own("cluster/member/add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
     member = added["member"]
     assert member["isLearner"] is True
     assert len(added["members"]) == 2
     own("cluster/member/update", {"ID": member["ID"], "peerURLs": ["http://127.0.0.1:2"]})
-    status, code, text = own.rejected("cluster/member/promote", {"ID": member["ID"]})
+    status, code, text = own.rejected("cluster/member/promote", {"ID": voter["ID"]})
     assert (status, code) == (400, 9), text
     assert len(own("cluster/member/remove", {"ID": member["ID"]})["members"]) == 1
 
 
-@pytest.mark.beyond_etcd("3.5.1 does not take the word Bearer before a token")
+@pytest.mark.beyond_etcd("3.5.1 does not strip Bearer")
 def test_users_and_roles(start_server: StartServer) -> None:
-    """H-22, H-29: every way to hand in a token."""
+    """H-22, H-29: every way to send a token."""
     own = Gateway(start_server(CHEAP_HASHES))
     assert "enabled" not in own("auth/status")
     for user in ("root", "alice"):
@@ -224,7 +224,7 @@ def test_locks_and_elections(gateway: Gateway, opened: Opened) -> None:
     assert gateway.rejected("election/leader", {"name": name}) == (500, 2, "election: no leader")
 
 
-# --- what is refused ----------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -290,7 +290,7 @@ def test_paths_and_methods(gateway: Gateway) -> None:
     """H-21, H-22."""
     assert gateway.rejected("kv/nothing", "{}") == (404, 5, "Not Found")
     for method in ("GET", "PUT", "DELETE"):
-        status, _, body = gateway.ask("/v3/kv/put", "{}", method)
+        status, _, body = gateway.request("/v3/kv/put", "{}", method)
         assert (status, json.loads(body)["code"]) == (501, 12)
 
 
@@ -307,8 +307,8 @@ def test_large_requests(gateway: Gateway, key: bytes) -> None:
     assert text.startswith("grpc: received message larger than max")
 
 
-@pytest.mark.beyond_etcd("etcd reads a body of any length before it looks at it")
-def test_a_body_without_end(gateway_server: Server) -> None:
+@pytest.mark.beyond_etcd("etcd reads a body of any length before checking it")
+def test_oversized_body_is_rejected_before_it_is_read(gateway_server: Server) -> None:
     with closing(
         socket.create_connection((gateway_server.endpoint.partition(":")[0], gateway_server.client_port))
     ) as connection:
@@ -324,8 +324,8 @@ def test_a_body_without_end(gateway_server: Server) -> None:
         assert response.startswith(b"HTTP/1.1 413 ")
 
 
-def test_switched_off(start_server: StartServer) -> None:
+def test_gateway_can_be_disabled(start_server: StartServer) -> None:
     """H-20."""
     own = Gateway(start_server("--enable-grpc-gateway=false"))
-    assert own.ask("/v3/kv/range", '{"key":"Zm9v"}')[0] == 404
-    assert own.ask("/health", method="GET")[0] == 200
+    assert own.request("/v3/kv/range", '{"key":"Zm9v"}')[0] == 404
+    assert own.request("/health", method="GET")[0] == 200

@@ -18,14 +18,14 @@ from tests.support.waiting import wait_until
 
 Opened = Callable[[Lines], Lines]
 
-_SILENT: Final = "etcd answers nothing, or an empty 200, to a stream whose body is malformed"
+_SILENT: Final = "etcd sends nothing, or an empty 200, for a stream whose body is malformed"
 
 
 # --- streams ------------------------------------------------------------------------------------------------------
 
 
 def test_a_watch(gateway: Gateway, key: bytes, opened: Opened) -> None:
-    """H-27: it goes on when the body has ended."""
+    """H-27: the stream stays open after the request body ends."""
     lines = opened(gateway.stream("watch", json.dumps({"create_request": {"key": b64(key)}})))
     created = lines.result()
     assert created["created"] is True
@@ -44,7 +44,7 @@ def test_a_watch(gateway: Gateway, key: bytes, opened: Opened) -> None:
     assert event["type"] == "DELETE"
 
 
-def test_a_watch_of_the_past(gateway: Gateway, key: bytes, opened: Opened) -> None:
+def test_watch_from_a_past_revision(gateway: Gateway, key: bytes, opened: Opened) -> None:
     revision = gateway.put(key, b"1")["header"]["revision"]
     gateway.put(key, b"2")
     request = {"create_request": {"key": b64(key), "start_revision": revision, "prev_kv": True, "watch_id": "7"}}
@@ -58,7 +58,7 @@ def test_a_watch_of_the_past(gateway: Gateway, key: bytes, opened: Opened) -> No
 
 
 def test_several_requests_in_one_body(gateway: Gateway, key: bytes, opened: Opened) -> None:
-    """H-27: one behind the other, with or without blanks."""
+    """H-27: concatenated, with or without whitespace."""
     create = [{"create_request": {"key": b64(key + b"%d" % number), "watch_id": str(number)}} for number in (1, 2, 3)]
     body = json.dumps(create[0]) + json.dumps(create[1]) + "\n " + json.dumps(create[2])
     lines = opened(gateway.stream("watch", body))
@@ -67,7 +67,7 @@ def test_several_requests_in_one_body(gateway: Gateway, key: bytes, opened: Open
     assert lines.result()["watch_id"] == "2"
 
 
-@pytest.mark.beyond_etcd("3.5.1 takes the negative revision for the next one")
+@pytest.mark.beyond_etcd("3.5.1 treats a negative revision as the next one")
 def test_a_watch_that_is_rejected(gateway: Gateway, opened: Opened) -> None:
     """W-22."""
     lines = opened(gateway.stream("watch", '{"create_request":{"key":"Zm9v","start_revision":"-1"}}'))
@@ -77,7 +77,7 @@ def test_a_watch_that_is_rejected(gateway: Gateway, opened: Opened) -> None:
 
 
 def test_lease_keep_alive(gateway: Gateway, opened: Opened) -> None:
-    """H-27: an answer to each object, and then the stream ends."""
+    """H-27: one response per object, and then the stream closes."""
     lease = gateway("lease/grant", {"TTL": "100"})["ID"]
     lines = opened(gateway.stream("lease/keepalive", f'{{"ID":"{lease}"}}{{"ID":{lease}}}{{"ID":"5"}}'))
     first, second, unknown = (line["result"] for line in lines.rest())
@@ -104,15 +104,15 @@ def test_a_stream_with_a_malformed_body(gateway: Gateway, path: str) -> None:
 
 
 @pytest.mark.beyond_etcd(_SILENT)
-def test_a_malformed_object_behind_another(gateway: Gateway, opened: Opened) -> None:
+def test_malformed_object_after_a_valid_one(gateway: Gateway, opened: Opened) -> None:
     """H-27, H-31."""
     created, error = opened(gateway.stream("watch", '{"create_request":{"key":"Zm9v"}}{"create_request":5}')).rest()
     assert created["result"]["created"] is True
     assert error["error"]["code"] == 3
 
 
-def test_a_client_that_goes_ends_its_watch(gateway_server: Server, gateway: Gateway, key: bytes) -> None:
-    """Its connection and its watcher go with it: the server can be asked as often as one likes."""
+def test_disconnect_closes_the_watch(gateway_server: Server, gateway: Gateway, key: bytes) -> None:
+    """No file descriptor leaks."""
 
     def open_files() -> int:
         return len(os.listdir(f"/proc/{gateway_server.pid}/fd"))
@@ -128,7 +128,7 @@ def test_a_client_that_goes_ends_its_watch(gateway_server: Server, gateway: Gate
 
 
 def test_a_slow_reader_loses_nothing(gateway: Gateway, key: bytes, opened: Opened) -> None:
-    """W-90: also through the gateway; others go on meanwhile."""
+    """W-90: also through the gateway, and other clients are not delayed."""
     slow = opened(gateway.stream("watch", json.dumps({"create_request": {"key": b64(key)}})))
     assert slow.result()["created"] is True
     with closing(http.client.HTTPConnection(gateway.endpoint, timeout=TIMEOUT_S)) as connection:
@@ -167,14 +167,14 @@ def test_a_deadline(gateway: Gateway, opened: Opened) -> None:
 
 
 def test_a_watch_over_a_web_socket(gateway_server: Server, gateway: Gateway, key: bytes) -> None:
-    """H-28: each text is an object, both ways."""
+    """H-28: each text message is one object, in both directions."""
     with closing(Socket(gateway_server, "watch")) as watch:
         assert isinstance(watch.opening, AcceptConnection)
         watch.send({"create_request": {"key": b64(key + b"1")}})
         assert watch.message()["result"]["created"] is True
         gateway.put(key + b"1")
         assert watch.message()["result"]["events"]
-        # It goes both ways: another request, after answers have come.
+        # The stream is bidirectional: another request can follow the responses.
         watch.send({"create_request": {"key": b64(key + b"2"), "watch_id": "9"}})
         assert watch.message()["result"]["watch_id"] == "9"
         gateway.put(key + b"2")
@@ -190,7 +190,7 @@ def test_keep_alives_over_a_web_socket(gateway_server: Server, gateway: Gateway)
             assert keep_alive.message()["result"]["TTL"] == "100"
 
 
-@pytest.mark.beyond_etcd("3.5.1 answers when the client says goodbye")
+@pytest.mark.beyond_etcd("3.5.1 responds only when the client closes the socket")
 def test_a_call_over_a_web_socket(gateway_server: Server, key: bytes) -> None:
     """H-28."""
     with closing(Socket(gateway_server, "kv/put")) as call:
@@ -199,7 +199,7 @@ def test_a_call_over_a_web_socket(gateway_server: Server, key: bytes) -> None:
         assert isinstance(call.event(), CloseConnection)
 
 
-def test_a_web_socket_to_nowhere(gateway_server: Server) -> None:
+def test_web_socket_to_an_unknown_path(gateway_server: Server) -> None:
     with closing(Socket(gateway_server, "nothing")) as nothing:
         assert isinstance(nothing.opening, RejectConnection | AcceptConnection | CloseConnection)
         if isinstance(nothing.opening, RejectConnection):
@@ -207,6 +207,6 @@ def test_a_web_socket_to_nowhere(gateway_server: Server) -> None:
 
 
 def test_no_earlier_test_broke_the_member(gateway_server: Server, gateway: Gateway) -> None:
-    """It still answers, and no handler raised."""
+    """It still responds, and no handler raised an exception."""
     gateway.put(b"well")
     assert "request handler raised an exception" not in gateway_server.log_text()

@@ -13,8 +13,8 @@ from tests.contract.support import new_prefix
 from tests.support.processes import Server
 
 pytestmark = [
-    pytest.mark.native_only("the RPC server on grpcio serves no HTTP on its ports"),
-    pytest.mark.beyond_etcd("etcd's gateway speaks base64 alone"),
+    pytest.mark.native_only("the grpcio server serves no HTTP on its ports"),
+    pytest.mark.beyond_etcd("etcd's gateway supports only base64"),
 ]
 
 Opened = Callable[[Lines], Lines]
@@ -41,7 +41,7 @@ def text(gateway: Gateway) -> Text:
 
 @pytest.fixture
 def name() -> str:
-    """Of keys that no other test has."""
+    """A key prefix unique to this test."""
     return new_prefix().decode() + "grün/"
 
 
@@ -56,9 +56,9 @@ def test_put_range_and_delete(text: Text, gateway: Gateway, name: str) -> None:
     assert [kv["key"] for kv in deleted["prev_kvs"]] == [name + "a"]
 
 
-def test_the_answer_is_readable_as_it_comes(text: Text, gateway: Gateway, name: str) -> None:
+def test_non_ascii_text_is_not_escaped(text: Text, gateway: Gateway, name: str) -> None:
     text("kv/put", {"key": name, "value": "grün"})
-    _, fields, body = gateway.ask("/v3/kv/range?bytes=UTF8", json.dumps({"key": name}))
+    _, fields, body = gateway.request("/v3/kv/range?bytes=UTF8", json.dumps({"key": name}))
     assert fields["content-type"] == "application/json"
     assert '"value":"grün"'.encode() in body
 
@@ -122,12 +122,12 @@ def test_permissions(text: Text, gateway: Gateway, name: str) -> None:
 
 
 def test_a_snapshot_stays_in_base64(gateway: Gateway) -> None:
-    _, _, body = gateway.ask("/v3/maintenance/snapshot?bytes=utf-8")
+    _, _, body = gateway.request("/v3/maintenance/snapshot?bytes=utf-8")
     assert body.startswith(b'{"result":{')
     assert b'"error"' not in body
 
 
-# --- what is no text --------------------------------------------------------------------------------------------------
+# --- not UTF-8 --------------------------------------------------------------------------------------------------------
 
 
 def not_text(key: str) -> str:
@@ -135,8 +135,8 @@ def not_text(key: str) -> str:
 
 
 @pytest.mark.parametrize("size", [1, 50_000, 3_000_000])
-def test_a_value_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str, size: int) -> None:
-    """Whole and by its name, also where the answer is long."""
+def test_non_utf8_value_is_rejected(text: Text, gateway: Gateway, name: str, size: int) -> None:
+    """The error names the key, and there is no partial response, even if the response is large."""
     for number in range(3):
         text("kv/put", {"key": f"{name}{number}", "value": "t" * min(size, 1_000_000)})
     gateway.put(f"{name}3".encode(), BINARY * min(size, 500_000))
@@ -145,13 +145,13 @@ def test_a_value_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name:
     assert len(text("kv/range", {**request, "limit": 3})["kvs"]) == 3
 
 
-def test_a_key_that_is_no_text_is_rejected(text: Text, gateway: Gateway, name: str) -> None:
+def test_non_utf8_key_is_rejected(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode() + BINARY)
     rejection = text.rejected("kv/range", {"key": name, "range_end": name[:-1] + "0"})
     assert rejection == (400, 9, f'key "{name}\\xff\0" is not UTF-8: omit bytes=utf-8 to get base64')
 
 
-def test_a_write_that_is_done_is_not_rejected_for_its_answer(text: Text, gateway: Gateway, name: str) -> None:
+def test_write_response_falls_back_to_base64(text: Text, gateway: Gateway, name: str) -> None:
     gateway.put(name.encode(), BINARY)
     response = text("kv/put", {"key": name, "value": "text", "prev_kv": True})
     assert (response["prev_kv"]["key"], response["prev_kv"]["value"]) == (name, {"base64": b64(BINARY)})
@@ -166,17 +166,17 @@ def test_a_write_that_is_done_is_not_rejected_for_its_answer(text: Text, gateway
         ('{"key":5}', "invalid value for field key: 5"),
     ],
 )
-def test_a_request_that_is_no_text(text: Text, body: Any, message: str) -> None:
+def test_non_utf8_request_is_rejected(text: Text, body: Any, message: str) -> None:
     assert text.rejected("kv/put", body) == (400, 3, message)
 
 
 @pytest.mark.parametrize("given", ["latin-1", ""])
-def test_another_encoding(gateway: Gateway, name: str, given: str) -> None:
+def test_unknown_encoding_is_rejected(gateway: Gateway, name: str, given: str) -> None:
     rejection = gateway.rejected(f"kv/put?bytes={given}", {"key": name, "value": "x"})
     assert rejection == (400, 3, f'invalid bytes parameter "{given}": use base64 or utf-8')
     assert "kvs" not in gateway("kv/range", {"key": b64(name.encode())})
 
 
-def test_base64_by_its_name_is_the_default(gateway: Gateway, key: bytes) -> None:
+def test_base64_can_be_requested_explicitly(gateway: Gateway, key: bytes) -> None:
     gateway.put(key, b"v")
     assert gateway("kv/range?bytes=base64", {"key": b64(key)})["kvs"][0]["value"] == b64(b"v")

@@ -1,4 +1,4 @@
-"""raftkvpb.History, which etcd does not have: which revision belongs to which time."""
+"""raftkvpb.History, which etcd does not have: maps between revisions and timestamps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.contract.gateway import Gateway
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
-NO_TIMES = "etcd does not know times"
+NO_TIMES = "etcd does not record timestamps"
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_a_revision_is_found_by_its_time_and_a_time_by_its_revision(client: Clie
 
 
 @pytest.mark.beyond_etcd(NO_TIMES)
-def test_only_users_are_told_while_authentication_is_on(guarded: Guarded, guarded_server: Server, key: bytes) -> None:
+def test_history_requires_a_user_when_auth_is_enabled(guarded: Guarded, guarded_server: Server, key: bytes) -> None:
     revision = guarded.root.put(key).header.revision
     with Client(guarded_server.endpoint, timeout=30) as nobody, pytest.raises(PermissionDenied):
         nobody.time_of(revision)
@@ -63,14 +63,14 @@ def test_only_users_are_told_while_authentication_is_on(guarded: Guarded, guarde
 
 
 @pytest.mark.beyond_etcd(NO_TIMES)
-def test_the_json_gateway_has_it(gateway: Gateway, key: bytes) -> None:
+def test_history_through_the_json_gateway(gateway: Gateway, key: bytes) -> None:
     revision = gateway.put(key)["header"]["revision"]
     found = gateway("history/timeof", {"revision": revision})
     assert found["revision"] == revision
     assert abs(int(found["time"]) - time.time()) < 30
 
 
-def test_etcd_is_said_not_to_know_times(etcd_server: Server) -> None:
-    with Client(etcd_server.endpoint) as client, pytest.raises(EtcdError) as refused:
+def test_etcd_returns_unimplemented(etcd_server: Server) -> None:
+    with Client(etcd_server.endpoint) as client, pytest.raises(EtcdError) as raised:
         client.time_of(1)
-    assert refused.value.code is Code.UNIMPLEMENTED
+    assert raised.value.code is Code.UNIMPLEMENTED

@@ -13,6 +13,8 @@ from tests.contract.support import (
     LEASE_NOT_FOUND,
     Client,
     Code,
+    Connected,
+    StartServer,
     delete_op,
     prefix_end,
     put_op,
@@ -20,12 +22,6 @@ from tests.contract.support import (
     rejected,
     txn_op,
 )
-
-
-def test_an_empty_store_is_at_revision_1(fresh: Client) -> None:
-    """KV-01."""
-    assert fresh.revision() == 1
-    assert fresh.put(b"a").header.revision == 2
 
 
 def test_one_revision_for_a_whole_transaction(client: Client, prefix: bytes) -> None:
@@ -37,7 +33,7 @@ def test_one_revision_for_a_whole_transaction(client: Client, prefix: bytes) -> 
     assert [kv.mod_revision for kv in kvs] == [before + 1] * 5
 
 
-def test_a_change_of_nothing_makes_no_revision(client: Client, prefix: bytes) -> None:
+def test_no_op_creates_no_revision(client: Client, prefix: bytes) -> None:
     """KV-02, DEL-02, TXN-63."""
     before = client.revision()
     deleted = client.delete(prefix)
@@ -47,7 +43,7 @@ def test_a_change_of_nothing_makes_no_revision(client: Client, prefix: bytes) ->
     assert client.revision() == before
 
 
-def test_lifetimes(client: Client, prefix: bytes) -> None:
+def test_version_and_create_revision_restart_after_delete(client: Client, prefix: bytes) -> None:
     """KV-04, KV-05, KV-06."""
     first = client.put(prefix, b"same").header.revision
     second = client.put(prefix, b"same").header.revision
@@ -81,7 +77,7 @@ def test_keys_sort_as_unsigned_bytes(client: Client, prefix: bytes) -> None:
     assert [kv.key for kv in client.range(prefix, prefix_end(prefix)).kvs] == [prefix + tail for tail in sorted(tails)]
 
 
-def test_what_is_not_a_key_changes_no_revision(client: Client) -> None:
+def test_leases_and_alarms_create_no_revision(client: Client) -> None:
     """KV-09, L-07."""
     before = client.revision()
     lease = client.grant(60).ID
@@ -120,7 +116,7 @@ _KEYS = (b"a", b"b", b"c", b"c\x00", b"d")
     ],
 )
 def test_intervals(client: Client, prefix: bytes, start: bytes, end: bytes, inside: list[bytes]) -> None:
-    """Section 2.2; DEL-01, TXN-33: reading, deleting and comparing take the same keys."""
+    """Section 2.2; DEL-01, TXN-33: reads, deletes and compares cover the same keys."""
     for key in _KEYS:
         client.put(prefix + key)
     wanted = [prefix + key for key in inside]
@@ -135,6 +131,7 @@ def test_intervals(client: Client, prefix: bytes, start: bytes, end: bytes, insi
 
 def test_open_ended_intervals(client: Client) -> None:
     """Section 2.2: a single zero byte as end means no end."""
+    client.put(b"low")
     high = [b"\xff\xfe", b"\xff\xff", b"\xff\xff\x00", b"\xff\xff\xff"]
     for key in high:
         client.put(key)
@@ -147,7 +144,7 @@ def test_open_ended_intervals(client: Client) -> None:
     client.delete(high[0])
 
 
-# --- what is refused ----------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -203,7 +200,7 @@ def test_rejected_puts(
     assert client.range(prefix).count == 0
 
 
-def test_the_order_of_reasons_to_reject_a_put(client: Client, prefix: bytes) -> None:
+def test_missing_lease_is_reported_before_missing_key(client: Client, prefix: bytes) -> None:
     """PUT-02 before PUT-03."""
     fields: dict[str, Any] = {"value": b"", "ignore_value": True, "lease": 4711}
     with rejected(LEASE_NOT_FOUND):
@@ -213,7 +210,7 @@ def test_the_order_of_reasons_to_reject_a_put(client: Client, prefix: bytes) -> 
 # --- Put ----------------------------------------------------------------------------------------------------
 
 
-def test_put_answers_with_its_revision(client: Client, prefix: bytes) -> None:
+def test_put_returns_its_revision(client: Client, prefix: bytes) -> None:
     """PUT-06, G-14."""
     revision = client.put(prefix, b"").header.revision
     kv = client.only(prefix)
@@ -232,7 +229,7 @@ def test_previous_value(client: Client, prefix: bytes) -> None:
     assert not client.put(prefix, prev_kv=True).HasField("prev_kv")
 
 
-def test_keep_the_value_keep_the_lease(client: Client, prefix: bytes) -> None:
+def test_ignore_value_and_ignore_lease(client: Client, prefix: bytes) -> None:
     """PUT-03, PUT-04, PUT-07, KV-07."""
     lease, other = client.grant(60).ID, client.grant(60).ID
     client.put(prefix, b"1", lease=lease)
@@ -283,3 +280,25 @@ def test_delete_detaches_but_keeps_the_lease(client: Client, prefix: bytes) -> N
     client.put(prefix)
     client.revoke(lease)
     assert client.range(prefix).count == 1
+
+
+def test_retried_put_is_applied_again(client: Client, prefix: bytes) -> None:
+    """RF-55, KV-05: the server does not deduplicate retries."""
+    request = rpc_pb2.PutRequest(key=prefix, value=b"same").SerializeToString()
+    revisions = [
+        rpc_pb2.PutResponse.FromString(client.raw("/etcdserverpb.KV/Put", request)).header.revision for _ in range(2)
+    ]
+    assert revisions[1] == revisions[0] + 1
+    assert client.only(prefix).version == 2
+
+
+def test_ignore_value_puts_reserve_disk_space_for_the_value(start_server: StartServer, connected: Connected) -> None:
+    """PUT-03: the requests are small, but each stores the whole value again."""
+    server = start_server()
+    client = connected(server)
+    client.put(b"k", bytes(1_000_000))
+    for _ in range(40):
+        client.put(b"k", b"", ignore_value=True)
+    server.kill9()
+    server.start()
+    assert len(client.only(b"k").value) == 1_000_000

@@ -1,13 +1,22 @@
 """Leases (contract section 4)."""
 
 import time
-from collections.abc import Callable
 
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import DELETE, LEASE_NOT_FOUND, Client, Code, Stream, prefix_end, put_op, rejected
-from tests.support.processes import Server
+from tests.contract.support import (
+    DELETE,
+    LEASE_NOT_FOUND,
+    Client,
+    Code,
+    Connected,
+    StartServer,
+    Stream,
+    prefix_end,
+    put_op,
+    rejected,
+)
 from tests.support.waiting import wait_until
 
 _EXISTS = (Code.FAILED_PRECONDITION, "etcdserver: lease already exists")
@@ -27,20 +36,20 @@ def _renew(stream: Stream, lease_id: int) -> rpc_pb2.LeaseKeepAliveResponse:
 
 
 @pytest.mark.parametrize(
-    ("asked", "granted"),
+    ("requested", "granted"),
     [
         pytest.param(0, 2, id="L-04: zero"),
         pytest.param(-5, 2, id="L-04: negative"),
         pytest.param(1, 2, id="L-04: below the minimum"),
         pytest.param(2, 2, id="L-04: the minimum"),
         pytest.param(3, 3, id="L-05"),
-        pytest.param(_MAX_TTL_S, _MAX_TTL_S, id="L-03: the most there is"),
+        pytest.param(_MAX_TTL_S, _MAX_TTL_S, id="L-03: the maximum"),
     ],
 )
-def test_the_granted_ttl(client: Client, asked: int, granted: int) -> None:
+def test_the_granted_ttl(client: Client, requested: int, granted: int) -> None:
     """L-03 to L-05, L-07."""
     before = client.revision()
-    lease = client.grant(asked)
+    lease = client.grant(requested)
     assert (lease.TTL, lease.error, lease.header.revision) == (granted, "", before)
     assert client.time_to_live(lease.ID).grantedTTL == granted
     client.revoke(lease.ID)
@@ -116,7 +125,7 @@ def test_revoke_deletes_in_one_sorted_revision(client: Client, prefix: bytes) ->
 
 
 def test_thousands_of_keys_on_one_lease(client: Client, prefix: bytes) -> None:
-    """L-11, L-40, W-55: 3,000 keys go in one revision and one response."""
+    """L-11, L-40, W-55: 3,000 keys are deleted in one revision and one response."""
     lease = client.grant(600).ID
     keys = [prefix + b"%04d" % number for number in range(3000)]
     for start in range(0, 3000, 100):
@@ -158,7 +167,7 @@ def test_a_key_belongs_to_the_lease_of_its_last_put(client: Client, prefix: byte
     assert client.range(prefix, prefix_end(prefix)).count == 0
 
 
-# --- asking -------------------------------------------------------------------------------------------------
+# --- queries ------------------------------------------------------------------------------------------------
 
 
 def test_time_to_live(client: Client, prefix: bytes) -> None:
@@ -175,16 +184,16 @@ def test_time_to_live(client: Client, prefix: bytes) -> None:
     assert (gone.ID, gone.TTL, gone.grantedTTL, list(gone.keys)) == (lease, -1, 0, [])
 
 
-def test_keep_alive_answers_in_order(client: Client) -> None:
-    """L-20, L-21, L-23: unknown and revoked leases have a TTL of 0, and the stream goes on."""
+def test_keep_alive_responds_in_order(client: Client) -> None:
+    """L-20, L-21, L-23: unknown and revoked leases have a TTL of 0, and the stream stays open."""
     lease, revoked = client.grant(60).ID, client.grant(60).ID
     client.revoke(revoked)
     with client.keep_alive() as stream:
-        asked = [lease, 987_654_321, lease, revoked, 0, lease]
-        for lease_id in asked:
+        requested = [lease, 987_654_321, lease, revoked, 0, lease]
+        for lease_id in requested:
             stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
-        responses = [stream.next() for _ in asked]
-        assert [response.ID for response in responses] == asked
+        responses = [stream.next() for _ in requested]
+        assert [response.ID for response in responses] == requested
         assert [response.TTL for response in responses] == [60, 0, 60, 0, 0, 60]
         assert {response.header.revision for response in responses} == {client.revision()}
         stream.half_close()
@@ -196,34 +205,27 @@ def test_keep_alive_answers_in_order(client: Client) -> None:
 # --- time ---------------------------------------------------------------------------------------------------
 
 
-def test_keep_alive_keeps_alive(client: Client, prefix: bytes) -> None:
+def test_keep_alive_prevents_expiry(client: Client, prefix: bytes) -> None:
     """L-14, L-20, L-21: of two leases the one that is renewed outlives the other."""
-    kept, lost = client.grant(3).ID, client.grant(2).ID
-    client.put(prefix + b"kept", lease=kept)
-    client.put(prefix + b"lost", lease=lost)
-    with client.watch() as watch, client.keep_alive() as stream:
-        watch.create(prefix, prefix_end(prefix))
-        deadline = time.monotonic() + 2.5
-        while time.monotonic() < deadline:
+    kept, lost = client.grant(3).ID, client.grant(3).ID
+    client.txn(success=[put_op(prefix + b"kept", lease=kept), put_op(prefix + b"lost", lease=lost)])
+    with client.keep_alive() as stream:
+
+        def renew_until_other_expires() -> bool:
             assert _renew(stream, kept).TTL == 3
-            time.sleep(0.25)
-        (event,) = watch.events(1)
-        assert event.kv.key == prefix + b"lost"
+            return not client.range(prefix + b"lost").kvs
+
+        wait_until("the other lease expires", renew_until_other_expires)
         assert _renew(stream, lost).TTL == 0
         assert _renew(stream, kept).TTL == 3
     assert client.only(prefix + b"kept").lease == kept
     client.revoke(kept)
 
 
-@pytest.mark.parametrize(
-    "other_id",
-    [3, pytest.param(-3, marks=pytest.mark.beyond_etcd("etcd forgets negative ids when it restarts"))],
-)
-def test_a_restart_gives_the_full_time_again(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client], other_id: int
-) -> None:
-    """L-42, L-50, L-53: leases and what is attached to them survive."""
+def test_restart_resets_the_ttl(start_server: StartServer, connected: Connected) -> None:
+    """L-42, L-50, L-53: leases and their attached keys survive."""
     server = start_server()
+    other_id = 3 if server.program.kind == "etcd" else -3  # etcd loses negative ids when it restarts
     client = connected(server)
     lease, other = client.grant(100, 77).ID, client.grant(60, other_id).ID
     client.put(b"a", lease=lease)

@@ -1,4 +1,4 @@
-"""Sizes of requests and replies (contract section 1.5)."""
+"""Sizes of requests and responses (contract section 1.5)."""
 
 from collections.abc import Callable
 from typing import Any
@@ -14,11 +14,11 @@ pytestmark = pytest.mark.all_rpc_servers
 _MAX_REQUEST_BYTES = 1536 * 1024
 _MAX_MESSAGE_BYTES = _MAX_REQUEST_BYTES + 512 * 1024
 _LOG_HEADER_BYTES = 18
-"""What etcd's log adds to a put before it is measured."""
+"""The overhead that etcd adds to a put before it checks the size."""
 
 
 def _put_of(key: bytes, size: int) -> rpc_pb2.PutRequest:
-    """A request that is exactly so many bytes long on the wire."""
+    """A request that is exactly `size` bytes long on the wire."""
     request = rpc_pb2.PutRequest(key=key, value=bytes(size - len(key) - 16))
     request.value = bytes(len(request.value) + size - request.ByteSize())
     assert request.ByteSize() == size
@@ -30,7 +30,7 @@ def _send(client: Client, request: rpc_pb2.PutRequest) -> None:
 
 
 def test_a_request_at_the_limit(client: Client, prefix: bytes) -> None:
-    """LIM-01: equal is accepted, with what the log adds; one byte more is not."""
+    """LIM-01: equal is accepted, including the overhead; one byte more is not."""
     request = _put_of(prefix, _MAX_REQUEST_BYTES - _LOG_HEADER_BYTES)
     _send(client, request)
     assert client.only(prefix).value == request.value
@@ -72,13 +72,13 @@ def test_reads_have_no_such_limit(client: Client) -> None:
 
 
 def test_a_message_above_the_receive_limit(client: Client, prefix: bytes) -> None:
-    """LIM-03; the connection stays good for other calls."""
+    """LIM-03; the connection stays usable for other calls."""
     client.put(prefix, b"before")
     with pytest.raises(grpc.RpcError) as rejection:
         _send(client, _put_of(prefix, _MAX_MESSAGE_BYTES + 1))
     error: Any = rejection.value
     assert error.code() is Code.RESOURCE_EXHAUSTED
-    # Go's words and those of grpcio's core differ in their case and in the prefix "grpc: ".
+    # The messages of grpc-go and grpcio differ in their case and in the prefix "grpc: ".
     assert "received message larger than max" in error.details().lower()
     assert f"{_MAX_MESSAGE_BYTES + 1} vs. {_MAX_MESSAGE_BYTES}" in error.details()
     assert client.only(prefix).value == b"before"

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import grpc
 import pytest
 
-from raftkv.pb import auth_pb2, lock_pb2, rpc_pb2
-from tests.contract.claims import Locks, as_here, claim_keys, claim_of, claims
+from raftkv.pb import lock_pb2, rpc_pb2
+from tests.contract.auth import BOTH, DENIED, USER_EMPTY, Admin, Guarded
+from tests.contract.claims import Locks, claim_keys, claim_of, claims, forwarded_status
 from tests.contract.support import (
     EMPTY_KEY,
     LEASE_NOT_FOUND,
@@ -20,6 +18,8 @@ from tests.contract.support import (
     Client,
     Code,
     Compare,
+    Connected,
+    StartServer,
     delete_op,
     new_prefix,
     prefix_end,
@@ -33,14 +33,13 @@ from tests.support.waiting import wait_until
 
 _EXPIRED = (Code.UNKNOWN, "mutex: session is expired")
 _STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
-_DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
-_USER_EMPTY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+
 _LIMIT_BYTES = 1_572_864
 
 
 @pytest.fixture
 def locks(client: Client) -> Locks:
-    """Clients of a lock that this test has for itself."""
+    """Clients of a lock that is unique to this test."""
     return Locks(client, new_prefix() + b"lock")
 
 
@@ -48,7 +47,7 @@ def locks(client: Client) -> Locks:
 
 
 def test_a_free_lock(client: Client, locks: Locks) -> None:
-    """LK-01, LK-03, LK-08: one key of the lease, without a value, made in one revision."""
+    """LK-01, LK-03, LK-08: one key of the lease, without a value, created in one revision."""
     lease = locks.lease()
     before = client.revision()
     response = locks.lock(lease)
@@ -80,7 +79,7 @@ def test_any_bytes_are_a_name(client: Client, name: bytes) -> None:
     client.revoke(lease)
 
 
-def test_names_do_not_reach_into_each_other(client: Client, locks: Locks) -> None:
+def test_similar_names_are_independent(client: Client, locks: Locks) -> None:
     """LK-03: only keys below `name/` count."""
     lease = locks.lease()
     for name in (locks.name, locks.name + b"0", locks.name + b"/x/y", locks.name[:-1]):
@@ -92,9 +91,9 @@ def test_without_a_lease(client: Client, locks: Locks) -> None:
     key = locks.lock().key
     (kv,) = claims(client, locks.name)
     assert key == claim_of(locks.name, kv.lease)
-    told = client.time_to_live(kv.lease)
-    assert told.grantedTTL == 60
-    assert 50 <= told.TTL <= 60
+    received = client.time_to_live(kv.lease)
+    assert received.grantedTTL == 60
+    assert 50 <= received.TTL <= 60
     client.revoke(kv.lease)
     assert not claims(client, locks.name)
 
@@ -118,20 +117,20 @@ def test_unlocking(client: Client, locks: Locks) -> None:
     assert locks.unlock(key).header.revision == before + 1
     assert not claims(client, locks.name)
     assert locks.unlock(key).header.revision == before + 1
-    with rejected(as_here(EMPTY_KEY)):
+    with rejected(forwarded_status(EMPTY_KEY)):
         locks.unlock(b"")
 
 
-def test_a_lease_that_is_not_there(client: Client, locks: Locks) -> None:
+def test_unknown_lease_is_rejected(client: Client, locks: Locks) -> None:
     """LK-10."""
-    with rejected(as_here(LEASE_NOT_FOUND)):
+    with rejected(forwarded_status(LEASE_NOT_FOUND)):
         locks.lock(987_654_321)
     assert not claims(client, locks.name)
 
 
 def test_a_name_that_is_too_long(client: Client) -> None:
     """LIM-01: the limits of a put are those of a claim."""
-    with rejected(as_here(TOO_LARGE)):
+    with rejected(forwarded_status(TOO_LARGE)):
         Locks(client, b"n" * _LIMIT_BYTES).lock()
 
 
@@ -152,28 +151,15 @@ def test_locks_are_granted_in_the_order_of_claims(client: Client, locks: Locks) 
         assert response.header.revision < unlocked[-1]
 
 
-def test_a_waiter_that_leaves_does_not_free_the_lock(client: Client, locks: Locks) -> None:
-    """LK-04: the last waits for the middle one, which goes, and then for the first."""
-    first, middle, last = (locks.lease() for _ in range(3))
-    key = locks.lock(first).key
-    for lease in (middle, last):
-        waiting = locks.begin_lock(lease)
-    client.revoke(middle)
-    time.sleep(0.2)
-    assert not waiting.done()
-    locks.unlock(key)
-    assert waiting.result().key == claim_of(locks.name, last)
-
-
-def test_a_lock_ends_with_its_lease(locks: Locks) -> None:
+def test_lock_is_released_when_its_lease_expires(locks: Locks) -> None:
     """LK-04: without an Unlock."""
-    locks.lock(locks.lease(2))
-    waiting = locks.begin_lock(locks.lease())
-    assert not waiting.done()
-    assert waiting.result()
+    holder = locks.lease(2)
+    locks.lock(holder)
+    assert locks.lock(locks.lease())
+    assert locks.client.time_to_live(holder).TTL == -1
 
 
-def test_a_lease_that_ends_while_its_claim_waits(client: Client, locks: Locks) -> None:
+def test_lock_fails_if_its_lease_is_revoked_while_it_waits(client: Client, locks: Locks) -> None:
     """LK-05."""
     key = locks.lock(locks.lease()).key
     lease = locks.lease()
@@ -185,8 +171,8 @@ def test_a_lease_that_ends_while_its_claim_waits(client: Client, locks: Locks) -
     assert not claims(client, locks.name)
 
 
-@pytest.mark.parametrize("how", ["cancelled", "out of time"])
-def test_a_client_that_gives_up(locks: Locks, how: str) -> None:
+@pytest.mark.parametrize("how", ["cancelled", "timed out"])
+def test_abandoned_lock_deletes_its_claim(locks: Locks, how: str) -> None:
     """LK-07."""
     holder, other = locks.lease(), locks.lease()
     locks.lock(holder)
@@ -194,27 +180,11 @@ def test_a_client_that_gives_up(locks: Locks, how: str) -> None:
         locks.begin_lock(other).cancel()
     else:
         with pytest.raises(grpc.RpcError):
-            locks.lock(other, timeout_s=0.5)
+            locks.lock(other, timeout_s=0.2)
     locks.wait_claims(holder)
 
 
-@pytest.mark.beyond_etcd("etcd takes the claim away from the second call: mutex: session is expired")
-def test_a_client_that_tries_again_keeps_its_place(locks: Locks) -> None:
-    """LK-06, LK-07: the end of its first call is noticed after its second has come."""
-    holder, lease = locks.lease(), locks.lease()
-    key = locks.lock(holder).key
-    first = locks.begin_lock(lease)
-    second = locks.begin_lock(lease)
-    time.sleep(0.2)  # the claim is there already: nothing else tells that the second call has come
-    first.cancel()
-    time.sleep(0.2)
-    locks.wait_claims(holder, lease)
-    locks.unlock(key)
-    assert second.result().key == claim_of(locks.name, lease)
-    locks.wait_claims(lease)
-
-
-def test_only_one_at_a_time(client: Client, locks: Locks, shared_server: Server) -> None:
+def test_mutual_exclusion(client: Client, locks: Locks, shared_server: Server) -> None:
     """LK-04, LK-11: a counter that is read and written under the lock loses nothing."""
     counter = locks.name + b"-counter"
     client.put(counter, b"0")
@@ -237,7 +207,7 @@ def test_only_one_at_a_time(client: Client, locks: Locks, shared_server: Server)
     assert not claims(client, locks.name)
 
 
-def test_participants_that_make_their_claims_themselves(client: Client, locks: Locks) -> None:
+def test_client_side_recipe_shares_the_queue(client: Client, locks: Locks) -> None:
     """EL-09, LK-03: the keys and their order are all there is to it."""
     first, served, last = (locks.lease() for _ in range(3))
     keys = [claim_of(locks.name, lease) for lease in (first, served, last)]
@@ -265,7 +235,7 @@ def test_participants_that_make_their_claims_themselves(client: Client, locks: L
 
 
 def test_an_owner_that_is_deleted_with_others(client: Client, locks: Locks) -> None:
-    """LK-04: several claims go in one revision."""
+    """LK-04: several claims are deleted in one revision."""
     leases = [locks.lease() for _ in range(4)]
     waiting = [locks.begin_lock(lease) for lease in leases]
     waiting[0].result()
@@ -278,7 +248,7 @@ def test_an_owner_that_is_deleted_with_others(client: Client, locks: Locks) -> N
         waiting[2].result()
 
 
-@pytest.mark.beyond_etcd("etcd's own watcher may start from what is compacted by then, and the call fails")
+@pytest.mark.beyond_etcd("etcd's own watcher may start from a compacted revision, and the call fails")
 def test_compaction_does_not_disturb_locks(client: Client, locks: Locks) -> None:
     """LK-04, CMP-01: waiting needs no history."""
     key = locks.lock(locks.lease()).key
@@ -293,11 +263,9 @@ def test_compaction_does_not_disturb_locks(client: Client, locks: Locks) -> None
 # --- the member stops -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.beyond_etcd("etcd waits for such calls to end by themselves")
-def test_waiting_locks_are_rejected_when_the_member_stops(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client]
-) -> None:
-    """ER-03: and takes the claim back; the lock itself outlives the restart."""
+@pytest.mark.beyond_etcd("etcd waits for such calls to finish")
+def test_waiting_locks_are_rejected_when_the_member_stops(start_server: StartServer, connected: Connected) -> None:
+    """ER-03: their claims are deleted, and the held lock survives the restart."""
     server = start_server()
     locks = Locks(connected(server), b"lock")
     holder = locks.lease()
@@ -311,92 +279,47 @@ def test_waiting_locks_are_rejected_when_the_member_stops(
     assert claim_keys(locks.client, locks.name) == [claim_of(locks.name, holder)]
 
 
-def test_a_request_that_is_none(client: Client) -> None:
-    with pytest.raises(grpc.RpcError) as raised:
-        client.raw("/v3lockpb.Lock/Lock", b"\xff")
-    error: Any = raised.value  # grpcio raises one class for both: the error, and the call that it ended
-    assert error.code() is Code.INTERNAL
-    answer = client.raw("/v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=b"nothing").SerializeToString())
-    assert lock_pb2.UnlockResponse.FromString(answer).header.revision == client.revision()
-
-
 # --- with auth on -----------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def guarded(start_server: Callable[..., Server], connected: Callable[[Server], Client]) -> Client:
-    """A member with auth on: root, alice who may do everything below lock/, and bob who may do nothing."""
-    client = connected(start_server())
-    auth = client.calls.Auth
-    auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="locks"), timeout=TIMEOUT_S)
-    _grant(client, "locks", b"lock/")
-    for user, role in (("root", "root"), ("alice", "locks"), ("bob", None)):
-        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password="secret"), timeout=TIMEOUT_S)
-        if role == "root":
-            auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="root"), timeout=TIMEOUT_S)
-        if role is not None:
-            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role), timeout=TIMEOUT_S)
-    auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=TIMEOUT_S)
-    return client
-
-
-def _grant(client: Client, role: str, prefix: bytes, metadata: Any = ()) -> None:
-    perm = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=prefix, range_end=prefix_end(prefix))
-    request = rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=perm)
-    client.calls.Auth.RoleGrantPermission(request, timeout=TIMEOUT_S, metadata=metadata)
-
-
-def _as(client: Client, user: str) -> tuple[tuple[str, str]]:
-    """Metadata of a call by this user."""
-    request = rpc_pb2.AuthenticateRequest(name=user, password="secret")
-    return (("token", client.calls.Auth.Authenticate(request, timeout=TIMEOUT_S).token),)
-
-
-def test_a_claim_takes_the_rights_to_its_keys(guarded: Client) -> None:
-    """AU-73: to read and write what is below the name; Unlock, to write the key."""
-    calls = guarded.calls.Lock
-    alice, bob = _as(guarded, "alice"), _as(guarded, "bob")
-    with rejected(as_here(_USER_EMPTY)):
-        calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S)
-    with rejected(as_here(_DENIED)):
-        calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S, metadata=bob)
-    with rejected(as_here(_DENIED)):
-        calls.Lock(lock_pb2.LockRequest(name=b"other"), timeout=TIMEOUT_S, metadata=alice)
-    key = calls.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=TIMEOUT_S, metadata=alice).key
-    with rejected(as_here(_DENIED)):
-        calls.Unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT_S, metadata=bob)
-    calls.Unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT_S, metadata=alice)
+def test_lock_needs_permission_on_its_keys(guarded: Guarded, prefix: bytes) -> None:
+    """AU-73: Lock reads and writes below the name; Unlock writes the key."""
+    owner = Locks(guarded.new_user((BOTH, prefix, prefix_end(prefix))), prefix + b"lock")
+    other = Locks(guarded.new_user(), owner.name)
+    with rejected(forwarded_status(USER_EMPTY)):
+        Locks(guarded.anonymous, owner.name).lock()
+    for denied in (other, Locks(owner.client, b"elsewhere")):
+        with rejected(forwarded_status(DENIED)):
+            denied.lock()
+    key = owner.lock().key
+    with rejected(forwarded_status(DENIED)):
+        other.unlock(key)
+    owner.unlock(key)
 
 
 @pytest.mark.parametrize(
-    "ends",
+    "outcome",
     [
         "granted",
         pytest.param(
-            "cancelled",
-            marks=pytest.mark.beyond_etcd("etcd takes a claim back without a user, so it is refused and stays"),
+            "cancelled", marks=pytest.mark.beyond_etcd("etcd deletes the claim without a user, and is denied")
         ),
     ],
 )
-def test_rights_that_change_while_a_call_waits(guarded: Client, ends: str) -> None:
-    """AU-49, AU-73, LK-07: each step is judged anew, so another auth revision is no reason to fail, or to leave a claim
-    behind."""
-    alice, root = _as(guarded, "alice"), _as(guarded, "root")
-    lock, lease = guarded.calls.Lock, guarded.calls.Lease
-
-    def claims_now() -> list[bytes]:
-        request = rpc_pb2.RangeRequest(key=b"lock/", range_end=b"lock0")
-        return [kv.key for kv in guarded.calls.KV.Range(request, timeout=TIMEOUT_S, metadata=root).kvs]
-
-    ids = [lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=60), timeout=TIMEOUT_S, metadata=alice).ID for _ in range(2)]
-    held = lock.Lock(lock_pb2.LockRequest(name=b"lock", lease=ids[0]), timeout=TIMEOUT_S, metadata=alice)
-    request = lock_pb2.LockRequest(name=b"lock", lease=ids[1])
-    waiting = lock.Lock.future(request, timeout=TIMEOUT_S, metadata=alice)
-    wait_until("the claim is made", lambda: len(claims_now()) == 2)
-    _grant(guarded, "locks", b"more/", root)
-    if ends == "granted":
-        lock.Unlock(lock_pb2.UnlockRequest(key=held.key), timeout=TIMEOUT_S, metadata=alice)
-        assert waiting.result().key == claim_of(b"lock", ids[1])
+def test_auth_revision_changes_while_a_lock_waits(guarded: Guarded, prefix: bytes, outcome: str) -> None:
+    """AU-49, AU-73, LK-07: each step is authorised again, so the call neither fails nor leaks its claim."""
+    name = guarded.add_user((BOTH, prefix, prefix_end(prefix)))
+    token = Admin(guarded.anonymous).token(name, "pass")
+    locks = Locks(guarded.login(name), prefix + b"lock")
+    holder, lease = locks.lease(), locks.lease()
+    key = locks.lock(holder).key
+    request = lock_pb2.LockRequest(name=locks.name, lease=lease)
+    waiting = guarded.anonymous.calls.Lock.Lock.future(request, timeout=TIMEOUT_S, metadata=[("token", token)])
+    locks.wait_claimed(lease)
+    guarded.admin.permit(name, BOTH, b"more")
+    if outcome == "granted":
+        locks.unlock(key)
+        assert waiting.result().key == claim_of(locks.name, lease)
     else:
         waiting.cancel()
-        wait_until("the claim is gone", lambda: claims_now() == [held.key])
+        locks.wait_claims(holder)

@@ -12,7 +12,7 @@ _SORT_OPTION = (Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 
 
 def _fill(client: Client, prefix: bytes, letters: bytes) -> int:
-    """Put these one-letter keys, a revision each; the revision before the first."""
+    """Put these one-letter keys, one revision each. Returns the revision before the first."""
     before = client.revision()
     for letter in letters:
         client.put(prefix + bytes([letter]))
@@ -100,7 +100,7 @@ def test_filters_look_at_the_read_revision(client: Client, prefix: bytes) -> Non
 
 
 @pytest.mark.parametrize(("ahead", "letters"), [(0, b""), (1, b"a"), (2, b"ab"), (5, b"abcde")])
-def test_t3_the_past(client: Client, prefix: bytes, ahead: int, letters: bytes) -> None:
+def test_t3_past_revisions(client: Client, prefix: bytes, ahead: int, letters: bytes) -> None:
     """RNG-T3, G-13."""
     base = _fill(client, prefix, b"abcde")
     response = _all(client, prefix, revision=base + ahead)
@@ -120,7 +120,7 @@ def test_t4_limit(client: Client, prefix: bytes, limit: int, letters: bytes, mor
 # --- revisions ----------------------------------------------------------------------------------------------
 
 
-def test_the_past_is_shown_as_it_was(client: Client, prefix: bytes) -> None:
+def test_past_revision_returns_historical_values(client: Client, prefix: bytes) -> None:
     """RNG-05."""
     lease = client.grant(60).ID
     created = client.put(prefix, b"1", lease=lease).header.revision
@@ -139,7 +139,7 @@ def test_the_past_is_shown_as_it_was(client: Client, prefix: bytes) -> None:
 
 
 @pytest.mark.parametrize("revision", [0, -1, -5])
-def test_no_revision_means_now(client: Client, prefix: bytes, revision: int) -> None:
+def test_nonpositive_revision_means_current(client: Client, prefix: bytes, revision: int) -> None:
     """RNG-04."""
     client.put(prefix)
     assert client.range(prefix, revision=revision).count == 1
@@ -161,14 +161,14 @@ def test_future_and_compacted_revisions(client: Client, prefix: bytes) -> None:
 
 
 @pytest.mark.parametrize("limit", [-1, -(2**63)])
-def test_a_negative_limit_is_none(client: Client, prefix: bytes, limit: int) -> None:
+def test_negative_limit_means_no_limit(client: Client, prefix: bytes, limit: int) -> None:
     """RNG-06."""
     _fill(client, prefix, b"abc")
     response = _all(client, prefix, limit=limit)
     assert (_letters(response), response.more) == (b"abc", False)
 
 
-# --- what comes back ----------------------------------------------------------------------------------------
+# --- response fields ----------------------------------------------------------------------------------------
 
 
 def test_count_only(client: Client, prefix: bytes) -> None:

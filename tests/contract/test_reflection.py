@@ -1,17 +1,18 @@
-"""Server reflection, which etcd does not have (G-01): off by default, and with the flag what grpcurl needs."""
+"""Server reflection, which etcd does not have (G-01): off by default; with the flag, grpcurl works."""
 
 from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+import grpc
 import pytest
 
 from raftkv.pb import reflection_pb2
-from tests.contract.support import TIMEOUT_S, Client, Code, Stream, rejected
+from tests.contract.support import GRPCIO, TIMEOUT_S, Client, Code, Connected, Stream, rejected
 from tests.support import go_build
 from tests.support.processes import Program, Server
 
@@ -31,8 +32,8 @@ _SERVICES: Final = {
 Request = reflection_pb2.ServerReflectionRequest
 
 
-@pytest.fixture(scope="module", params=["native", "grpcio"])
-def open_server(
+@pytest.fixture(scope="module", params=["native", GRPCIO])
+def reflecting_server(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
     if subject_program.kind == "etcd":
@@ -46,8 +47,8 @@ def open_server(
 
 
 @pytest.fixture
-def open_client(open_server: Server, connected: Callable[[Server], Client]) -> Client:
-    return connected(open_server)
+def reflecting_client(reflecting_server: Server, connected: Connected) -> Client:
+    return connected(reflecting_server)
 
 
 def _stream(client: Client, version: str = "v1") -> Stream:
@@ -65,61 +66,67 @@ def test_g_01_off_by_default(client: Client, version: str) -> None:
 
 
 @pytest.mark.parametrize("version", _VERSIONS)
-def test_every_kind_of_question(open_client: Client, version: str) -> None:
-    with _stream(open_client, version) as stream:
+def test_every_kind_of_request(reflecting_client: Client, version: str) -> None:
+    with _stream(reflecting_client, version) as stream:
 
-        def ask(**question: Any) -> Any:
-            request = Request(host="somewhere", **question)
+        def query(**fields: Any) -> Any:
+            request = Request(host="somewhere", **fields)
             stream.send(request)
-            answer = stream.next()
-            assert (answer.valid_host, answer.original_request) == ("somewhere", request)
-            return answer
+            response = stream.next()
+            assert (response.valid_host, response.original_request) == ("somewhere", request)
+            return response
 
-        def files(**question: Any) -> list[str]:
-            found = ask(**question).file_descriptor_response.file_descriptor_proto
+        def files(**fields: Any) -> list[str]:
+            found = query(**fields).file_descriptor_response.file_descriptor_proto
             return [
                 name for each in found for name in ("rpc.proto", "auth.proto", "kv.proto") if name.encode() in each[:20]
             ]
 
-        def rejection(**question: Any) -> int:
-            return int(ask(**question).error_response.error_code)
+        def rejection(**fields: Any) -> int:
+            return int(query(**fields).error_response.error_code)
 
-        assert {each.name for each in ask(list_services="*").list_services_response.service} == _SERVICES
+        assert {each.name for each in query(list_services="*").list_services_response.service} == _SERVICES
         assert files(file_containing_symbol="etcdserverpb.KV") == ["rpc.proto", "auth.proto", "kv.proto"]
-        # What the client has is not sent again, unless it asks for just that.
+        # Imports that were already sent are not repeated, but a requested file always is.
         assert files(file_containing_symbol="etcdserverpb.PutRequest.key") == ["rpc.proto"]
         assert files(file_containing_symbol="etcdserverpb.KV.Put") == ["rpc.proto"]
         assert files(file_by_filename="kv.proto") == ["kv.proto"]
-        none = ask(all_extension_numbers_of_type="mvccpb.KeyValue").all_extension_numbers_response
+        none = query(all_extension_numbers_of_type="mvccpb.KeyValue").all_extension_numbers_response
         assert (none.base_type_name, list(none.extension_number)) == ("mvccpb.KeyValue", [])
         extension = reflection_pb2.ExtensionRequest(containing_type="mvccpb.KeyValue", extension_number=100)
-        for question in (
+        for fields in (
             {"file_containing_symbol": "etcdserverpb.Nothing"},
             {"file_containing_symbol": ""},
-            {"file_by_filename": "peer.proto"},  # what members say to one another is not served here
+            {"file_by_filename": "peer.proto"},  # the peer protocol is not exposed
             {"all_extension_numbers_of_type": "x"},
             {"file_containing_extension": extension},
         ):
-            assert rejection(**question) == Code.NOT_FOUND.value[0]
+            assert rejection(**fields) == Code.NOT_FOUND.value[0]
 
 
-def test_requests_that_ask_for_nothing(open_client: Client) -> None:
+def test_empty_request_is_rejected(reflecting_client: Client) -> None:
     with (
-        _stream(open_client) as stream,
+        _stream(reflecting_client) as stream,
         rejected((Code.INVALID_ARGUMENT, "the reflection request is empty")),
     ):
         stream.send(Request())
         stream.next()
 
 
-def test_er_03_streams_end_with_the_server(open_server: Server, open_client: Client) -> None:
-    with _stream(open_client) as stream:
+def test_ws_02_malformed_request_fails_the_stream(reflecting_client: Client) -> None:
+    call = reflecting_client.channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")
+    with pytest.raises(grpc.RpcError, match="error unmarshalling request"):
+        list(call(iter([b"\xff"]), timeout=TIMEOUT_S))
+
+
+def test_er_03_streams_end_with_the_server(reflecting_server: Server, reflecting_client: Client) -> None:
+    with _stream(reflecting_client) as stream:
         stream.send(Request(list_services="*"))
         stream.next()
-        open_server.terminate()
+        reflecting_server.terminate()
         with rejected((Code.UNAVAILABLE, "etcdserver: server stopped")):
             stream.next()
-    open_server.start()
+    reflecting_server.start()
 
 
 # --- grpcurl ----------------------------------------------------------------------------------------------------------
@@ -133,9 +140,15 @@ def grpcurl(tmp_path_factory: pytest.TempPathFactory) -> Path:
     )
 
 
-def test_grpcurl_knows_what_to_call(grpcurl: Path, open_server: Server) -> None:
+def test_grpcurl_knows_what_to_call(grpcurl: Path, reflecting_server: Server) -> None:
     def run(*words: str, data: str | None = None) -> str:
-        command = [str(grpcurl), "-plaintext", *([] if data is None else ["-d", data]), open_server.endpoint, *words]
+        command = [
+            str(grpcurl),
+            "-plaintext",
+            *([] if data is None else ["-d", data]),
+            reflecting_server.endpoint,
+            *words,
+        ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout

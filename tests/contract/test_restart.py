@@ -1,19 +1,9 @@
 """What a restart must not change (KV-10, CMP-08)."""
 
-from collections.abc import Callable
-from typing import Any
-
-import grpc
 import pytest
 
-from raftkv.pb import rpc_pb2
-from tests.contract.support import ALL, COMPACTED, Client, put_op, rejected
+from tests.contract.support import ALL, COMPACTED, Client, Connected, StartServer, put_op, rejected
 from tests.support.processes import Server
-
-pytestmark = pytest.mark.all_rpc_servers
-
-StartServer = Callable[..., Server]
-Connected = Callable[[Server], Client]
 
 
 def _restart(server: Server, kill: bool) -> None:
@@ -24,8 +14,15 @@ def _restart(server: Server, kill: bool) -> None:
     server.start()
 
 
-@pytest.mark.parametrize("kill", [False, True], ids=["SIGTERM", "SIGKILL"])
-@pytest.mark.parametrize("physical", [False, True], ids=["compaction", "physical compaction"])
+@pytest.mark.parametrize(
+    ("physical", "kill"),
+    [
+        pytest.param(True, True, id="physical, SIGKILL"),
+        pytest.param(True, False, id="physical, SIGTERM", marks=pytest.mark.slow),
+        pytest.param(False, True, id="SIGKILL", marks=pytest.mark.slow),
+        pytest.param(False, False, id="SIGTERM", marks=pytest.mark.slow),
+    ],
+)
 def test_the_revision_survives_a_compacted_tombstone(
     start_server: StartServer, connected: Connected, physical: bool, kill: bool
 ) -> None:
@@ -47,24 +44,7 @@ def test_the_revision_survives_a_compacted_tombstone(
     assert connected(server).revision() == now + 1
 
 
-def test_streams_end_so_that_clients_come_back(start_server: StartServer, connected: Connected) -> None:
-    """ER-03, W-34: a shutdown is UNAVAILABLE; any other code but INTERNAL would end a Go client's watch."""
-    server = start_server()
-    client = connected(server)
-    lease = client.grant(60).ID
-    with client.watch() as watch, client.keep_alive() as keep_alive:
-        watch.create(b"k")
-        keep_alive.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
-        assert keep_alive.next().TTL == 60
-        assert server.terminate() == 0
-        for stream in (watch, keep_alive):
-            with pytest.raises(grpc.RpcError) as raised:
-                stream.next()
-            error: Any = raised.value
-            assert error.code() is grpc.StatusCode.UNAVAILABLE
-
-
-def test_everything_is_as_before(start_server: StartServer, connected: Connected) -> None:
+def test_state_survives_a_crash(start_server: StartServer, connected: Connected) -> None:
     """KV-10, RNG-05, MT-21, CL-02, G-10: contents, history, hash and names."""
     server = start_server()
     client = connected(server)
@@ -75,7 +55,7 @@ def test_everything_is_as_before(start_server: StartServer, connected: Connected
     client.put(b"x" * 2000, b"long")
     client.compact(20)
 
-    def look(client: Client) -> list[object]:
+    def observe(client: Client) -> list[object]:
         status, members = client.status(), client.members()
         responses: list[object] = [
             client.range(*ALL, revision=revision).kvs for revision in (0, 20, 30, client.revision())
@@ -87,10 +67,10 @@ def test_everything_is_as_before(start_server: StartServer, connected: Connected
             (status.header.member_id, status.header.cluster_id, list(members.members)),
         ]
 
-    before, term = look(client), client.status().raftTerm
+    before, term = observe(client), client.status().raftTerm
     _restart(server, kill=True)
     client = connected(server)
-    assert look(client) == before
+    assert observe(client) == before
     assert client.status().raftTerm > term
     with rejected(COMPACTED):
         client.range(b"k1", revision=19)

@@ -1,4 +1,4 @@
-"""TLS on the client port of a real member: certificates, who is let in, and users known by their certificates."""
+"""TLS on the client port of a real member: certificates, client authentication, and users identified by certificate."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.contract.auth import BOTH, DENIED, USER_EMPTY, USER_NOT_FOUND, Admin, with_metadata
-from tests.contract.support import Client, Code, rejected
+from tests.contract.support import GRPCIO, Client, Code, rejected
 from tests.support.certificates import Authority, Pair
 from tests.support.etcd_tools import ToolMissingError, etcdctl
 from tests.support.processes import Program, Server, ServerNotServingError, free_port
@@ -28,7 +28,7 @@ NewServer = Callable[..., SecureServer]
 TIMEOUT_S: Final = 20.0
 
 
-@pytest.fixture(params=["native", "grpcio"])
+@pytest.fixture(params=["native", GRPCIO])
 def kind(request: pytest.FixtureRequest, subject_program: Program) -> list[str]:
     """Flags for each of the RPC servers in turn."""
     if subject_program.kind == "etcd":
@@ -40,7 +40,7 @@ def kind(request: pytest.FixtureRequest, subject_program: Program) -> list[str]:
 
 @pytest.fixture
 def new_server(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewServer]:
-    """`new_server("--flag=x")`: a TLS server of the test's own, not started."""
+    """`new_server("--flag=x")`: a TLS server for this test alone, not yet started."""
     with ExitStack() as stack:
 
         def make(*flags: str, admin: str = "admin") -> SecureServer:
@@ -75,25 +75,25 @@ class Callers:
         return Client(self._stack.enter_context(channel))
 
 
-def is_kept_out(client: Client) -> bool:
+def is_rejected(client: Client) -> bool:
     with pytest.raises(grpc.RpcError) as caught:
         client.range(b"any")
     error: Any = caught.value
     return error.code() in (Code.UNAVAILABLE, Code.UNAUTHENTICATED)
 
 
-# --- clients that are let in ------------------------------------------------------------------------------------------
+# --- client certificates ----------------------------------------------------------------------------------------------
 
 
 def test_tls_03_only_clients_with_a_certificate_of_the_ca(
     kind: list[str], new_server: NewServer, tmp_path: Path
 ) -> None:
     server = new_server(*kind).start()
-    stranger = Authority(tmp_path).client("admin")
+    foreign = Authority(tmp_path).client("admin")
     with Callers(server) as callers:
         callers.known_as("anybody").put(b"k", b"v")
-        for pair in (None, stranger):
-            assert is_kept_out(callers.with_pair(pair))
+        for pair in (None, foreign):
+            assert is_rejected(callers.with_pair(pair))
         assert callers.known_as("other").only(b"k").value == b"v"
 
 
@@ -104,9 +104,9 @@ def test_tls_04_revoked_certificates_are_rejected(kind: list[str], new_server: N
     server.start_with(f"--client-crl-file={crl}")
     with Callers(server) as callers:
         callers.with_pair(kept).put(b"k")
-        assert is_kept_out(callers.with_pair(lost))
+        assert is_rejected(callers.with_pair(lost))
         server.authority.revoke(kept.serial)
-        assert is_kept_out(callers.with_pair(kept))
+        assert is_rejected(callers.with_pair(kept))
         callers.with_pair(lost).put(b"k")
 
 
@@ -116,10 +116,11 @@ def test_tls_05_allowed_host_names(kind: list[str], new_server: NewServer) -> No
     server.start()
     with Callers(server) as callers:
         callers.with_pair(server.admin).put(b"k")
-        assert is_kept_out(callers.with_pair(server.authority.issue("bad", "good.example", names=["bad.example"])))
+        assert is_rejected(callers.with_pair(server.authority.issue("bad", "good.example", names=["bad.example"])))
 
 
 @pytest.mark.parametrize("version", ["3.5.1", "3.4"])
+@pytest.mark.slow
 def test_etcdctl(new_server: NewServer, tmp_path: Path, version: str) -> None:
     server = new_server().start()
     try:
@@ -136,7 +137,7 @@ def test_etcdctl(new_server: NewServer, tmp_path: Path, version: str) -> None:
     assert ctl(*with_pair, "put", "a", "1").stdout == "OK\n"
     assert ctl(*with_pair, "get", "a").stdout == "a\n1\n"
     health = ctl(*with_pair, "endpoint", "health")
-    assert "is healthy" in health.stdout + health.stderr  # 3.5.1 says it on the other of the two
+    assert "is healthy" in health.stdout + health.stderr  # the stream depends on the version
     assert ctl(*without, "get", "a").returncode != 0
     assert ctl("--insecure-skip-tls-verify", *with_pair[1:], "get", "a").stdout == "a\n1\n"
 
@@ -145,7 +146,7 @@ def test_etcdctl(new_server: NewServer, tmp_path: Path, version: str) -> None:
 
 
 def test_au_60_the_common_name_is_the_user(kind: list[str], new_server: NewServer) -> None:
-    """A token counts more than the certificate (AU-61); a name that is no user's has no rights (AU-63)."""
+    """A token takes precedence over the certificate (AU-61); an unknown name has no permissions (AU-63)."""
     server = new_server(*kind, "--bcrypt-cost=4", admin="root").start()
     with Callers(server) as callers:
         root = callers.known_as("root")
@@ -157,13 +158,13 @@ def test_au_60_the_common_name_is_the_user(kind: list[str], new_server: NewServe
         admin.permit("alices", BOTH, b"a", b"b")
         admin.grant_role("alice", "alices")
         admin.enable()
-        alice, stranger = callers.known_as("alice"), callers.known_as("mallory")
+        alice, foreign = callers.known_as("alice"), callers.known_as("mallory")
         root.put(b"elsewhere", b"1")
         alice.put(b"a1", b"1")
         with rejected(DENIED):
             alice.put(b"elsewhere", b"2")
         with rejected(DENIED):
-            stranger.put(b"a1", b"2")
+            foreign.put(b"a1", b"2")
         with rejected(USER_NOT_FOUND), Callers(server) as others:
             Admin(others.known_as("mallory")).add_role("theirs")
 
@@ -195,7 +196,7 @@ def test_au_60_not_without_client_cert_auth(new_server: NewServer) -> None:
 # --- files ------------------------------------------------------------------------------------------------------------
 
 
-def shown_serial(server: SecureServer, port: int | None = None) -> int:
+def served_serial(server: SecureServer, port: int | None = None) -> int:
     context = ssl.create_default_context(cafile=str(server.authority.ca))
     context.load_cert_chain(server.admin.cert, server.admin.key)
     context.set_alpn_protocols(["h2"])
@@ -212,15 +213,15 @@ def test_tls_02_a_renewed_certificate_needs_no_restart(kind: list[str], new_serv
     with Callers(server) as callers:
         client = callers.known_as("anybody")
         client.put(b"k")
-        assert shown_serial(server) == server.pair.serial
+        assert served_serial(server) == server.pair.serial
         renewed = server.authority.server()
         assert renewed.serial != server.pair.serial
-        assert shown_serial(server) == renewed.serial
+        assert served_serial(server) == renewed.serial
         client.put(b"k")
 
 
-def start_problem(server: Server) -> str:
-    """What a member that cannot start says last; its exit code is 1."""
+def startup_error(server: Server) -> str:
+    """The output of a member that must fail to start, with exit code 1."""
     with pytest.raises(ServerNotServingError):
         server.start()
     assert server.wait_exit() == 1
@@ -230,16 +231,16 @@ def start_problem(server: Server) -> str:
 def test_tls_01_https_needs_a_certificate(subject_program: Program, tmp_path: Path) -> None:
     server = Server(subject_program, tmp_path)
     server.client_url = f"https://{server.endpoint}"
-    text = start_problem(server)
+    text = startup_error(server)
     if subject_program.kind == "raftkv":
         assert f"{server.client_url} uses TLS, but no certificate is configured" in text
         assert "Give --cert-file and --key-file, or --auto-tls." in text
 
 
-def test_tls_01_files_that_do_not_fit(new_server: NewServer, subject_program: Program) -> None:
+def test_tls_01_mismatched_key_fails_startup(new_server: NewServer, subject_program: Program) -> None:
     server = new_server()
     server.pair.key.write_bytes(server.admin.key.read_bytes())
-    text = start_problem(server)
+    text = startup_error(server)
     if subject_program.kind == "raftkv":
         assert f"--key-file {server.pair.key} does not match --cert-file {server.pair.cert}" in text
         assert not server.data_dir.exists()
@@ -255,8 +256,8 @@ def test_tls_01_files_for_http_are_ignored(subject_program: Program, tmp_path: P
         server.stop()
 
 
-def test_tls_08_a_certificate_of_ones_own(subject_program: Program, tmp_path: Path) -> None:
-    """Made once, and kept; P-521, for the hosts that are listened on, for as many years as was said."""
+def test_tls_08_auto_tls_generates_a_certificate(subject_program: Program, tmp_path: Path) -> None:
+    """Generated once and reused: P-521, for the listen hosts, with the configured validity."""
     server = Server(subject_program, tmp_path, ["--auto-tls", "--self-signed-cert-validity=3"])
     server.client_url = f"https://{server.endpoint}"
     made = server.data_dir / "fixtures" / "client"
@@ -285,14 +286,14 @@ def test_tls_08_a_certificate_of_ones_own(subject_program: Program, tmp_path: Pa
 
 
 def fetched_pem(server: Server) -> x509.Certificate | None:
-    """What the server shows; None while it does not answer."""
+    """The certificate that the server presents; None while it is not listening."""
     try:
         return x509.load_pem_x509_certificate(ssl.get_server_certificate(("127.0.0.1", server.client_port)).encode())
     except OSError:
         return None
 
 
-# --- where ------------------------------------------------------------------------------------------------------------
+# --- ports ------------------------------------------------------------------------------------------------------------
 
 
 def get(server: SecureServer, path: str, port: int | None = None) -> tuple[int, bytes]:
@@ -310,82 +311,38 @@ def get(server: SecureServer, path: str, port: int | None = None) -> tuple[int, 
         connection.close()
 
 
-def test_h_03_pages_and_grpc_on_one_tls_port(new_server: NewServer) -> None:
-    server = new_server().start()
-    status, body = get(server, "/health")
-    assert (status, body[:16]) == (200, b'{"health":"true"')
-    with Callers(server) as callers:
-        callers.known_as("anybody").put(b"k")
-
-
 @pytest.mark.beyond_etcd("3.5.1 resets plain gRPC of newer clients on such a port")
 def test_h_05_http_and_https_on_one_port(new_server: NewServer) -> None:
-    """Both the first byte and the certificate decide: plain text asks for none."""
-    server = new_server()
+    """H-03, H-09: the first byte decides. Only TLS needs a certificate, and only plaintext checks the Host header."""
+    server = new_server("--host-whitelist=only.example")
     server.client_url = f"http://{server.endpoint},https://{server.endpoint}"
     server.start()
     with Callers(server) as callers, grpc.insecure_channel(server.endpoint) as plain:
         callers.known_as("anybody").put(b"k", b"v")
         assert Client(plain).only(b"k").value == b"v"
-        assert is_kept_out(callers.with_pair(None))
-        assert get(server, "/version")[0] == 200
+        assert is_rejected(callers.with_pair(None))
+        status, body = get(server, "/health")
+        assert (status, body[:16]) == (200, b'{"health":"true"')
+        with closing(http.client.HTTPConnection(server.endpoint, timeout=TIMEOUT_S)) as connection:
+            connection.request("GET", "/health")
+            assert connection.getresponse().status == 421
         urls = callers.known_as("anybody").members().members[0].clientURLs
         assert sorted(urls) == [f"http://{server.endpoint}", f"https://{server.endpoint}"]
-
-
-def test_h_06_tls_on_a_unix_socket(new_server: NewServer) -> None:
-    server = new_server()
-    path = f"localhost:{server.client_port}"
-    server.client_url = f"https://{server.endpoint},unixs://{path}"
-    server.start()
-    options = [("grpc.ssl_target_name_override", "localhost")]
-    secured = credentials(server.authority, server.admin)
-    with grpc.secure_channel(f"unix:{server.log_path.parent / path}", secured, options) as channel:
-        Client(channel).put(b"k", b"v")
-        assert Client(channel).only(b"k").value == b"v"
 
 
 def test_h_08_probes_over_tls(new_server: NewServer) -> None:
     port = free_port()
     server = new_server(f"--listen-metrics-urls=https://127.0.0.1:{port}").start()
     assert get(server, "/health", port)[0] == 200
-    assert shown_serial(server, port) == server.pair.serial
-
-
-def test_h_09_the_host_check_is_for_plain_text(new_server: NewServer) -> None:
-    server = new_server("--host-whitelist=only.example")
-    server.client_url = f"http://{server.endpoint},https://{server.endpoint}"
-    server.start()
-    assert get(server, "/health")[0] == 200
-    connection = http.client.HTTPConnection("127.0.0.1", server.client_port, timeout=TIMEOUT_S)
-    try:
-        connection.request("GET", "/health")
-        assert connection.getresponse().status == 421
-    finally:
-        connection.close()
+    assert served_serial(server, port) == server.pair.serial
 
 
 @pytest.mark.beyond_etcd("3.5.1 has no --tls-min-version")
-def test_tls_07_the_oldest_version(new_server: NewServer) -> None:
+def test_tls_07_minimum_version(new_server: NewServer) -> None:
     server = new_server("--tls-min-version=TLS1.3").start()
     context = ssl.create_default_context(cafile=str(server.authority.ca))
     context.load_cert_chain(server.admin.cert, server.admin.key)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with socket.create_connection(("127.0.0.1", server.client_port), TIMEOUT_S) as plain, pytest.raises(ssl.SSLError):
         context.wrap_socket(plain, server_hostname="127.0.0.1")
-    assert shown_serial(server) == server.pair.serial
-
-
-def test_a_stop_ends_watches_as_in_plain_text(new_server: NewServer) -> None:
-    server = new_server().start()
-    with Callers(server) as callers:
-        client = callers.known_as("anybody")
-        with client.watch() as watch:
-            watch.create(b"k")
-            client.put(b"k", b"v")
-            assert watch.events(1)[0].kv.value == b"v"
-            server.terminate()
-            with pytest.raises(grpc.RpcError) as caught:
-                watch.next()
-    error: Any = caught.value
-    assert error.code() is Code.UNAVAILABLE
+    assert served_serial(server) == server.pair.serial

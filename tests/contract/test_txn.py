@@ -47,7 +47,7 @@ def test_the_compares_choose_the_branch(client: Client, prefix: bytes) -> None:
     assert (empty.succeeded, len(empty.responses)) == (True, 0)
 
 
-def test_an_operation_with_nothing_in_it(client: Client, prefix: bytes) -> None:
+def test_empty_operation_is_rejected(client: Client, prefix: bytes) -> None:
     """TXN-02."""
     for op in (rpc_pb2.RequestOp(), txn_op([], [rpc_pb2.RequestOp()])):
         with rejected(KEY_NOT_FOUND):
@@ -63,15 +63,15 @@ def _compares(prefix: bytes, count: int) -> list[_Compare]:
     return [_Compare(key=prefix + b"%03d" % number, target=_Compare.VERSION) for number in range(count)]
 
 
-def test_128_of_each_are_fine(client: Client, prefix: bytes) -> None:
+def test_128_operations_of_each_kind_are_accepted(client: Client, prefix: bytes) -> None:
     """TXN-10."""
-    answer = client.txn(_compares(prefix, 128), _puts(prefix, 128), _puts(prefix, 128))
-    assert (answer.succeeded, len(answer.responses)) == (True, 128)
+    response = client.txn(_compares(prefix, 128), _puts(prefix, 128), _puts(prefix, 128))
+    assert (response.succeeded, len(response.responses)) == (True, 128)
     assert client.range(prefix, prefix_end(prefix)).count == 128
 
 
 @pytest.mark.parametrize("place", ["compare", "success", "failure"])
-def test_129_are_too_many(client: Client, prefix: bytes, place: str) -> None:
+def test_129_operations_are_rejected(client: Client, prefix: bytes, place: str) -> None:
     """TXN-10."""
     lists = {
         "compare": {"compare": _compares(prefix, 129)},
@@ -94,7 +94,7 @@ def test_129_are_too_many(client: Client, prefix: bytes, place: str) -> None:
         pytest.param(127, 1, False, id="128 leave nothing"),
     ],
 )
-def test_nested_transactions_get_what_is_left(
+def test_nested_txn_gets_the_remaining_operation_budget(
     client: Client, prefix: bytes, outer: int, nested: int, fits: bool
 ) -> None:
     """TXN-11."""
@@ -120,10 +120,10 @@ def test_deep_nesting(client: Client, prefix: bytes) -> None:
     op = put_op(prefix)
     for _ in range(40):
         op = txn_op([], [op])
-    answer = client.txn(success=[op])
+    response = client.txn(success=[op])
     for _ in range(40):
-        answer = answer.responses[0].response_txn
-    assert answer.responses[0].response_put.header.revision == client.only(prefix).mod_revision
+        response = response.responses[0].response_txn
+    assert response.responses[0].response_put.header.revision == client.only(prefix).mod_revision
 
 
 # --- the same key written twice -----------------------------------------------------------------------------
@@ -140,7 +140,7 @@ _ALL_K = (b"a", b"z")
         pytest.param([put_op(_K), delete_op(_K)], False, id="TXN-22: put, delete"),
         pytest.param([delete_op(_K), put_op(_K)], False, id="TXN-22: delete, put"),
         pytest.param([delete_op(*_ALL_K), put_op(_K)], False, id="TXN-22: interval"),
-        pytest.param([put_op(_K), delete_op(b"k\x00", b"z")], True, id="TXN-22: beside the interval"),
+        pytest.param([put_op(_K), delete_op(b"k\x00", b"z")], True, id="TXN-22: outside the range"),
         pytest.param([put_op(_K), delete_op(b"a", _K)], True, id="TXN-22: its end is exclusive"),
         pytest.param(
             [delete_op(_L), put_op(_K), delete_op(b"a", b"\x00")],
@@ -210,19 +210,19 @@ def _below(prefix: bytes, op: rpc_pb2.RequestOp) -> rpc_pb2.RequestOp:
     return moved
 
 
-def test_all_keys_from_one_on_can_be_written_anew(client: Client, prefix: bytes) -> None:
-    """TXN-22 does not see a delete without an end: it goes first, or last."""
+def test_open_ended_delete_does_not_conflict_with_puts(client: Client, prefix: bytes) -> None:
+    """TXN-22 ignores an open-ended delete, whether it comes first or last."""
     client.put(prefix + b"old")
-    anew = client.txn(success=[delete_op(prefix, b"\x00"), put_op(prefix + b"new")])
-    assert anew.responses[0].response_delete_range.deleted >= 1  # other tests' keys too
+    rewritten = client.txn(success=[delete_op(prefix, b"\x00"), put_op(prefix + b"new")])
+    assert rewritten.responses[0].response_delete_range.deleted >= 1  # other tests' keys too
     assert [kv.key for kv in client.range(prefix, prefix_end(prefix)).kvs] == [prefix + b"new"]
     client.txn(success=[put_op(prefix + b"newer"), delete_op(prefix, b"\x00")])
     assert client.range(prefix, prefix_end(prefix)).count == 0
 
 
-@pytest.mark.beyond_etcd("3.5.1 ends with a panic")
+@pytest.mark.beyond_etcd("3.5.1 panics")
 @pytest.mark.parametrize("kept", ["ignore_value", "ignore_lease"])
-def test_what_was_deleted_before_cannot_be_kept(client: Client, prefix: bytes, kept: str) -> None:
+def test_ignore_value_fails_for_a_key_deleted_earlier_in_the_txn(client: Client, prefix: bytes, kept: str) -> None:
     """PUT-03, TXN-42: and nothing at all happens."""
     before = client.put(prefix + b"k", b"v").header.revision
     keep = put_op(prefix + b"k", b"" if kept == "ignore_value" else b"v", **{kept: True})
@@ -236,7 +236,7 @@ def test_what_was_deleted_before_cannot_be_kept(client: Client, prefix: bytes, k
     assert client.txn(success=[keep, delete_op(prefix, b"\x00")]).header.revision == before + 1
 
 
-def test_branches_are_checked_apart(client: Client, prefix: bytes) -> None:
+def test_branches_are_checked_separately(client: Client, prefix: bytes) -> None:
     """TXN-20: the same key in both branches is no duplicate."""
     client.txn(success=[put_op(prefix)], failure=[put_op(prefix), delete_op(prefix + b"x")])
 
@@ -334,7 +334,7 @@ def test_ranges_see_earlier_writes(client: Client, prefix: bytes) -> None:
     """TXN-41, TXN-46, TXN-50, TXN-51."""
     client.put(prefix + b"a", b"old")
     before = client.revision()
-    answer = client.txn(
+    response = client.txn(
         success=[
             range_op(prefix, prefix_end(prefix)),
             delete_op(prefix + b"x"),
@@ -346,12 +346,12 @@ def test_ranges_see_earlier_writes(client: Client, prefix: bytes) -> None:
             range_op(prefix, prefix_end(prefix), limit=1),
         ]
     )
-    steps = answer.responses
+    steps = response.responses
     seen = {step: [kv.value for kv in steps[step].response_range.kvs] for step in (0, 3, 4, 7)}
     assert seen == {0: [b"old"], 3: [b"old", b"new"], 4: [b"old"], 7: [b"new"]}
     assert [kv.value for kv in steps[5].response_delete_range.prev_kvs] == [b"old"]
     assert [steps[step].response_delete_range.deleted for step in (1, 5, 6)] == [0, 1, 0]
-    assert answer.header.revision == before + 1
+    assert response.header.revision == before + 1
     assert [_header(step).revision - before for step in steps] == [0, 0, 1, 1, 1, 1, 1, 1]
     kv = steps[3].response_range.kvs[1]
     assert (kv.create_revision, kv.mod_revision, kv.version) == (before + 1, before + 1, 1)
@@ -368,22 +368,22 @@ def _header(step: rpc_pb2.ResponseOp) -> rpc_pb2.ResponseHeader:
 def test_headers_of_operations_carry_the_revision_alone(client: Client, prefix: bytes) -> None:
     """TXN-51, TXN-52, TXN-53."""
     ops = [put_op(prefix), delete_op(prefix + b"x"), range_op(prefix), txn_op([], [put_op(prefix + b"n")])]
-    answer = client.txn(success=ops)
-    headers = [_header(step) for step in answer.responses]
+    response = client.txn(success=ops)
+    headers = [_header(step) for step in response.responses]
     assert {(header.cluster_id, header.member_id, header.raft_term) for header in headers} == {(0, 0, 0)}
-    revision = answer.header.revision
+    revision = response.header.revision
     assert [header.revision for header in headers] == [revision, revision, revision, 0]
-    (nested,) = answer.responses[3].response_txn.responses
+    (nested,) = response.responses[3].response_txn.responses
     assert _header(nested).revision == revision
 
 
-def test_nested_compares_look_at_the_state_before(client: Client, prefix: bytes) -> None:
+def test_nested_compares_see_the_state_before_the_txn(client: Client, prefix: bytes) -> None:
     """TXN-40."""
     missing = _Compare(key=prefix, target=_Compare.VERSION, version=0)
-    answer = client.txn(
+    response = client.txn(
         [missing], [put_op(prefix, b"1"), txn_op([missing], [range_op(prefix)], [put_op(prefix + b"wrong")])]
     )
-    nested = answer.responses[1].response_txn
+    nested = response.responses[1].response_txn
     assert nested.succeeded
     assert [kv.value for kv in nested.responses[0].response_range.kvs] == [b"1"]
     again = client.txn([], [txn_op([missing], [], [txn_op([missing], [], [put_op(prefix, b"2")])])])
@@ -392,15 +392,15 @@ def test_nested_compares_look_at_the_state_before(client: Client, prefix: bytes)
     assert client.only(prefix).value == b"2"
 
 
-def test_previous_values_inside(client: Client, prefix: bytes) -> None:
+def test_prev_kv_in_a_txn(client: Client, prefix: bytes) -> None:
     """TXN-54, PUT-05."""
     client.put(prefix, b"1")
-    answer = client.txn(success=[put_op(prefix, b"2", prev_kv=True), put_op(prefix + b"n", prev_kv=True)])
-    assert answer.responses[0].response_put.prev_kv.value == b"1"
-    assert not answer.responses[1].response_put.HasField("prev_kv")
+    response = client.txn(success=[put_op(prefix, b"2", prev_kv=True), put_op(prefix + b"n", prev_kv=True)])
+    assert response.responses[0].response_put.prev_kv.value == b"1"
+    assert not response.responses[1].response_put.HasField("prev_kv")
 
 
-# --- what aborts the whole ----------------------------------------------------------------------------------
+# --- errors at apply time -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("nested", [False, True], ids=["flat", "nested"])
@@ -415,7 +415,7 @@ def test_previous_values_inside(client: Client, prefix: bytes) -> None:
         ("compacted", COMPACTED),
     ],
 )
-def test_checks_on_the_chosen_path(
+def test_error_on_the_chosen_branch_aborts_the_txn(
     client: Client, prefix: bytes, kind: str, status: tuple[Code, str], nested: bool
 ) -> None:
     """TXN-42, TXN-43, TXN-44: nothing happens, unless the operation is on the branch that is not taken."""
@@ -436,27 +436,20 @@ def test_checks_on_the_chosen_path(
     assert client.revision() == before
     assert client.range(prefix + b"a").count == 0
     untaken = [txn_op([], [], [bad])] if nested else []
-    answer = client.txn(success=[put_op(prefix + b"a"), *untaken], failure=[op])
-    assert (answer.succeeded, answer.header.revision) == (True, before + 1)
+    response = client.txn(success=[put_op(prefix + b"a"), *untaken], failure=[op])
+    assert (response.succeeded, response.header.revision) == (True, before + 1)
 
 
 @pytest.mark.beyond_etcd("3.5 checks all puts before all ranges")
-def test_the_first_that_fails_is_the_reason(client: Client, prefix: bytes) -> None:
-    """TXN-42, in the order of the whole tree."""
+def test_first_failing_operation_determines_the_error(client: Client, prefix: bytes) -> None:
+    """TXN-42, in the order of the whole tree. Within a put, the lease is checked before the key."""
+    with rejected(LEASE_NOT_FOUND):
+        client.txn(success=[put_op(prefix, b"", lease=4711, ignore_value=True)])
     future, no_lease = range_op(prefix, revision=1 << 62), put_op(prefix, lease=4711)
     with rejected(FUTURE):
         client.txn(success=[future, txn_op([], [no_lease])])
     with rejected(LEASE_NOT_FOUND):
         client.txn(success=[txn_op([], [no_lease]), future])
-
-
-@pytest.mark.beyond_etcd("before 3.7 the key comes first")
-def test_the_lease_comes_before_the_key(client: Client, prefix: bytes) -> None:
-    """TXN-42, as in a put of its own (PUT-02, PUT-03)."""
-    with rejected(LEASE_NOT_FOUND):
-        client.txn(success=[put_op(prefix, b"", lease=4711, ignore_value=True)])
-    with rejected(LEASE_NOT_FOUND):
-        client.put(prefix, b"", lease=4711, ignore_value=True)
 
 
 # --- read-only ----------------------------------------------------------------------------------------------
@@ -470,10 +463,10 @@ def test_read_only(client: Client, prefix: bytes, serializable: bool) -> None:
     index = client.status().raftIndex
     now = range_op(prefix, serializable=serializable)
     past = range_op(prefix, serializable=serializable, revision=first)
-    answer = client.txn([_Compare(key=prefix, target=_Compare.VERSION, version=2)], [now, past], [now])
-    assert (answer.succeeded, answer.header.revision) == (True, before)
-    assert [step.response_range.kvs[0].value for step in answer.responses] == [b"2", b"1"]
-    assert [_header(step).revision for step in answer.responses] == [before, before]
+    response = client.txn([_Compare(key=prefix, target=_Compare.VERSION, version=2)], [now, past], [now])
+    assert (response.succeeded, response.header.revision) == (True, before)
+    assert [step.response_range.kvs[0].value for step in response.responses] == [b"2", b"1"]
+    assert [_header(step).revision for step in response.responses] == [before, before]
     assert client.status().raftIndex == index
     with rejected(FUTURE):
         client.txn(success=[range_op(prefix, serializable=serializable, revision=before + 1)])
@@ -486,3 +479,13 @@ def test_a_write_transaction_that_changes_nothing(client: Client, prefix: bytes)
         index = client.status().raftIndex
         assert client.txn(success=[op]).header.revision == before
         assert client.status().raftIndex == index + 1
+
+
+@pytest.mark.beyond_etcd("TXN-45: a quirk that raftkv does not copy")
+def test_a_negative_revision_in_a_transaction_is_the_current_one(client: Client, prefix: bytes) -> None:
+    """TXN-45, RNG-04: as in a plain Range."""
+    client.put(prefix, b"v")
+    client.compact(client.revision())
+    response = client.txn(success=[range_op(prefix, revision=-5), put_op(prefix, b"w"), range_op(prefix, revision=-1)])
+    before, _put, after = response.responses
+    assert [each.response_range.kvs[0].value for each in (before, after)] == [b"v", b"w"]

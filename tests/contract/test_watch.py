@@ -5,7 +5,13 @@ from typing import Any
 import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.contract.support import DELETE, PUT, Client, prefix_end, put_op
+from tests.contract.support import (
+    DELETE,
+    PUT,
+    Client,
+    prefix_end,
+    put_op,
+)
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -15,14 +21,14 @@ _EMPTY_RANGE = "mvcc: watcher range is empty"
 _COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
 
-def _told(event: kv_pb2.Event) -> tuple[int, bytes, int]:
+def _summary(event: kv_pb2.Event) -> tuple[int, bytes, int]:
     return event.type, event.kv.value, event.kv.mod_revision
 
 
 # --- creating -----------------------------------------------------------------------------------------------
 
 
-def test_created_answers_first_and_carries_the_revision(client: Client, prefix: bytes) -> None:
+def test_created_response_comes_first_and_has_the_revision(client: Client, prefix: bytes) -> None:
     """W-02, W-08, W-09, W-10: also when there is history to send."""
     first = client.put(prefix, b"1").header.revision
     now = client.put(prefix, b"2").header.revision
@@ -30,7 +36,7 @@ def test_created_answers_first_and_carries_the_revision(client: Client, prefix: 
         created = stream.create(prefix, start_revision=first)
         assert (created.watch_id, created.canceled, created.cancel_reason) == (0, False, "")
         assert created.header.revision == now
-        assert [_told(event) for event in stream.events(2)] == [(PUT, b"1", first), (PUT, b"2", now)]
+        assert [_summary(event) for event in stream.events(2)] == [(PUT, b"1", first), (PUT, b"2", now)]
 
 
 def test_ids_count_from_zero_and_skip_what_is_taken(client: Client, prefix: bytes) -> None:
@@ -44,7 +50,7 @@ def test_ids_count_from_zero_and_skip_what_is_taken(client: Client, prefix: byte
         assert stream.create(prefix, watch_id=1).watch_id == 1
 
 
-def test_a_taken_id(client: Client, prefix: bytes) -> None:
+def test_duplicate_id_is_rejected(client: Client, prefix: bytes) -> None:
     """W-21: the watcher that has it is untouched."""
     with client.watch() as stream:
         stream.create(prefix, watch_id=7)
@@ -69,7 +75,7 @@ def test_a_taken_id(client: Client, prefix: bytes) -> None:
             {"start_revision": -1},
             _COMPACTED,
             id="W-22",
-            marks=pytest.mark.beyond_etcd("W-22: 3.5.1 takes it for a start in the past"),
+            marks=pytest.mark.beyond_etcd("W-22: 3.5.1 treats it as a past revision"),
         ),
         pytest.param(
             b"b",
@@ -77,7 +83,7 @@ def test_a_taken_id(client: Client, prefix: bytes) -> None:
             {"start_revision": -1},
             _COMPACTED,
             id="W-22 comes before W-20",
-            marks=pytest.mark.beyond_etcd("W-22: 3.5.1 takes it for a start in the past"),
+            marks=pytest.mark.beyond_etcd("W-22: 3.5.1 treats it as a past revision"),
         ),
         pytest.param(
             b"b",
@@ -85,20 +91,21 @@ def test_a_taken_id(client: Client, prefix: bytes) -> None:
             {"watch_id": -1},
             _DUPLICATE,
             id="W-07",
-            marks=pytest.mark.beyond_etcd("W-07: etcd takes negative ids"),
+            marks=pytest.mark.beyond_etcd("W-07: etcd accepts negative ids"),
         ),
     ],
 )
 def test_failed_creations(client: Client, key: bytes, end: bytes, fields: dict[str, Any], reason: str) -> None:
-    """The stream stays open."""
+    """The stream stays open, and no id is used up (W-05)."""
     with client.watch() as stream:
         rejection = stream.create(key, end, **fields)
         assert (rejection.watch_id, rejection.canceled, rejection.cancel_reason) == (-1, True, reason)
         assert rejection.compact_revision == 0
-        assert not stream.create(b"k").canceled
+        created = stream.create(b"k")
+        assert (created.canceled, created.watch_id) == (False, 0)
 
 
-def test_an_id_in_use_is_the_last_reason_to_reject(client: Client) -> None:
+def test_empty_range_is_reported_before_duplicate_id(client: Client) -> None:
     """W-21 comes after W-20."""
     with client.watch() as stream:
         stream.create(b"a", watch_id=7)
@@ -154,7 +161,7 @@ def test_a_start_in_the_future(client: Client, prefix: bytes) -> None:
         assert stream.create(prefix, start_revision=now + 3).header.revision == now
         for value in (b"1", b"2", b"3", b"4"):
             client.put(prefix, value)
-        assert [_told(event) for event in stream.events(2)] == [(PUT, b"3", now + 3), (PUT, b"4", now + 4)]
+        assert [_summary(event) for event in stream.events(2)] == [(PUT, b"3", now + 3), (PUT, b"4", now + 4)]
 
 
 # --- cancelling ---------------------------------------------------------------------------------------------
@@ -173,7 +180,7 @@ def test_cancel(client: Client, prefix: bytes) -> None:
         assert stream.until_rejected_creation() == []
 
 
-def test_what_gets_no_answer(client: Client, prefix: bytes) -> None:
+def test_unknown_cancel_and_empty_request_get_no_response(client: Client, prefix: bytes) -> None:
     """W-31, W-33."""
     with client.watch() as stream:
         stream.create(prefix)
@@ -199,7 +206,7 @@ def test_half_close_does_not_end_the_stream(client: Client, prefix: bytes) -> No
 
 
 @pytest.mark.parametrize("past", [False, True], ids=["live", "history"])
-def test_what_an_event_holds(client: Client, prefix: bytes, past: bool) -> None:
+def test_event_fields(client: Client, prefix: bytes, past: bool) -> None:
     """W-50 to W-53."""
     lease = client.grant(60).ID
     start = client.revision() + 1
@@ -250,7 +257,7 @@ def test_a_compacted_previous_value_is_absent(client: Client, prefix: bytes) -> 
 
 
 @pytest.mark.parametrize("past", [False, True], ids=["live", "history"])
-def test_a_revision_arrives_whole(client: Client, prefix: bytes, past: bool) -> None:
+def test_events_of_one_revision_arrive_together(client: Client, prefix: bytes, past: bool) -> None:
     """W-54, W-55, W-56, KV-03: 100 keys of one transaction, in its order."""
     keys = [prefix + b"%02d" % (number * 37 % 100) for number in range(100)]
     start = client.revision() + 1
@@ -279,7 +286,7 @@ def test_a_live_watcher_gets_one_response_for_each_revision(client: Client, pref
     ]
 
 
-def test_history_comes_in_order_and_never_cuts_a_revision(client: Client, prefix: bytes) -> None:
+def test_history_is_ordered_and_never_splits_a_revision(client: Client, prefix: bytes) -> None:
     """W-54, W-55, W-57: 1300 revisions, some of several keys."""
     start = client.revision() + 1
     wanted: list[tuple[int, bytes]] = []
@@ -288,17 +295,17 @@ def test_history_comes_in_order_and_never_cuts_a_revision(client: Client, prefix
         client.txn(success=[put_op(key) for key in keys])
         wanted += [(start + number, key) for key in keys]
     now = client.revision()
-    told: list[tuple[int, bytes]] = []
+    received: list[tuple[int, bytes]] = []
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix), start_revision=start)
-        while len(told) < len(wanted):
+        while len(received) < len(wanted):
             response = stream.next()
             revisions = [event.kv.mod_revision for event in response.events]
             assert len(set(revisions)) <= 1000
             assert revisions[-1] <= response.header.revision <= now
-            assert not told or told[-1][0] < revisions[0]
-            told += [(event.kv.mod_revision, event.kv.key) for event in response.events]
-    assert told == wanted
+            assert not received or received[-1][0] < revisions[0]
+            received += [(event.kv.mod_revision, event.kv.key) for event in response.events]
+    assert received == wanted
 
 
 @pytest.mark.parametrize("past", [False, True], ids=["live", "history"])
@@ -312,7 +319,7 @@ def test_history_comes_in_order_and_never_cuts_a_revision(client: Client, prefix
     ],
 )
 def test_filters(client: Client, prefix: bytes, filters: list[int], kinds: list[int], past: bool) -> None:
-    """W-58: what is filtered makes no response."""
+    """W-58: filtered events produce no response."""
 
     def write() -> None:
         client.put(prefix)
@@ -327,7 +334,7 @@ def test_filters(client: Client, prefix: bytes, filters: list[int], kinds: list[
         if not past:
             write()
         assert [event.type for event in stream.events(len(kinds))] == kinds
-        stream.ask_progress()
+        stream.request_progress()
         progress = stream.next()
         assert (progress.watch_id, len(progress.events)) == (-1, 0)
 
@@ -351,8 +358,8 @@ def test_a_compacted_start(client: Client, prefix: bytes, physical: bool) -> Non
 
 
 @pytest.mark.beyond_etcd("W-43: etcd keeps the id until the client cancels it")
-def test_a_compacted_watcher_leaves_its_id(client: Client, prefix: bytes) -> None:
-    """W-43: and no longer stands in the way of progress."""
+def test_compacted_watcher_frees_its_id(client: Client, prefix: bytes) -> None:
+    """W-43: and no longer blocks progress responses."""
     client.put(prefix)
     now = client.put(prefix).header.revision
     client.compact(now)
@@ -360,11 +367,11 @@ def test_a_compacted_watcher_leaves_its_id(client: Client, prefix: bytes) -> Non
         stream.create(prefix, start_revision=1, watch_id=3)
         assert stream.next().compact_revision == now
         assert not stream.create(prefix, watch_id=3).canceled
-        stream.ask_progress()
+        stream.request_progress()
         assert stream.next().watch_id == -1
 
 
-def test_a_synced_watcher_does_not_mind_a_compaction(client: Client, prefix: bytes) -> None:
+def test_compaction_does_not_affect_a_synced_watcher(client: Client, prefix: bytes) -> None:
     """W-42."""
     start = client.put(prefix, b"1").header.revision
     with client.watch() as stream:
@@ -373,3 +380,27 @@ def test_a_synced_watcher_does_not_mind_a_compaction(client: Client, prefix: byt
         client.compact(client.put(prefix, b"2").header.revision, physical=True)
         client.put(prefix, b"3")
         assert [event.kv.value for event in stream.events(2)] == [b"2", b"3"]
+
+
+def test_all_fields_of_a_request_for_a_watcher_work_together(client: Client, prefix: bytes) -> None:
+    """W-01."""
+    first = client.put(prefix + b"k", b"1").header.revision
+    client.put(prefix + b"k", b"2")
+    client.delete(prefix + b"k")
+    with client.watch() as stream:
+        created = stream.create(
+            prefix,
+            prefix_end(prefix),
+            start_revision=first + 1,
+            progress_notify=True,
+            filters=[_NODELETE],
+            prev_kv=True,
+            watch_id=77,
+            fragment=True,
+        )
+        received = stream.next()
+        progress = stream.next()
+    (event,) = received.events
+    assert {created.watch_id, received.watch_id, progress.watch_id} == {77}
+    assert (event.kv.value, event.prev_kv.value, received.fragment) == (b"2", b"1", False)
+    assert (len(progress.events), progress.header.revision) == (0, first + 2)

@@ -4,13 +4,22 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.contract.support import Client, WatchStream, prefix_end, put_op
+from tests.contract.support import (
+    Client,
+    Connected,
+    StartServer,
+    WatchStream,
+    prefix_end,
+    put_op,
+)
 from tests.support.processes import Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -28,37 +37,37 @@ def test_progress_on_request(client: Client, prefix: bytes) -> None:
         assert len(stream.events(1)) == 1
         stream.create(prefix + b"other")
         now = client.put(prefix + b"elsewhere").header.revision
-        stream.ask_progress()
+        stream.request_progress()
         progress = stream.next()
     assert (progress.watch_id, progress.header.revision) == (-1, now)
     assert (progress.created, progress.canceled, len(progress.events)) == (False, False, 0)
 
 
-@pytest.mark.beyond_etcd("W-71: 3.5.1 answers for all streams")
+@pytest.mark.beyond_etcd("W-71: 3.5.1 responds on every stream")
 def test_no_progress_without_watchers(client: Client, prefix: bytes) -> None:
     """W-71."""
     with client.watch() as stream:
-        stream.ask_progress()
+        stream.request_progress()
         assert stream.until_rejected_creation() == []
         watch_id = stream.create(prefix).watch_id
         stream.cancel(watch_id)
         assert stream.next().canceled
-        stream.ask_progress()
+        stream.request_progress()
         assert stream.until_rejected_creation() == []
 
 
 @pytest.mark.beyond_etcd("W-70: since 3.6.2")
 def test_no_progress_before_the_start_revision(client: Client, prefix: bytes) -> None:
-    """W-70: nothing is remembered either."""
+    """W-70: and the request is not queued."""
     now = client.revision()
     with client.watch() as stream:
         stream.create(prefix, start_revision=now + 2)
-        stream.ask_progress()
+        stream.request_progress()
         assert stream.until_rejected_creation() == []
         for _ in range(2):
             client.put(prefix + b"elsewhere")
         assert stream.until_rejected_creation() == []
-        stream.ask_progress()
+        stream.request_progress()
         assert stream.next().header.revision == now + 2
 
 
@@ -73,7 +82,7 @@ def test_progress_never_overtakes_events(client: Client, prefix: bytes) -> None:
         writer.start()
         seen, progress = first - 1, 0
         while seen < first + count - 1:
-            stream.ask_progress()
+            stream.request_progress()
             response = stream.next()
             if response.events:
                 assert [event.kv.mod_revision for event in response.events] == [seen + 1]
@@ -114,22 +123,22 @@ def test_progress_notify_keeps_order(client: Client, prefix: bytes) -> None:
     with client.watch() as stream:
         stream.create(prefix, progress_notify=True)
         revision = 0
-        for response, _ in zip(_answers(stream, lambda: client.put(prefix)), range(6), strict=False):
+        for response, _ in zip(_responses(stream, lambda: client.put(prefix)), range(6), strict=False):
             revisions = [event.kv.mod_revision for event in response.events] or [response.header.revision]
             assert revision <= revisions[0]
             revision = revisions[-1]
 
 
-def _answers(stream: WatchStream, between: Callable[[], object]) -> Any:
+def _responses(stream: WatchStream, between: Callable[[], object]) -> Any:
     for number in itertools.count():
         if number % 3 == 1:
             between()
         yield stream.next()
 
 
-@pytest.mark.beyond_etcd("W-73: 3.5.1 looks at nothing but being synced")
+@pytest.mark.beyond_etcd("W-73: 3.5.1 checks only that the watcher is synced")
 def test_no_progress_notify_before_the_start_revision(client: Client, prefix: bytes) -> None:
-    """W-73, W-74: a watcher that waits for the future is not told that it has seen the present."""
+    """W-73, W-74: a watcher with a future start revision gets no progress notification."""
     now = client.revision()
     with client.watch() as stream:
         stream.create(prefix, progress_notify=True, start_revision=now + 3)
@@ -140,12 +149,12 @@ def test_no_progress_notify_before_the_start_revision(client: Client, prefix: by
 # --- fragments ----------------------------------------------------------------------------------------------
 
 
-def _read_pieces(stream: WatchStream) -> list[rpc_pb2.WatchResponse]:
+def _read_fragments(stream: WatchStream) -> list[rpc_pb2.WatchResponse]:
     """The responses up to the first that is not marked as a fragment."""
-    pieces = [stream.next()]
-    while pieces[-1].fragment:
-        pieces.append(stream.next())
-    return pieces
+    fragments = [stream.next()]
+    while fragments[-1].fragment:
+        fragments.append(stream.next())
+    return fragments
 
 
 def _put_large(client: Client, prefix: bytes, sizes_kib: Sequence[int]) -> int:
@@ -156,14 +165,14 @@ def _put_large(client: Client, prefix: bytes, sizes_kib: Sequence[int]) -> int:
     return revisions[0]
 
 
-def _check_cut(pieces: Sequence[rpc_pb2.WatchResponse]) -> None:
+def _check_fragments(fragments: Sequence[rpc_pb2.WatchResponse]) -> None:
     """W-80, W-81: filled until the next event would reach the limit; same header and id."""
-    assert [piece.fragment for piece in pieces] == [True] * (len(pieces) - 1) + [False]
-    assert len({(piece.watch_id, piece.header.revision) for piece in pieces}) == 1
-    for piece, following in itertools.pairwise(pieces):
-        assert piece.ByteSize() < _LIMIT_BYTES or len(piece.events) == 1
-        assert piece.ByteSize() + following.events[0].ByteSize() + 8 >= _LIMIT_BYTES
-    assert pieces[-1].ByteSize() < _LIMIT_BYTES or len(pieces[-1].events) == 1
+    assert [part.fragment for part in fragments] == [True] * (len(fragments) - 1) + [False]
+    assert len({(part.watch_id, part.header.revision) for part in fragments}) == 1
+    for part, following in itertools.pairwise(fragments):
+        assert part.ByteSize() < _LIMIT_BYTES or len(part.events) == 1
+        assert part.ByteSize() + following.events[0].ByteSize() + 8 >= _LIMIT_BYTES
+    assert fragments[-1].ByteSize() < _LIMIT_BYTES or len(fragments[-1].events) == 1
 
 
 def test_history_in_fragments(client: Client, prefix: bytes) -> None:
@@ -173,36 +182,36 @@ def test_history_in_fragments(client: Client, prefix: bytes) -> None:
         stream.create(prefix, prefix_end(prefix), start_revision=start, fragment=True)
         events: list[kv_pb2.Event] = []
         while len(events) < 7:
-            pieces = _read_pieces(stream)
-            _check_cut(pieces)
-            events += [event for piece in pieces for event in piece.events]
+            fragments = _read_fragments(stream)
+            _check_fragments(fragments)
+            events += [event for part in fragments for event in part.events]
     assert [event.kv.mod_revision for event in events] == list(range(start, start + 7))
 
 
 def test_a_live_revision_in_fragments(client: Client, prefix: bytes) -> None:
-    """W-80, W-55: one transaction whose events, with what was before, pass 2 MiB."""
+    """W-80, W-55: one transaction whose events, with their previous values, exceed 2 MiB."""
     ops = [put_op(prefix + b"%d" % number, bytes(350 << 10)) for number in range(4)]
     client.txn(success=ops)
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix), fragment=True, prev_kv=True, watch_id=4)
         stream.create(prefix, prefix_end(prefix), prev_kv=True, watch_id=5)
         revision = client.txn(success=ops).header.revision
-        pieces: dict[int, list[rpc_pb2.WatchResponse]] = {4: [], 5: []}
-        while not all(each and not each[-1].fragment for each in pieces.values()):
+        fragments: dict[int, list[rpc_pb2.WatchResponse]] = {4: [], 5: []}
+        while not all(each and not each[-1].fragment for each in fragments.values()):
             response = stream.next()
-            pieces[response.watch_id].append(response)
-    _check_cut(pieces[4])
-    assert [len(piece.events) for piece in pieces[4]] == [2, 2]
-    assert len(pieces[5]) == 1  # W-82: whole, whatever its size
-    assert pieces[5][0].ByteSize() > _LIMIT_BYTES
-    for each in pieces.values():
-        events = [event for piece in each for event in piece.events]
+            fragments[response.watch_id].append(response)
+    _check_fragments(fragments[4])
+    assert [len(part.events) for part in fragments[4]] == [2, 2]
+    assert len(fragments[5]) == 1  # W-82: whole, whatever its size
+    assert fragments[5][0].ByteSize() > _LIMIT_BYTES
+    for each in fragments.values():
+        events = [event for part in each for event in part.events]
         assert [event.kv.key for event in events] == [prefix + b"%d" % number for number in range(4)]
         assert {event.kv.mod_revision for event in events} == {revision}
 
 
-def test_one_event_is_never_cut(client: Client, prefix: bytes) -> None:
-    """W-81: 1.4 MiB and as much before it."""
+def test_single_event_is_never_fragmented(client: Client, prefix: bytes) -> None:
+    """W-81: a value of 1.4 MiB, and a previous value of the same size."""
     value = bytes(1400 << 10)
     client.put(prefix, value)
     with client.watch() as stream:
@@ -231,23 +240,23 @@ def test_a_slow_reader_loses_nothing_and_delays_no_other(client: Client, slow_cl
         fast.create(prefix, prefix_end(prefix))
         revisions = _put_many(client, prefix, 600, 20_000)
         for stream in (fast, slow):
-            told = [event.kv.mod_revision for event in stream.events(600)]
-            assert told == revisions
+            received = [event.kv.mod_revision for event in stream.events(600)]
+            assert received == revisions
         last = client.put(prefix).header.revision
         assert [event.kv.mod_revision for event in slow.events(1)] == [last]
 
 
 def test_a_slow_reader_is_overtaken_by_a_compaction(client: Client, slow_client: Client, prefix: bytes) -> None:
-    """W-41, W-54: what it gets has no gap, and then it is told."""
+    """W-41, W-54: it gets events without gaps, and then the cancellation."""
     with slow_client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))
         revisions = _put_many(client, prefix, 400, 100_000)
         client.compact(revisions[-1])
-        told: list[int] = []
+        received: list[int] = []
         while not (response := stream.next()).canceled:
-            told += [event.kv.mod_revision for event in response.events]
-            assert len(told) < len(revisions)
-        assert told == revisions[: len(told)]
+            received += [event.kv.mod_revision for event in response.events]
+            assert len(received) < len(revisions)
+        assert received == revisions[: len(received)]
         assert response.compact_revision == revisions[-1]
         assert (response.cancel_reason, response.header.revision) == ("", 0)
 
@@ -262,18 +271,18 @@ def test_watchers_that_join_while_others_write(client: Client, prefix: bytes, sp
         writer = threading.Thread(target=_write, args=(client, prefix, count))
         writer.start()
         starts: dict[int, int] = {}
-        told: dict[int, list[int]] = {}
+        received: dict[int, list[int]] = {}
         for number in range(12):
             start = first + number * spread
-            stream.ask(prefix, prefix_end(prefix), start_revision=start, watch_id=number + 1)
+            stream.request_create(prefix, prefix_end(prefix), start_revision=start, watch_id=number + 1)
             starts[number + 1] = start
-        while len(told) < len(starts) or any(revisions[-1] < last for revisions in told.values()):
+        while len(received) < len(starts) or any(revisions[-1] < last for revisions in received.values()):
             response = stream.next()
-            told.setdefault(response.watch_id, [starts[response.watch_id] - 1])
-            told[response.watch_id] += [event.kv.mod_revision for event in response.events]
+            received.setdefault(response.watch_id, [starts[response.watch_id] - 1])
+            received[response.watch_id] += [event.kv.mod_revision for event in response.events]
         writer.join()
     for watch_id, start in starts.items():
-        assert told[watch_id][1:] == list(range(start, last + 1))
+        assert received[watch_id][1:] == list(range(start, last + 1))
 
 
 def test_a_thousand_watchers_on_one_stream(client: Client, prefix: bytes) -> None:
@@ -281,12 +290,12 @@ def test_a_thousand_watchers_on_one_stream(client: Client, prefix: bytes) -> Non
     with client.watch() as stream:
         assert [stream.create(prefix).watch_id for _ in range(1000)] == list(range(1000))
         revisions = [client.put(prefix).header.revision for _ in range(3)]
-        told: dict[int, list[int]] = {}
-        while sum(map(len, told.values())) < 3000:
+        received: dict[int, list[int]] = {}
+        while sum(map(len, received.values())) < 3000:
             response = stream.next()
-            told.setdefault(response.watch_id, []).extend(event.kv.mod_revision for event in response.events)
-    assert set(told) == set(range(1000))
-    assert all(each == revisions for each in told.values())
+            received.setdefault(response.watch_id, []).extend(event.kv.mod_revision for event in response.events)
+    assert set(received) == set(range(1000))
+    assert all(each == revisions for each in received.values())
 
 
 # --- lease expiry -------------------------------------------------------------------------------------------
@@ -297,11 +306,10 @@ def test_expiry_is_one_response_in_key_order(client: Client, prefix: bytes) -> N
     granted_at = time.monotonic()
     lease = client.grant(2)
     assert lease.TTL == 2
-    for tail in (b"c", b"a", b"b", b"a/", b"\xff", b"k" * 600):
-        client.put(prefix + tail, lease=lease.ID)
-    before = client.revision()
+    tails = (b"c", b"a", b"b", b"a/", b"\xff", b"k" * 600)
+    before = client.txn(success=[put_op(prefix + tail, lease=lease.ID) for tail in tails]).header.revision
     with client.watch() as stream:
-        stream.create(prefix, prefix_end(prefix), prev_kv=True)
+        stream.create(prefix, prefix_end(prefix), prev_kv=True, start_revision=before + 1)
         response = stream.next()
         assert time.monotonic() - granted_at >= 2
     assert [event.kv.key for event in response.events] == [
@@ -315,10 +323,8 @@ def test_expiry_is_one_response_in_key_order(client: Client, prefix: bytes) -> N
 # --- restarts -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kill", [False, True], ids=["SIGTERM", "SIGKILL"])
-def test_watching_goes_on_after_a_restart(
-    start_server: Callable[..., Server], connected: Callable[[Server], Client], kill: bool
-) -> None:
+@pytest.mark.parametrize("kill", [pytest.param(False, marks=pytest.mark.slow), True], ids=["SIGTERM", "SIGKILL"])
+def test_watch_resumes_after_a_restart(start_server: StartServer, connected: Connected, kill: bool) -> None:
     """W-60, W-95: the same events for the same start revision, and resuming leaves no gap."""
     server = start_server()
     client = connected(server)
@@ -347,3 +353,93 @@ def test_watching_goes_on_after_a_restart(
         stream.create(b"k", b"l", start_revision=now)
         assert client.put(b"k0").header.revision == now + 1
         assert [event.kv.mod_revision for event in stream.events(2)] == [now, now + 1]
+
+
+def test_watch_can_resume_from_a_progress_revision(client: Client, prefix: bytes) -> None:
+    """W-76, W-95: resuming after it repeats nothing and misses nothing."""
+    with client.watch() as stream:
+        stream.create(prefix, prefix_end(prefix))
+        before = client.put(prefix + b"a").header.revision
+        assert [event.kv.mod_revision for event in stream.events(1)] == [before]
+        elsewhere = client.put(b"other/" + prefix).header.revision
+        stream.request_progress()
+        while (progress := stream.next()).header.revision < elsewhere:
+            stream.request_progress()
+    expected = [client.put(prefix + b"b").header.revision for _ in range(2)]
+    with client.watch() as stream:
+        stream.create(prefix, prefix_end(prefix), start_revision=progress.header.revision + 1)
+        expected.append(client.put(prefix + b"c").header.revision)
+        assert [event.kv.mod_revision for event in stream.events(3)] == expected
+
+
+def test_initial_history_is_fragmented(client: Client, prefix: bytes) -> None:
+    """W-83, W-80: existing history that exceeds the limit."""
+    start = client.put(prefix + b"0", bytes(900 << 10)).header.revision
+    for number in (1, 2, 3):
+        client.put(prefix + b"%d" % number, bytes(900 << 10))
+    with client.watch() as stream:
+        stream.create(prefix, prefix_end(prefix), start_revision=start, fragment=True)
+        sizes: list[int] = []
+        received: list[int] = []
+        while len(received) < 4:
+            response = stream.next()
+            sizes.append(response.ByteSize())
+            received += [event.kv.mod_revision for event in response.events]
+    assert received == list(range(start, start + 4))
+    assert max(sizes) < 2 << 20
+
+
+def test_reading_and_then_watching_leaves_no_gap(client: Client, prefix: bytes) -> None:
+    """W-96: from the revision after that of the read, while others write."""
+    stopping = threading.Event()
+    written: list[int] = []
+
+    def write() -> None:
+        while not stopping.is_set():
+            written.append(client.put(prefix + b"%d" % (len(written) % 5)).header.revision)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        for _ in range(5):
+            enough = len(written) + 20
+            wait_until("more is written", lambda enough=enough: len(written) > enough)  # type: ignore[misc]
+            read = client.range(prefix, prefix_end(prefix)).header.revision
+            with client.watch() as stream:
+                stream.create(prefix, prefix_end(prefix), start_revision=read + 1)
+                received: list[int] = []
+                while len(received) < 20:
+                    received += [event.kv.mod_revision for event in stream.next().events]
+            assert received == list(range(read + 1, read + 1 + len(received)))
+    finally:
+        stopping.set()
+        writer.join()
+
+
+def _anonymous_kib(server: Server) -> int:
+    """The process's anonymous resident memory."""
+    lines = Path(f"/proc/{server.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:"))
+
+
+@pytest.mark.beyond_etcd("W-92: measures raftkv's own memory")
+def test_slow_watchers_do_not_buffer_unread_events(start_server: StartServer, connected_slowly: Connected) -> None:
+    """W-92: 20 of them, and 20 MB that none of them reads."""
+    server = start_server()
+    client = connected_slowly(server)
+    streams = [client.watch() for _ in range(20)]
+    try:
+        for stream in streams:
+            stream.create(b"k", b"l")
+        for number in range(50):
+            client.put(b"k%d" % number, bytes(100_000))
+        before = _anonymous_kib(server)
+        for number in range(200):
+            client.put(b"k%d" % (number % 50), bytes(100_000))
+        grown = _anonymous_kib(server) - before
+        assert grown < 100_000, "400 MB wait for readers; they must not wait in memory"
+        for stream in streams[:2]:
+            assert len(stream.events(250)) == 250
+    finally:
+        for stream in streams:
+            stream.__exit__()

@@ -1,15 +1,20 @@
-"""Headers, status, members, metadata, unknown methods, damage, health (contract sections 1, 5, 6, 9, 15)."""
+"""Headers, members, metadata, unknown methods, malformed messages, health (contract sections 1, 5, 9, 12, 15)."""
 
-import re
 from collections.abc import Callable
 from typing import Any
 
 import grpc
 import pytest
 
-from raftkv.pb import health_pb2, rpc_pb2
-from tests.contract.support import Client, Code, put_op, range_op, rejected, txn_op
-from tests.support.processes import Server
+from raftkv.api.methods import method_rows
+from raftkv.pb import auth_pb2, health_pb2, rpc_pb2
+from raftkv.rpc.grpcio.server import server_options
+from raftkv.rpc.limits import Limits
+from raftkv.rpc.service import MethodKind
+from tests.contract import raw_h2
+from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, put_op, range_op, rejected, txn_op
+from tests.support.processes import Program, Server, free_port
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -52,7 +57,7 @@ def _first_of_keep_alive(client: Client) -> Any:
         pytest.param(_first_of_keep_alive, id="LeaseKeepAlive"),
     ],
 )
-def test_every_answer_has_the_whole_header(client: Client, call: Callable[[Client], Any]) -> None:
+def test_every_response_has_a_complete_header(client: Client, call: Callable[[Client], Any]) -> None:
     """G-10, G-11, G-12, WS-04."""
     status = client.status()
     header = call(client).header
@@ -65,17 +70,6 @@ def test_every_answer_has_the_whole_header(client: Client, call: Callable[[Clien
     assert header.revision == client.revision()
     if 4 in client.leases():
         client.revoke(4)
-
-
-def test_answers_without_a_header(fresh: Client) -> None:
-    """G-16."""
-    maintenance = fresh.calls.Maintenance
-    assert not maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=20).HasField("header")
-    pieces = list(maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20))
-    assert not any(piece.HasField("header") for piece in pieces)
-    own = fresh.status().header.member_id
-    moved = maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=own), timeout=20)
-    assert not moved.HasField("header")
 
 
 @pytest.mark.parametrize("linearizable", [False, True])
@@ -92,33 +86,6 @@ def test_member_list(client: Client, shared_server: Server, linearizable: bool) 
     assert list(member.clientURLs) == [f"http://{shared_server.endpoint}"]
 
 
-# --- status -------------------------------------------------------------------------------------------------
-
-
-def test_status(client: Client, prefix: bytes) -> None:
-    """Section 6.1, MT-01."""
-    client.put(prefix, bytes(1000))
-    status = client.status()
-    assert re.fullmatch(r"3\.\d+\.\d+", status.version)
-    assert status.leader == status.header.member_id != 0
-    assert 0 < status.dbSizeInUse <= status.dbSize
-    assert 0 < status.raftAppliedIndex == status.raftIndex
-    assert status.raftTerm == status.header.raft_term
-    assert status.header.revision == client.revision()
-    assert (list(status.errors), status.isLearner) == ([], False)
-    client.put(prefix)
-    assert client.status().raftIndex == status.raftIndex + 1
-
-
-@pytest.mark.beyond_etcd("these fields are new in 3.6")
-def test_status_of_36(client: Client) -> None:
-    """Section 6.1."""
-    status = client.status()
-    assert (status.storageVersion, status.dbSizeQuota) == ("3.7.0", 2 << 30)
-    assert status.HasField("downgradeInfo")
-    assert (status.downgradeInfo.enabled, status.downgradeInfo.targetVersion) == (False, "")
-
-
 # --- metadata -----------------------------------------------------------------------------------------------
 
 
@@ -130,7 +97,7 @@ def test_status_of_36(client: Client) -> None:
         pytest.param(
             (("authorization", "Bearer x"),),
             id="G-23: a token that is not needed",
-            marks=pytest.mark.beyond_etcd("3.5.1 looks at tokens while authentication is off"),
+            marks=pytest.mark.beyond_etcd("3.5.1 checks tokens while authentication is off"),
         ),
         pytest.param((("x-anything", "at all"), ("any-bin", b"\x00\xff")), id="others"),
     ],
@@ -157,7 +124,7 @@ def test_metadata_that_changes_nothing(client: Client, prefix: bytes, metadata: 
         ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", None),
     ],
 )
-def test_what_is_not_served(client: Client, path: str, text: str | None) -> None:
+def test_unknown_method_is_unimplemented(client: Client, path: str, text: str | None) -> None:
     """ER-05, G-01."""
     text = text or f"unknown service {path.split('/')[1]}"
     with rejected((Code.UNIMPLEMENTED, text)):
@@ -166,45 +133,38 @@ def test_what_is_not_served(client: Client, path: str, text: str | None) -> None
 
 # --- messages -----------------------------------------------------------------------------------------------
 
-_UNARY = [
-    "KV/Range",
-    "KV/Put",
-    "KV/DeleteRange",
-    "KV/Txn",
-    "KV/Compact",
-    "Lease/LeaseGrant",
-    "Lease/LeaseRevoke",
-    "Lease/LeaseTimeToLive",
-    "Lease/LeaseLeases",
-    "Cluster/MemberList",
-    "Maintenance/Alarm",
-    "Maintenance/Status",
-    "Maintenance/HashKV",
-]
-_CORRUPT = [
-    pytest.param(b"\x0a\xff", id="length beyond the end"),
-    pytest.param(b"\x08", id="varint without an end"),
-    pytest.param(b"\xff" * 20, id="endless tag"),
-    pytest.param(b"\x07", id="field number 0"),
-]
+_UNARY = [name for name, row in method_rows(128).items() if row.kind is MethodKind.UNARY]
+_MALFORMED = (b"\x0a\xff", b"\x08", b"\xff" * 20, b"\x07")
+"""A length beyond the end, an unterminated varint, an overlong tag, and field number 0."""
 
 
-@pytest.mark.parametrize("message", _CORRUPT)
 @pytest.mark.parametrize("method", _UNARY)
-def test_a_corrupt_request(client: Client, method: str, message: bytes) -> None:
-    """WS-02: refused by the protobuf layer; nothing reaches the log."""
+def test_malformed_request_is_rejected(client: Client, subject_program: Program, method: str) -> None:
+    """WS-02: by the protobuf layer, so that nothing is proposed."""
+    if subject_program.kind == "etcd" and not method.startswith("etcdserverpb."):
+        pytest.skip("calibrated on etcd's core services only")
     index = client.status().raftIndex
-    with pytest.raises(grpc.RpcError) as raised:
-        client.raw(f"/etcdserverpb.{method}", message)
-    error: Any = raised.value
-    assert error.code() is Code.INTERNAL
-    assert error.details().startswith("grpc: ")
+    for message in _MALFORMED:
+        with pytest.raises(grpc.RpcError) as raised:
+            client.raw(f"/{method}", message)
+        error: Any = raised.value
+        assert error.code() is Code.INTERNAL
+        assert error.details().startswith("grpc: ")
     assert client.status().raftIndex == index
 
 
-@pytest.mark.parametrize("method", ["Watch/Watch", "Lease/LeaseKeepAlive"])
-def test_a_corrupt_message_ends_its_stream_only(client: Client, prefix: bytes, method: str) -> None:
-    call = client.channel.stream_stream(f"/etcdserverpb.{method}")
+@pytest.mark.parametrize(
+    "method",
+    [
+        "etcdserverpb.Watch/Watch",
+        "etcdserverpb.Lease/LeaseKeepAlive",
+        pytest.param("etcdserverpb.KV/RangeStream", marks=pytest.mark.beyond_etcd("new in 3.7")),
+        "v3electionpb.Election/Observe",
+        "grpc.health.v1.Health/Watch",
+    ],
+)
+def test_malformed_message_fails_only_its_stream(client: Client, prefix: bytes, method: str) -> None:
+    call = client.channel.stream_stream(f"/{method}")
     with client.watch() as other:
         other.create(prefix)
         with pytest.raises(grpc.RpcError) as raised:
@@ -216,7 +176,7 @@ def test_a_corrupt_message_ends_its_stream_only(client: Client, prefix: bytes, m
 
 
 def test_unknown_fields_are_ignored(client: Client, prefix: bytes) -> None:
-    """WS-02: also on their way through the log."""
+    """WS-02: also when the request is applied."""
     unknown = b"\xba\x06\x03xyz" + b"\xc0\x06\x2a"  # fields 103 (bytes) and 104 (varint)
     put = rpc_pb2.PutRequest(key=prefix, value=b"v").SerializeToString()
     client.raw("/etcdserverpb.KV/Put", unknown + put + unknown)
@@ -227,14 +187,14 @@ def test_unknown_fields_are_ignored(client: Client, prefix: bytes) -> None:
 
 
 def test_fields_in_any_order_and_twice(client: Client, prefix: bytes) -> None:
-    """Section 15: the last of a repeated scalar counts, as protobuf has it."""
+    """Section 15: if a scalar field is repeated, the last value wins."""
     first = rpc_pb2.PutRequest(value=b"1", key=b"wrong").SerializeToString()
     client.raw("/etcdserverpb.KV/Put", first + rpc_pb2.PutRequest(key=prefix, value=b"2").SerializeToString())
     assert client.only(prefix).value == b"2"
     assert client.range(b"wrong").count == 0
 
 
-@pytest.mark.beyond_etcd("KV-21: etcd takes it for an open end")
+@pytest.mark.beyond_etcd("KV-21: etcd treats it as an open end")
 def test_an_empty_range_end_is_no_range_end(client: Client, prefix: bytes) -> None:
     """KV-21: encoded with length zero."""
     client.put(prefix)
@@ -264,7 +224,7 @@ def test_health(client: Client) -> None:
 
 
 @pytest.mark.beyond_etcd("3.5.1 has no such method")
-def test_the_list_of_health(client: Client) -> None:
+def test_health_list(client: Client) -> None:
     """G-02."""
     listed = health_pb2.HealthListResponse.FromString(client.raw("/grpc.health.v1.Health/List"))
     assert {name: health.status for name, health in listed.statuses.items()} == {"": _Health.SERVING}
@@ -281,3 +241,106 @@ def test_health_watch(client: Client, service: str, status: int) -> None:
     stream = call(health_pb2.HealthCheckRequest(service=service).SerializeToString(), timeout=20)
     assert _Health.FromString(next(stream)).status == status
     stream.cancel()
+
+
+@pytest.mark.beyond_etcd("3.5.1 has no such flag")
+def test_max_concurrent_streams(start_server: StartServer, connected: Connected) -> None:
+    """LIM-07: the next call waits until a stream closes."""
+    client = connected(start_server("--max-concurrent-streams=2"))
+    with client.watch() as one, client.watch() as other:
+        one.create(b"k")
+        other.create(b"k")
+        with pytest.raises(grpc.RpcError) as raised:
+            client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=0.3)
+        assert raised.value.code() is Code.DEADLINE_EXCEEDED
+    assert client.range(b"k").count == 0
+
+
+def test_cancelling_writes_that_wait_for_a_leader(start_server: StartServer, connected: Connected) -> None:
+    """G-53, G-51: the member keeps serving."""
+    client = connected(start_server("--heartbeat-interval=20", "--election-timeout=200"))
+    second = rpc_pb2.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"])
+    client.calls.Cluster.MemberAdd(second, timeout=TIMEOUT_S)
+    waiting = [client.calls.KV.Put.future(rpc_pb2.PutRequest(key=b"%d" % number)) for number in range(20)]
+    with pytest.raises(grpc.FutureTimeoutError):
+        waiting[0].result(timeout=0.2)
+    for each in waiting:
+        assert each.cancel()
+    wait_until("it steps down", lambda: client.status().leader == 0)
+    assert client.range(b"0", b":", serializable=True).count == 0
+
+
+@pytest.mark.beyond_etcd("CL-52: etcd lets a change wait for as long as its client")
+@pytest.mark.slow
+def test_member_change_times_out_without_a_leader(start_server: StartServer, connected: Connected) -> None:
+    """CL-52, G-50, G-51: after the request timeout, like every other request that finds no leader."""
+    client = connected(start_server("--heartbeat-interval=20", "--election-timeout=200"))
+    second = rpc_pb2.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"])
+    response = client.calls.Cluster.MemberAdd(second, timeout=TIMEOUT_S)
+    wait_until("it steps down", lambda: client.status().leader == 0)
+    update = rpc_pb2.MemberUpdateRequest(ID=response.member.ID, peerURLs=["http://127.0.0.1:1"])
+    with rejected((Code.DEADLINE_EXCEEDED, "context deadline exceeded")):  # the member's text; grpcio's own differs
+        client.calls.Cluster.MemberUpdate(update, timeout=3 * TIMEOUT_S)
+
+
+def test_ids_are_unsigned_and_leases_signed(client: Client, prefix: bytes) -> None:
+    """PY-06, L-01, G-18: also where both have their highest bit set."""
+    header = client.status().header
+    assert header.member_id > 0
+    assert header.cluster_id > 0
+    high = (1 << 63) + 5
+    client.alarm(rpc_pb2.AlarmRequest.ACTIVATE, high, rpc_pb2.CORRUPT)
+    try:
+        assert (high, rpc_pb2.CORRUPT) in client.alarms()
+        assert f"memberID:{high} alarm:CORRUPT" in client.status().errors
+    finally:
+        client.alarm(rpc_pb2.AlarmRequest.DEACTIVATE, high, rpc_pb2.CORRUPT)
+    for lease in (-1, -(1 << 63), (1 << 63) - 1):
+        assert lease == client.grant(60, lease).ID
+        client.put(prefix, lease=lease)
+        assert (client.only(prefix).lease, client.time_to_live(lease).ID) == (lease, lease)
+        client.revoke(lease)
+    assert client.range(prefix).count == 0
+
+
+def test_the_numbers_of_enums(client: Client) -> None:
+    """WS-01: the wire values are etcd's."""
+    own = client.status().header.member_id
+    client.raw("/etcdserverpb.Maintenance/Alarm", _varints(1, 1) + _varints(2, own) + _varints(3, 1))
+    assert client.alarms() == [(own, rpc_pb2.NOSPACE)]
+    client.raw("/etcdserverpb.Maintenance/Alarm", _varints(1, 2) + _varints(2, own) + _varints(3, 1))
+    assert client.alarms() == []
+    names = (auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE)
+    assert names == (0, 1, 2)
+    actions = rpc_pb2.DowngradeRequest
+    assert (actions.VALIDATE, actions.ENABLE, actions.CANCEL) == (0, 1, 2)
+    assert (rpc_pb2.NONE, rpc_pb2.NOSPACE, rpc_pb2.CORRUPT) == (0, 1, 2)
+
+
+def _varints(field: int, value: int) -> bytes:
+    """One field of a message, as bytes."""
+    encoded = bytearray([field << 3])
+    while value > 0x7F:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
+
+
+def test_a_rejection_is_a_code_and_a_text(shared_server: Server) -> None:
+    """PY-02: read without a client library, the text percent-encoded where it must be."""
+    code, text = raw_h2.call(shared_server.endpoint, "/etcdserverpb.KV/Range", b"", [])
+    assert (code, text) == (Code.INVALID_ARGUMENT.value[0], "etcdserver: key is not provided")
+
+
+def test_options_of_the_reference_server() -> None:
+    """PY-01, G-40, G-41, LIM-03, LIM-04: grpcio's own defaults would disconnect a kube-apiserver."""
+    options = dict(server_options(Limits()))
+    assert options["grpc.max_receive_message_length"] == 2 << 20
+    assert options["grpc.max_send_message_length"] == -1
+    assert options["grpc.http2.min_recv_ping_interval_without_data_ms"] == 5000
+    assert options["grpc.http2.max_ping_strikes"] == 2
+    assert (options["grpc.keepalive_time_ms"], options["grpc.keepalive_timeout_ms"]) == (7_200_000, 20_000)
+    assert options["grpc.so_reuseport"] == 0
+    for off in (Limits(keepalive_interval_s=0.0), Limits(keepalive_timeout_s=0.0)):
+        assert dict(server_options(off))["grpc.keepalive_time_ms"] == 2**31 - 1
