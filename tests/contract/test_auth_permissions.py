@@ -444,7 +444,7 @@ def test_method_requires_root(guarded: Guarded, method: str) -> None:
 
 @pytest.mark.beyond_etcd(LATER)
 @pytest.mark.parametrize(
-    "ask",
+    "call",
     [
         pytest.param(lambda client: client.status(), id="Status"),
         pytest.param(lambda client: client.alarm(), id="Alarm GET"),
@@ -463,7 +463,7 @@ def test_method_requires_only_a_valid_user(guarded: Guarded, call: Callable[[Cli
 
 @pytest.mark.beyond_etcd("3.5.1 checks for root before it validates URLs")
 @pytest.mark.parametrize(
-    ("ask", "status"),
+    ("call", "status"),
     [
         pytest.param(lambda client: client.range(b""), EMPTY_KEY, id="Range"),
         pytest.param(lambda client: client.put(b"k", b"v", ignore_value=True), VALUE_PROVIDED, id="Put"),

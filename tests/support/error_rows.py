@@ -1,8 +1,7 @@
-"""Every row of the contract's error table (section 9), and where the tests make a server say it.
+"""Every row of the contract's error table (section 9), and how the tests trigger it.
 
-Owns the list alone: `test_contract_errors.py` makes the rows that a client can bring about, on a server that runs;
-`test_api_error_rows.py` sends the errors of the others through raftkv's own table, and sees to it that no row is left
-out.
+tests/contract/test_errors.py triggers the errors that a client can cause. tests/unit/api/test_errors.py sends the
+others through raftkv's own table, and checks that no row is missing.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ import grpc
 Code = grpc.StatusCode
 
 BY_CALL: Final = "by call"
-"""A client brings it about: test_contract_errors.py."""
+"""A client can cause it: tests/contract/test_errors.py."""
 BY_TABLE: Final = "by table"
-"""It takes bad luck or a bad moment: test_api_error_rows.py."""
+"""It requires a failure or a race: tests/unit/api/test_errors.py."""
 
 
 class Row(NamedTuple):

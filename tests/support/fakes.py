@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
 from raftkv.rpc.codes import Code
@@ -27,9 +28,20 @@ class FakeLoop:
     def call_soon(self, callback: Callable[..., object], *args: Any) -> None:
         self.call_later(0, callback, *args)
 
-    def call_later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> None:
+    def call_later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> SimpleNamespace:
+        """Returns a handle with `cancel`."""
         self._count += 1
-        heapq.heappush(self._timers, (self.now + delay_s, self._count, callback, args))
+        timer = (self.now + delay_s, self._count, callback, args)
+        heapq.heappush(self._timers, timer)
+        return SimpleNamespace(cancel=lambda: self._cancel(timer))
+
+    def _cancel(self, timer: object) -> None:
+        self._timers = sorted(each for each in self._timers if each is not timer)
+
+    @property
+    def delays(self) -> list[float]:
+        """Seconds until each pending callback is due, in order."""
+        return sorted(due - self.now for due, *_ in self._timers)
 
     @property
     def idle(self) -> bool:

@@ -1,4 +1,4 @@
-"""A member and its Lock and Election services for tests: what is proposed waits until the test commits it."""
+"""The Lock and Election services on a fake node whose proposals wait until the test commits them."""
 
 from __future__ import annotations
 
@@ -12,25 +12,24 @@ from raftkv.api.concurrency.election import Election, Observer
 from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock import Lock
 from raftkv.api.concurrency.lock_queue import Claims, oldest_claim
-from raftkv.pb import election_pb2, kv_pb2, lock_pb2, rpc_pb2
+from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.state.mvcc import RangeQuery
-from tests.unit.api.support import MEMBER_ID, TERM, FakeCall, FakeNode, Served, raw
+from tests.support.fakes import FakeCall, FakeLoop
+from tests.unit.api.support import MEMBER_ID, TERM, FakeNode, Served, raw
 
 Rejection = tuple[Code, str]
 
 
 class WaitingCall(FakeCall):
-    """A call that may end in the middle: `cancel` is what happens when its client goes."""
+    """A call that ignores responses once it is closed, as a real one does."""
 
-    def __init__(self, room: int | None = None, **metadata: str) -> None:
-        super().__init__(room, **metadata)
+    def __init__(self, capacity: int | None = None, **metadata: str) -> None:
+        super().__init__(capacity, **metadata)
         self.ended = False
         self._on_closed: Callable[[], None] = lambda: None
-        self.tls_common_name = None
-        self.peer = "client:1"
 
     def when_closed(self, callback: Callable[[], None]) -> None:
         if self.ended:
@@ -55,26 +54,6 @@ class WaitingCall(FakeCall):
             self._on_closed()
 
 
-class FakeLoop:
-    """Runs nothing until `Scene.settle`; time passes when the test says so."""
-
-    def __init__(self) -> None:
-        self.soon: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
-        self.later: list[Callable[[], None]] = []
-
-    def call_soon(self, callback: Callable[..., None], *args: Any) -> None:
-        self.soon.append((callback, args))
-
-    def call_later(self, _delay_s: float, callback: Callable[[], None]) -> None:
-        self.later.append(callback)
-
-    def turn(self) -> bool:
-        soon, self.soon = self.soon, []
-        for callback, args in soon:
-            callback(*args)
-        return bool(soon)
-
-
 class ClaimNode(FakeNode):
     """Entries are committed by `commit`, with callbacks and events in the order of the real node: results first."""
 
@@ -84,14 +63,14 @@ class ClaimNode(FakeNode):
         self.waiting: list[tuple[int, bytes, Callable[[Any, Any], None], Any]] = []
         self.held_reads: list[tuple[Callable[[Any, Any], None], Any]] | None = None
         """While not None, linearizable reads wait here."""
-        self.watchers_awake = False
-        """Somebody said that there is history to serve."""
+        self.is_hub_awake = False
+        """`wake_watchers` was called."""
         self.next_lease_id = 0x1000
         self.rejections: list[Exception] = []
-        """What the next proposals end with, unapplied."""
+        """Errors with which the next proposals fail, without being applied."""
 
     def wake_watchers(self) -> None:
-        self.watchers_awake = True
+        self.is_hub_awake = True
 
     def new_lease_id(self) -> int:
         self.next_lease_id += 1
@@ -111,7 +90,7 @@ class ClaimNode(FakeNode):
             self.held_reads.append((read, context))
 
     def commit(self, *, published: bool = True) -> None:
-        """All that waits, as one entry. `published` False: watchers are not told, as when a store is replaced."""
+        """Apply all pending proposals as one entry. Without `published`, watchers miss it, as after a snapshot."""
         batch, self.waiting = self.waiting, []
         index = self.applier.index + 1
         data = encode_batch(MEMBER_ID, index, [(kind, message) for kind, message, _, _ in batch])
@@ -122,12 +101,12 @@ class ClaimNode(FakeNode):
             self.hub.publish(events, self.backend.read())
 
     def add(self, kind: Kind, message: Message) -> None:
-        """A request of somebody else, for the next commit."""
+        """Queue another client's request for the next commit."""
         self.waiting.append((kind, raw(message), lambda _context, _result: None, None))
 
 
-class Scene:
-    """The services on one node, and shortcuts for what their clients ask."""
+class Services:
+    """The services on one node, with shortcuts for their requests."""
 
     def __init__(self) -> None:
         self.node = ClaimNode()
@@ -142,34 +121,34 @@ class Scene:
         self._leases = 0
 
     def settle(self) -> None:
-        """Commit and run everything that can go on."""
+        """Commit and run callbacks until nothing is left to do."""
         node = self.node
-        while node.waiting or node.loop.soon or node.tasks or node.watchers_awake:
+        while node.waiting or 0 in node.loop.delays or node.tasks or node.is_hub_awake:
             if node.waiting:
                 node.commit()
-            node.loop.turn()
-            node.run_slices()
-            if node.watchers_awake:
-                node.watchers_awake = False
+            node.loop.run_once()
+            node.run_steps()
+            if node.is_hub_awake:
+                node.is_hub_awake = False
                 node.catch_up()
 
     def lease(self) -> int:
-        """A new one, granted."""
+        """Grant a new lease."""
         self._leases += 1
         self.node.apply((Kind.LEASE_GRANT, raw(rpc_pb2.LeaseGrantRequest(ID=self._leases, TTL=60))))
         return self._leases
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    def ask_lock(self, name: bytes = b"n", lease: int = 0, **metadata: str) -> Any:
-        """A Lock call that has just come in."""
+    def start_lock(self, name: bytes = b"n", lease: int = 0, **metadata: str) -> Any:
+        """Start a Lock call, without committing anything."""
         call: Any = WaitingCall(None, **metadata)
         self.lock_service.lock(call, raw(lock_pb2.LockRequest(name=name, lease=lease)))
         return call
 
     def lock(self, name: bytes = b"n", lease: int = 0) -> Any:
-        """A Lock call as far as it gets."""
-        call = self.ask_lock(name, lease)
+        """Run a Lock call until it completes or blocks."""
+        call = self.start_lock(name, lease)
         self.settle()
         return call
 
@@ -185,14 +164,14 @@ class Scene:
         self.settle()
         return call
 
-    def ask(self, handler: Callable[[Any, bytes], None], request: Message) -> Any:
+    def request(self, handler: Callable[[Any, bytes], None], request: Message) -> Any:
         call: Any = WaitingCall()
         handler(call, raw(request))
         self.settle()
         return call
 
-    def observe(self, name: bytes = b"n", room: int | None = None, **metadata: str) -> tuple[Any, Observer]:
-        call: Any = WaitingCall(room, **metadata)
+    def observe(self, name: bytes = b"n", capacity: int | None = None, **metadata: str) -> tuple[Any, Observer]:
+        call: Any = WaitingCall(capacity, **metadata)
         observer = self.election.observe(call)
         call.when_closed(observer.on_closed)
         observer.on_message(raw(election_pb2.LeaderRequest(name=name)))
@@ -203,7 +182,7 @@ class Scene:
         self.node.add(Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
         self.settle()
 
-    # --- what there is ------------------------------------------------------------------------------------------------
+    # --- state --------------------------------------------------------------------------------------------------------
 
     def queue(self, prefix: bytes = b"n/") -> list[tuple[int, bytes]]:
         """(create revision, key) of all claims, the oldest first."""
@@ -227,7 +206,7 @@ class Scene:
 
 
 def locked(call: Any) -> lock_pb2.LockResponse:
-    """The answer of a Lock call that succeeded."""
+    """The response of a Lock call that succeeded."""
     (reply,) = call.replies
     return lock_pb2.LockResponse.FromString(reply)
 
@@ -237,8 +216,8 @@ def elected(call: Any) -> election_pb2.CampaignResponse:
     return election_pb2.CampaignResponse.FromString(reply)
 
 
-def told(call: Any) -> list[tuple[int, bytes, bytes]]:
-    """(header revision, key, value) of all that an observer was sent."""
+def observed(call: Any) -> list[tuple[int, bytes, bytes]]:
+    """(header revision, key, value) of each response that an observer was sent."""
     responses = [election_pb2.LeaderResponse.FromString(each) for each in call.sent]
     return [(each.header.revision, each.kv.key, each.kv.value) for each in responses]
 
@@ -249,8 +228,3 @@ def delete(key: bytes) -> tuple[Kind, rpc_pb2.DeleteRangeRequest]:
 
 def put(key: bytes, value: bytes = b"v") -> tuple[Kind, rpc_pb2.PutRequest]:
     return Kind.PUT, rpc_pb2.PutRequest(key=key, value=value)
-
-
-def key_value(call: Any) -> kv_pb2.KeyValue:
-    (reply,) = call.replies
-    return election_pb2.LeaderResponse.FromString(reply).kv

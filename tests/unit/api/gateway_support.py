@@ -1,4 +1,4 @@
-"""A JSON gateway in front of handlers that keep what they are given: no sockets, and time as the test says."""
+"""A JSON gateway in front of handlers that record their calls, without sockets or a real clock."""
 
 from __future__ import annotations
 
@@ -14,45 +14,22 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.service import Call, Service, build_routes
 from raftkv.rpc.stats import Stats
+from tests.support.fakes import FakeLoop
 from tests.unit.api.support import ManualScheduler
 
 FOO = base64.b64encode(b"foo").decode()
 CORS = [("access-control-allow-origin", "*")]
 
 
-class Loop:
-    """Time and turns as the test says."""
-
-    def __init__(self) -> None:
-        self.soon: list[Callable[[], None]] = []
-        self.timers: list[tuple[float, Callable[[], None]]] = []
-
-    def time(self) -> float:
-        return 100.0
-
-    def call_soon(self, step: Callable[[], None]) -> None:
-        self.soon.append(step)
-
-    def call_later(self, delay_s: float, step: Callable[[], None]) -> Any:
-        timer = (delay_s, step)
-        self.timers.append(timer)
-        return SimpleNamespace(cancel=lambda: self.timers.remove(timer))
-
-    def turn(self) -> None:
-        steps, self.soon = self.soon, []
-        for step in steps:
-            step()
-
-
 class Outlet:
-    """What an answer without a known end came to."""
+    """Records a streamed response."""
 
     def __init__(self) -> None:
         self.status = 0
         self.headers: dict[str, str] = {}
         self.parts: list[bytes] = []
         self.ended = False
-        self.room = True
+        self.capacity = True
         self.protocol: str | None = None
         self.on_text: Callable[[str], None] | None = None
 
@@ -61,7 +38,7 @@ class Outlet:
 
     def send(self, data: bytes) -> bool:
         self.parts.append(data)
-        return self.room
+        return self.capacity
 
     def finish(self) -> None:
         self.ended = True
@@ -76,32 +53,32 @@ class Outlet:
 
 
 class Stream:
-    """The receiver of a stream; the test makes its answers."""
+    """The receiver of a stream; the test sends its responses."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
-        self.happened: list[Any] = []
+        self.events: list[Any] = []
 
     def on_message(self, message: bytes) -> None:
-        self.happened.append(message)
+        self.events.append(message)
 
     def on_half_close(self) -> None:
-        self.happened.append("half closed")
+        self.events.append("half closed")
 
     def on_closed(self) -> None:
-        self.happened.append("closed")
+        self.events.append("closed")
 
     def on_writable(self) -> None:
-        self.happened.append("writable")
+        self.events.append("writable")
 
 
-class Bench:
-    """A gateway in front of three handlers that keep what they are given."""
+class Harness:
+    """A gateway in front of handlers that record their calls."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[Call, bytes]] = []
         self.streams: list[Stream] = []
-        self.loop = Loop()
+        self.loop = FakeLoop()
         self.scheduler = ManualScheduler()
         self.stats = Stats()
         routes = build_routes(
@@ -125,27 +102,27 @@ class Bench:
         self.streams.append(stream)
         return stream
 
-    def ask(
+    def request(
         self, path: str, body: str | bytes = "", method: str = "POST", socket: bool = False, **headers: str
-    ) -> Asked:
-        asked = Asked(path, body.encode() if isinstance(body, str) else body, method, socket, headers)
-        self.gateway.handle(asked.exchange, CORS)
-        return asked
+    ) -> Exchange:
+        request = Exchange(path, body.encode() if isinstance(body, str) else body, method, socket, headers)
+        self.gateway.handle(request.exchange, CORS)
+        return request
 
-    def put(self, **headers: str) -> tuple[Asked, Call]:
-        asked = self.ask("/v3/kv/put", f'{{"key":"{FOO}"}}', **headers)
-        return asked, self.calls[-1][0]
+    def put(self, **headers: str) -> tuple[Exchange, Call]:
+        request = self.request("/v3/kv/put", f'{{"key":"{FOO}"}}', **headers)
+        return request, self.calls[-1][0]
 
-    def watch(self, body: str = "", **headers: str) -> tuple[Asked, Stream]:
-        asked = self.ask("/v3/watch", body, **headers)
-        return asked, self.streams[-1]
+    def watch(self, body: str = "", **headers: str) -> tuple[Exchange, Stream]:
+        request = self.request("/v3/watch", body, **headers)
+        return request, self.streams[-1]
 
 
-class Asked:
-    """One exchange and what became of it."""
+class Exchange:
+    """One HTTP exchange and its responses."""
 
     def __init__(self, path: str, body: bytes, method: str, socket: bool, headers: dict[str, str]) -> None:
-        self.answers: list[tuple[int, dict[str, str], bytes]] = []
+        self.responses: list[tuple[int, dict[str, str], bytes]] = []
         self.outlet = Outlet()
         fields = [(name.replace("_", "-"), value) for name, value in headers.items()]
         self.exchange = HttpExchange(
@@ -153,10 +130,10 @@ class Asked:
         )
 
     def _respond(self, status: int, headers: Any, body: bytes) -> None:
-        self.answers.append((status, dict(headers), body))
+        self.responses.append((status, dict(headers), body))
 
-    def answer(self) -> tuple[int, Any]:
-        [(status, headers, body)] = self.answers
+    def response(self) -> tuple[int, Any]:
+        [(status, headers, body)] = self.responses
         assert headers["content-type"] == "application/json"  # H-32
         assert headers["access-control-allow-origin"] == "*"
         return status, json.loads(body)

@@ -1,4 +1,4 @@
-"""A call and a node for tests of the services: no sockets, no log, no time. What is proposed is applied at once."""
+"""A fake node for testing the services, without sockets, Raft or a clock. Proposals are applied immediately."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from raftkv.api.registry_counts import new_registry_counts
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import HeaderEncoder
 from raftkv.raft import Entry
-from raftkv.rpc.codes import Code
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
@@ -41,72 +40,8 @@ from raftkv.storage.backend import Backend
 MEMBER_ID, CLUSTER_ID, TERM = 7, 8, 3
 
 
-class FakeCall:
-    """Remembers how it was answered. `room`: messages that it takes before `send` says False."""
-
-    def __init__(self, room: int | None = None, **metadata: str) -> None:
-        self.room = room
-        self.cancelled = False
-        self.finished = False
-        self.deadline: float | None = None
-        self.identity: Any = None
-        self.tls_common_name: str | None = None
-        self.replies: list[bytes] = []
-        self.sent: list[bytes] = []
-        self.failure: tuple[Code, str] | None = None
-        self.keeps_counted = False
-        """What is counted leaves when the test says so, by `lefts`; else at once."""
-        self.lefts: list[Callable[[int], None]] = []
-        self.on_closed: Callable[[], None] = lambda: None
-        self.cuts = 0
-        self._metadata = metadata
-
-    def metadata(self, key: str) -> str | None:
-        return self._metadata.get(key)
-
-    def reply(self, message: bytes) -> None:
-        self.replies.append(message)
-
-    def reply_in_parts(self, parts: list[bytes], left: Callable[[int], None]) -> None:
-        self.reply(b"".join(parts))
-        self._count(sum(map(len, parts)), left)
-
-    def finish(self) -> None:
-        self.finished = True
-        self.on_closed()
-
-    def fail(self, code: Code, text: str) -> None:
-        self.failure = (code, text)
-        self.on_closed()
-
-    def when_closed(self, callback: Callable[[], None]) -> None:
-        self.on_closed = callback
-
-    def cancel(self) -> None:
-        """The client goes."""
-        self.cancelled = True
-        self.on_closed()
-
-    def cut_off(self) -> None:
-        self.cuts += 1
-
-    def send(self, message: bytes) -> bool:
-        self.sent.append(message)
-        return self.room is None or len(self.sent) < self.room
-
-    def send_counted(self, message: bytes, left: Callable[[int], None]) -> bool:
-        self._count(len(message), left)
-        return self.send(message)
-
-    def _count(self, size_bytes: int, left: Callable[[int], None]) -> None:
-        if self.keeps_counted:
-            self.lefts.append(left)
-        else:
-            left(size_bytes)
-
-
 class ManualScheduler(Scheduler):
-    """Queued steps run only when the test says so. What a job raises fails the test."""
+    """Queued steps run only when the test runs them. An exception in a job fails the test."""
 
     def __init__(self) -> None:
         loop: Any = SimpleNamespace(call_later=lambda *_: None)
@@ -128,8 +63,8 @@ class ManualScheduler(Scheduler):
             max_steps -= 1
 
 
-class Late:
-    """A part of the node that a test makes, or replaces, after the service that uses it."""
+class Lazy:
+    """A proxy for a component that a test sets or replaces after it has built the service."""
 
     def __init__(self, node: FakeNode, name: str) -> None:
         self._node, self._name = node, name
@@ -142,7 +77,7 @@ class Late:
 
 
 class FakeNode:
-    """The parts of a member that the services use: real state machines, and stand-ins for log, disk and time."""
+    """The parts of a member that the services use: real state machines, and fakes for Raft, disk space and time."""
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="raftkv-api-"))
@@ -158,7 +93,7 @@ class FakeNode:
         self.is_learner = False
         self.config = SimpleNamespace(max_request_bytes=1000, max_txn_ops=4)
         self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0)
-        self.has_room_to_delete = True
+        self.has_space_to_delete = True
         self.space = SimpleNamespace(raise_alarm=self._raise_alarm)
         self.store_space = SimpleNamespace(fits_request=self._has_space_for)
         self.no_space_alarms = 0
@@ -192,13 +127,13 @@ class FakeNode:
         read(context, self.read_error)
 
     def _has_space_for(self, _kind: int, _message: bytes) -> bool:
-        return self.has_room_to_delete
+        return self.has_space_to_delete
 
     def _raise_alarm(self) -> None:
         self.no_space_alarms += 1
 
     def wake_watchers(self) -> None:
-        """The test says `catch_up` when it is time."""
+        """The test calls `catch_up` instead."""
 
     def progress_interval_s(self) -> float:
         return 10.0
@@ -206,7 +141,7 @@ class FakeNode:
     # --- for the tests ------------------------------------------------------------------------------------------------
 
     def context(self) -> Any:
-        self.identifier = Identifier(self.auth, Late(self, "authenticator"), by_certificate=False)
+        self.identifier = Identifier(self.auth, Lazy(self, "authenticator"), by_certificate=False)
         return ApiContext(
             HeaderEncoder(self.cluster_id, self.member_id),
             self.applier,
@@ -216,7 +151,7 @@ class FakeNode:
             self.auth,
             self.identifier,
             self.propose,
-            Late(self, "linearizable"),
+            Lazy(self, "linearizable"),
             self.space,
             self.store_space,
             self.list_budget,
@@ -228,7 +163,7 @@ class FakeNode:
         return ReadParts(
             self.store,
             self.backend,
-            Late(self, "linearizable"),
+            Lazy(self, "linearizable"),
             self.scheduler,
             self.list_budget,
             self.slow_requests,
@@ -244,7 +179,7 @@ class FakeNode:
         return KV(context, self.reads(), self.quota, self.compactor, max_txn_ops)
 
     def leases(self, context: Any = None) -> LeaseService:
-        calls, new_id = Late(self, "leader_calls"), Late(self, "new_lease_id")
+        calls, new_id = Lazy(self, "leader_calls"), Lazy(self, "new_lease_id")
         context = context or self.context()
         return LeaseService(
             context, self.lessor, self.quota, calls, self.scheduler, self.watch_leader, new_id, self.now, 2
@@ -266,7 +201,7 @@ class FakeNode:
         while self.hub.catch_up(self.backend.read(), 100):
             pass
 
-    def run_slices(self) -> None:
+    def run_steps(self) -> None:
         self.scheduler.run()
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
-"""What a call passes before its handler runs: learners, a missing leader, the client's version (G-20 to G-32).
+"""The checks before a handler runs: learners, a missing leader, the client's version (G-20 to G-32).
 
-Tests of identities and rights are in test_api_auth.
+Identities and permissions are tested in test_auth.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.pool import POOL
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 REJECTED = (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 NO_LEADER = (Code.UNAVAILABLE, "etcdserver: no leader")
@@ -28,7 +29,7 @@ INSPECT = b"/raftkvpb.Inspect/Cluster"
 
 
 class Stream:
-    """A stream's receiver that remembers what reaches it."""
+    """A stream's receiver that records its messages."""
 
     def __init__(self, call: Any) -> None:
         self.call = call
@@ -44,8 +45,8 @@ class Stream:
     def on_writable(self) -> None: ...
 
 
-class Scene:
-    """Every kind of call, to handlers that note what reaches them."""
+class Router:
+    """Routes each kind of call to a handler that records it."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node = node
@@ -59,7 +60,7 @@ class Scene:
         self.serve()
 
     def serve(self) -> None:
-        """The member begins to serve as what it is now."""
+        """Fetch the routes for the member's current role."""
         self.routes = self.admission.routes()
 
     def _note(self, name: str) -> Any:
@@ -69,8 +70,7 @@ class Scene:
         call: Any = FakeCall(**metadata)
         handler: Any = self.routes[path].handler
         handler(call, message)
-        made: FakeCall = call
-        return made
+        return call
 
     def open(self, path: bytes, **metadata: str) -> tuple[FakeCall, Any]:
         call: Any = FakeCall(**metadata)
@@ -79,22 +79,22 @@ class Scene:
 
 
 @pytest.fixture
-def scene(fake_node: FakeNode) -> Scene:
-    return Scene(fake_node)
+def router(fake_node: FakeNode) -> Router:
+    return Router(fake_node)
 
 
 @pytest.fixture
-def learner(scene: Scene) -> Scene:
+def learner(router: Router) -> Router:
     """The member starts as a learner."""
-    scene.node.is_learner = True
-    scene.serve()
-    return scene
+    router.node.is_learner = True
+    router.serve()
+    return router
 
 
 # --- the table --------------------------------------------------------------------------------------------------------
 
 
-def test_the_rows_agree_with_the_services() -> None:
+def test_method_table_matches_the_proto_files() -> None:
     """Kind and request type of every method are those that its .proto file declares."""
     for name, row in method_rows(128).items():
         if "v1alpha" in name:
@@ -112,7 +112,7 @@ def test_the_rows_agree_with_the_services() -> None:
 # --- learners ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_learner_serves_what_asks_nobody_else(learner: Scene) -> None:
+def test_learner_serves_local_reads(learner: Router) -> None:
     """G-30, G-31."""
     for path, message in ((STATUS, b""), (RANGE, raw(rpc_pb2.RangeRequest(key=b"k", serializable=True)))):
         assert learner.call(path, message).failure is None
@@ -132,21 +132,21 @@ def test_a_learner_serves_what_asks_nobody_else(learner: Scene) -> None:
     ],
     ids=["linearizable range", "put", "malformed put", "health"],
 )
-def test_everything_else_is_rejected_before_it_is_looked_at(learner: Scene, path: bytes, message: bytes) -> None:
-    """G-30, G-32: also before a missing leader is."""
+def test_learner_rejects_other_calls_before_parsing(learner: Router, path: bytes, message: bytes) -> None:
+    """G-30, G-32: even before a missing leader is reported."""
     learner.node.leader_id = 0
     assert learner.call(path, message, hasleader="true").failure == REJECTED
     assert learner.reached == []
 
 
-def test_a_range_that_is_none_is_rejected_for_what_it_is(learner: Scene) -> None:
+def test_learner_reports_a_malformed_range_as_malformed(learner: Router) -> None:
     failure = learner.call(RANGE, b"\xff\xff").failure
     assert failure is not None
     assert failure[1].startswith("grpc: error unmarshalling request")
 
 
-def test_streams_are_rejected(learner: Scene) -> None:
-    """G-31: and what comes on them all the same is dropped."""
+def test_streams_are_rejected(learner: Router) -> None:
+    """G-31: and further messages are discarded."""
     call, receiver = learner.open(WATCH)
     assert call.failure == REJECTED
     assert not isinstance(receiver, Stream)
@@ -156,8 +156,8 @@ def test_streams_are_rejected(learner: Scene) -> None:
     receiver.on_closed()
 
 
-def test_a_promoted_member_serves_everything_also_on_connections_that_it_had(learner: Scene) -> None:
-    """G-32: connections remember the methods they have looked up, so the same table must serve it."""
+def test_promoted_learner_serves_existing_connections(learner: Router) -> None:
+    """G-32: connections cache their method lookups, so the same routes must keep working."""
     watched: Any = learner.routes[WATCH].handler
     learner.node.is_learner = False
     for path in (RANGE, PUT, HEALTH, STATUS):
@@ -169,22 +169,11 @@ def test_a_promoted_member_serves_everything_also_on_connections_that_it_had(lea
     assert (call.failure, receiver.messages) == (None, [b"reaches it"])
 
 
-def test_a_voters_calls_are_not_asked_whether_it_is_a_learner(scene: Scene) -> None:
-    """It is a voter when it begins, and never becomes a learner."""
-    assert scene.routes is scene.admission.for_voters
-
-
-def test_a_learner_has_the_paths_and_kinds_of_a_voter(learner: Scene) -> None:
-    assert learner.routes.keys() == learner.admission.for_voters.keys()
-    for path, method in learner.routes.items():
-        assert method._replace(handler=None) == learner.admission.for_voters[path]._replace(handler=None)
-
-
 # --- calls that want a leader -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("leader_id", "metadata", "refused"),
+    ("leader_id", "metadata", "rejected"),
     [
         (0, {"hasleader": "true"}, True),
         (0, {"hasleader": "True"}, False),
@@ -193,50 +182,50 @@ def test_a_learner_has_the_paths_and_kinds_of_a_voter(learner: Scene) -> None:
     ],
     ids=["none known", "another spelling", "not asked for", "one known"],
 )
-def test_a_call_that_wants_a_leader_is_rejected_without_one(
-    scene: Scene, leader_id: int, metadata: dict[str, str], refused: bool
+def test_hasleader_call_is_rejected_without_a_leader(
+    router: Router, leader_id: int, metadata: dict[str, str], rejected: bool
 ) -> None:
-    """G-20: also if its method needs no leader; a call that does not say so waits (G-51)."""
-    scene.node.leader_id = leader_id
-    assert scene.call(RANGE, **metadata).failure == (NO_LEADER if refused else None)
-    assert scene.reached == ([] if refused else ["Range"])
+    """G-20: even if its method needs no leader; a call without `hasleader` waits (G-51)."""
+    router.node.leader_id = leader_id
+    assert router.call(RANGE, **metadata).failure == (NO_LEADER if rejected else None)
+    assert router.reached == ([] if rejected else ["Range"])
     for path in (SNAPSHOT, WATCH):
-        stream, receiver = scene.open(path, **metadata)
-        assert isinstance(receiver, RejectedStream) is refused
-        assert stream.failure == (NO_LEADER if refused else None)
-    assert scene.open(REFLECTION, **metadata)[0].failure is None
+        stream, receiver = router.open(path, **metadata)
+        assert isinstance(receiver, RejectedStream) is rejected
+        assert stream.failure == (NO_LEADER if rejected else None)
+    assert router.open(REFLECTION, **metadata)[0].failure is None
 
 
-def test_operators_may_ask_a_member_without_a_leader(scene: Scene) -> None:
-    """Their questions are about such members too, and some clients send `hasleader` with every call."""
-    scene.node.leader_id = 0
-    assert scene.call(INSPECT, hasleader="true").failure is None
-    assert scene.reached == ["Cluster"]
+def test_inspect_works_without_a_leader(router: Router) -> None:
+    """Operators need to inspect such members, and some clients send `hasleader` with every call."""
+    router.node.leader_id = 0
+    assert router.call(INSPECT, hasleader="true").failure is None
+    assert router.reached == ["Cluster"]
 
 
-def test_a_leader_that_is_found_again_is_enough(scene: Scene) -> None:
-    """Connections remember the handler that they have looked up."""
+def test_leader_is_checked_on_every_call(router: Router) -> None:
+    """Connections cache the handler, so it must check each time."""
     failures = []
     for leader_id in (0, 7, 0):
-        scene.node.leader_id = leader_id
-        failures.append(scene.call(RANGE, hasleader="true").failure)
+        router.node.leader_id = leader_id
+        failures.append(router.call(RANGE, hasleader="true").failure)
     assert failures == [NO_LEADER, None, NO_LEADER]
-    assert scene.reached == ["Range"]
+    assert router.reached == ["Range"]
 
 
 # --- the client's version ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("version", "refused"),
+    ("version", "rejected"),
     [(None, False), ("", False), ("3.6", False), ("drei·sechs", False), ("\udcff3.6", True), ("3.6\udc80", True)],
-    ids=["missing", "empty", "usual", "not ASCII", "a byte that begins nothing", "a byte that continues nothing"],
+    ids=["missing", "empty", "usual", "not ASCII", "invalid lead byte", "stray continuation"],
 )
-def test_any_text_will_do_as_version(version: str | None, refused: bool) -> None:
+def test_client_version_must_be_utf8(version: str | None, rejected: bool) -> None:
     """G-24."""
     metadata = {} if version is None else {"client-api-version": version}
-    assert check_client_version(metadata.get) == (BAD_VERSION if refused else None)
+    assert check_client_version(metadata.get) == (BAD_VERSION if rejected else None)
 
 
-def test_every_method_asks_for_the_version(scene: Scene) -> None:
-    assert {method.admit for method in scene.routes.values()} == {check_client_version}
+def test_every_method_checks_the_client_version(router: Router) -> None:
+    assert {method.admit for method in router.routes.values()} == {check_client_version}

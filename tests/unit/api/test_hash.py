@@ -1,4 +1,4 @@
-"""Hash over everything: in slices, the same for the same history, another for another (MT-25)."""
+"""Maintenance.Hash covers all replicated state, and nothing local to a member (MT-25)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.state.apply import Kind, store_hash
 from raftkv.storage.backend import Meta
 from raftkv.storage.backend.schema import pack_u64
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 LONG = b"long" * 400
 
@@ -34,7 +35,7 @@ def twin() -> Iterator[FakeNode]:
     node.close()
 
 
-def ask(node: FakeNode) -> Any:
+def start_hash(node: FakeNode) -> Any:
     call: Any = FakeCall()
     hashes = Hashes(node.context(), node.store, node.backend, node.compactor, node.scheduler, node.durations)
     hashes.hash(call, rpc_pb2.HashRequest(), b"")
@@ -42,18 +43,16 @@ def ask(node: FakeNode) -> Any:
 
 
 def hash_of(node: FakeNode) -> int:
-    call = ask(node)
-    node.run_slices()
+    call = start_hash(node)
+    node.run_steps()
     assert node.backend.pin_count == 0
     response = rpc_pb2.HashResponse.FromString(call.replies[0])
     assert response.header.revision == node.store.current_revision
     return response.hash
 
 
-def test_the_same_history_gives_the_same_number(
-    fake_node: FakeNode, twin: FakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """However it is cut into commits and slices."""
+def test_same_history_has_the_same_hash(fake_node: FakeNode, twin: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """However it is split into commits and steps."""
     history(fake_node)
     hash_of(fake_node)  # commits
     fake_node.put(b"more")
@@ -90,17 +89,17 @@ ENTRIES: dict[str, Callable[[FakeNode], None]] = {
     "a version": lambda node: node.apply((Kind.CLUSTER_VERSION, b"3.7.0")) and None,
     "a user": _put("auth_users", b"u", auth_pb2.User(name=b"u").SerializeToString()),
     "a role": _put("auth_roles", b"r", b""),
-    "a member that is gone": _put("members_removed", pack_u64(9), b""),
+    "a removed member": _put("members_removed", pack_u64(9), b""),
     "a member": _put("members", pack_u64(9), b""),
     "an alarm": _put("alarms", pack_u64(9) + b"\0\0\0\1", b""),
-    "an event that rots": _put("events", b"\0" * 7 + b"\2" + b"\0" * 4, b"rotten"),
-    "a key that rots": _put("current", b"a", bytes(60)),
+    "a corrupt event": _put("events", b"\0" * 7 + b"\2" + b"\0" * 4, b"rotten"),
+    "a corrupt key": _put("current", b"a", bytes(60)),
     "auth": _put("meta", Meta.AUTH_ENABLED, b"\1"),
 }
 
 
 @pytest.mark.parametrize("change", ENTRIES.values(), ids=ENTRIES)
-def test_everything_counts(fake_node: FakeNode, change: Callable[[FakeNode], None]) -> None:
+def test_every_replicated_change_alters_the_hash(fake_node: FakeNode, change: Callable[[FakeNode], None]) -> None:
     history(fake_node)
     before = hash_of(fake_node)
     change(fake_node)
@@ -108,8 +107,8 @@ def test_everything_counts(fake_node: FakeNode, change: Callable[[FakeNode], Non
 
 
 @pytest.mark.parametrize("key", [Meta.STORAGE_VERSION, Meta.MEMBER_ID, Meta.LOG_CREATED], ids=bytes.decode)
-def test_what_is_a_members_own_does_not(fake_node: FakeNode, key: bytes) -> None:
-    """MT-25. Nor how far the log got: alarms that are read are entries too."""
+def test_local_metadata_does_not_alter_the_hash(fake_node: FakeNode, key: bytes) -> None:
+    """MT-25. Nor does the applied index: listing alarms adds an entry too."""
     history(fake_node)
     before = hash_of(fake_node)
     _put("meta", key, pack_u64(77))(fake_node)
@@ -117,11 +116,11 @@ def test_what_is_a_members_own_does_not(fake_node: FakeNode, key: bytes) -> None
     assert hash_of(fake_node) == before
 
 
-def test_nobody_waits_for_it_any_more(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancel_releases_the_pinned_transaction(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_hash, "RECORDS_PER_STEP", 2)
     history(fake_node)
-    call = ask(fake_node)
+    call = start_hash(fake_node)
     assert fake_node.backend.pin_count == 1
     call.cancel()
-    fake_node.run_slices()
+    fake_node.run_steps()
     assert (call.replies, fake_node.backend.pin_count) == ([], 0)

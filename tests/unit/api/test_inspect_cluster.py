@@ -1,4 +1,4 @@
-"""How the cluster is, asked of one member: what others answer, or do not, ends in one answer for every client."""
+"""Inspect.Cluster merges the peers' reports, or their failures, into one response."""
 
 from __future__ import annotations
 
@@ -17,26 +17,27 @@ from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.membership import Member
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 OWN, OTHER = 7, 9
 
 
 class FakeLink:
-    """Answers when the test says so."""
+    """Holds each call until `respond`."""
 
     up = True
 
     def __init__(self) -> None:
-        self.asked: list[tuple[peer_pb2.InspectRequest, Callable[..., None]]] = []
+        self.requests: list[tuple[peer_pb2.InspectRequest, Callable[..., None]]] = []
         self.wait_s = 0.0
 
     def call(self, _path: bytes, request: bytes, on_done: Callable[..., None], _context: None, wait_s: float) -> None:
         self.wait_s = wait_s
-        self.asked.append((peer_pb2.InspectRequest.FromString(request), on_done))
+        self.requests.append((peer_pb2.InspectRequest.FromString(request), on_done))
 
-    def answer(self, code: Code = Code.OK, text: str = "", response: bytes = b"") -> None:
-        self.asked.pop(0)[1](None, code, text, response)
+    def respond(self, code: Code = Code.OK, text: str = "", response: bytes = b"") -> None:
+        self.requests.pop(0)[1](None, code, text, response)
 
 
 def status_of(member_id: int) -> rpc_pb2.StatusResponse:
@@ -66,7 +67,7 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
         fake_node.context(),
         OWN,
         8,
-        members,  # type: ignore[arg-type]  # it only goes through them
+        members,  # type: ignore[arg-type]  # it only iterates over them
         relay,
         lambda call, _request, _message: call.reply(raw(status_of(OWN))),
         dict,
@@ -75,72 +76,70 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
     )
 
 
-def ask(check: ClusterCheck) -> Any:
+def query(check: ClusterCheck) -> Any:
     call: Any = FakeCall()
     check.cluster(call, inspect_pb2.ClusterRequest(), b"")
     return call
 
 
-def answer_of(call: Any) -> inspect_pb2.ClusterResponse:
+def response_of(call: Any) -> inspect_pb2.ClusterResponse:
     return inspect_pb2.ClusterResponse.FromString(call.replies[0])
 
 
-def test_all_who_ask_at_once_get_one_answer(check: ClusterCheck, link: FakeLink) -> None:
-    first, second = ask(check), ask(check)
+def test_concurrent_callers_share_one_query(check: ClusterCheck, link: FakeLink) -> None:
+    first, second = query(check), query(check)
     assert not first.replies
-    assert len(link.asked) == 1
-    link.answer(response=report_of(OTHER))
-    third = ask(check)  # soon afterwards
+    assert len(link.requests) == 1
+    link.respond(response=report_of(OTHER))
+    third = query(check)  # soon afterwards
     assert first.replies == second.replies == third.replies
-    found = answer_of(first)
+    found = response_of(first)
     assert [(each.name, each.state) for each in found.members] == [("a", "leader"), ("b", "follower")]
 
 
 @pytest.mark.parametrize(
-    ("answer", "why"),
+    ("respond", "error"),
     [
         ((Code.UNIMPLEMENTED, "unknown method"), OLDER_RELEASE),
         ((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), "context deadline exceeded"),
         ((Code.OK, "", b"\xff"), "its response cannot be decoded"),
     ],
 )
-def test_a_member_that_does_not_say_how_it_is(
-    answer: tuple[Any, ...], why: str, check: ClusterCheck, link: FakeLink
-) -> None:
-    call = ask(check)
-    link.answer(*answer)
-    assert answer_of(call).members[1].error.startswith(why)
-    assert answer_of(call).verdict != "healthy"
+def test_peer_failure_is_reported(respond: tuple[Any, ...], error: str, check: ClusterCheck, link: FakeLink) -> None:
+    call = query(check)
+    link.respond(*respond)
+    assert response_of(call).members[1].error.startswith(error)
+    assert response_of(call).verdict != "healthy"
 
 
 def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeLink) -> None:
-    call = ask(check)
-    link.answer(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
-    texts = [each.text for each in answer_of(call).findings]
+    call = query(check)
+    link.respond(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
+    texts = [each.text for each in response_of(call).findings]
     assert any(text.startswith("The members differ in --max-txn-ops: the default on a; 500 on b.") for text in texts)
 
 
-def test_a_member_that_is_away_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:
+def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:
     link.up = False
-    assert answer_of(ask(check)).members[1].state == "down"
+    assert response_of(query(check)).members[1].state == "down"
 
 
-def test_a_mistake_concerns_only_those_who_wait(
+def test_internal_error_fails_only_the_waiting_calls(
     check: ClusterCheck, link: FakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(module, "findings", lambda *_: 1 / 0)
-        call = ask(check)
-        link.answer(response=report_of(OTHER))
+        call = query(check)
+        link.respond(response=report_of(OTHER))
     assert "division by zero" in call.failure[1]
-    later = ask(check)
-    link.answer(response=report_of(OTHER))
-    assert answer_of(later).members
+    later = query(check)
+    link.respond(response=report_of(OTHER))
+    assert response_of(later).members
 
 
 @pytest.mark.parametrize(("seconds", "wait_s"), [(2.0, TIMEOUT_S + 2), (nan, TIMEOUT_S), (inf, TIMEOUT_S)])
-def test_a_time_that_is_no_number_is_left_to_the_asked_member(link: FakeLink, seconds: float, wait_s: float) -> None:
-    """It refuses it. A timer for such a time would fail here."""
+def test_non_finite_duration_is_left_to_the_peer(link: FakeLink, seconds: float, wait_s: float) -> None:
+    """The peer rejects it. Here it would break the timer."""
     relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
     handle = relay.relayed("Requests", lambda *_: pytest.fail("this is for the other member"))
     request = inspect_pb2.RequestsRequest(member_id=OTHER, seconds=seconds)

@@ -1,4 +1,4 @@
-"""What the console shows of keys: in slices, as of now, and without what a compaction has taken."""
+"""Inspect.Children, Changes and Value: they run in steps, and hide compacted revisions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from raftkv.state.apply import Kind
 from raftkv.state.mvcc import children
 from raftkv.state.mvcc.usage import prefix_of
 from tests.support.async_waiting import until
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 
 def keys_of(node: FakeNode, loop: Any = None) -> Keys:
@@ -32,14 +33,14 @@ def keys_of(node: FakeNode, loop: Any = None) -> Keys:
 def children_of(node: FakeNode, prefix: bytes = b"", **more: Any) -> pb.ChildrenResponse:
     call: Any = FakeCall()
     keys_of(node).children(call, pb.ChildrenRequest(prefix=prefix, **more), b"")
-    node.run_slices()
+    node.run_steps()
     return pb.ChildrenResponse.FromString(call.replies[0])
 
 
 def changes_of(node: FakeNode, key: bytes, **more: Any) -> pb.ChangesResponse:
     call: Any = FakeCall()
     keys_of(node).changes(call, pb.ChangesRequest(key=key, **more), b"")
-    node.run_slices()
+    node.run_steps()
     return pb.ChangesResponse.FromString(call.replies[0])
 
 
@@ -51,10 +52,10 @@ def compact(node: FakeNode, revision: int) -> None:
     node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))))
 
 
-@pytest.mark.parametrize("slice_keys", [1, 2000])
-def test_children(fake_node: FakeNode, slice_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(children, "KEYS_PER_STEP", slice_keys)
-    monkeypatch.setattr(children, "CHILDREN_PER_STEP", slice_keys)
+@pytest.mark.parametrize("step_keys", [1, 2000])
+def test_children(fake_node: FakeNode, step_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(children, "KEYS_PER_STEP", step_keys)
+    monkeypatch.setattr(children, "CHILDREN_PER_STEP", step_keys)
     fake_node.put(b"/r/p/1", b"/r/p/2", b"/r/q", b"gone/1", b"gone/2", b"k", b"k/", b"k/x", b"\xff\xff/1")
     delete(fake_node, b"gone/", b"gone0")
     found = children_of(fake_node).children
@@ -86,7 +87,7 @@ def test_children_come_in_pages(fake_node: FakeNode) -> None:
 
 
 @given(st.sets(st.lists(st.sampled_from([b"/", b"a", b"b"]), min_size=1, max_size=6).map(b"".join), max_size=12))
-def test_children_are_what_a_look_at_all_keys_finds(names: set[bytes]) -> None:
+def test_children_match_a_full_scan(names: set[bytes]) -> None:
     with closing(FakeNode()) as node:
         node.put(*sorted(names))
         for prefix in (b"", b"a/", b"/a"):
@@ -113,7 +114,7 @@ def test_changes_are_the_newest_first(fake_node: FakeNode) -> None:
     assert not changes_of(fake_node, b"nothing").changes
 
 
-def test_large_values_are_looked_at_one_by_one(fake_node: FakeNode) -> None:
+def test_large_values_are_parsed_one_per_step(fake_node: FakeNode) -> None:
     """The member does nothing else during a step, and parsing a large object takes tens of milliseconds."""
     for _ in range(5):
         fake_node.put(b"k", value=b'{"a": "' + bytes(100_000) + b'"}')
@@ -140,13 +141,13 @@ def test_changes_survive_a_defragmentation_between_steps(fake_node: FakeNode) ->
     fake_node.backend.finish_defragment(job)
     fake_node.store.rebind(fake_node.backend.tables)
 
-    fake_node.run_slices()
+    fake_node.run_steps()
     assert len(pb.ChangesResponse.FromString(call.replies[0]).changes) == 3
 
 
 @pytest.mark.parametrize(("revision", "left"), [(2, [6, 5, 4, 2]), (4, [6, 5, 4]), (5, [6]), (6, [6])])
 def test_what_was_compacted_is_not_shown(fake_node: FakeNode, revision: int, left: list[int]) -> None:
-    """Whether it is removed from the disk already or not."""
+    """Even before it is removed from disk."""
     fake_node.put(b"k", b"other", b"k")
     delete(fake_node, b"k")
     fake_node.put(b"k")
@@ -154,7 +155,7 @@ def test_what_was_compacted_is_not_shown(fake_node: FakeNode, revision: int, lef
     assert [each.revision for each in changes_of(fake_node, b"k").changes] == left
 
 
-def test_every_change_that_is_shown_can_be_read(fake_node: FakeNode) -> None:
+async def test_every_listed_change_can_be_read(fake_node: FakeNode) -> None:
     """Also the newest one from before a compaction."""
     for key, value in ((b"k", b"1"), (b"k", b"2"), (b"other", b""), (b"other", b""), (b"k", b"3")):
         fake_node.put(key, value=value)
@@ -168,11 +169,11 @@ def test_every_change_that_is_shown_can_be_read(fake_node: FakeNode) -> None:
         return call.failure[0] if call.failure else pb.ValueResponse.FromString(call.replies[0]).text
 
     assert [each.revision for each in changes_of(fake_node, b"k").changes] == [6, 3]
-    assert [asyncio.run(read(revision)) for revision in (6, 3)] == ["3", "2"]
-    assert [asyncio.run(read(revision)) for revision in (2, 7)] == [Code.OUT_OF_RANGE] * 2
+    assert [await read(revision) for revision in (6, 3)] == ["3", "2"]
+    assert [await read(revision) for revision in (2, 7)] == [Code.OUT_OF_RANGE] * 2
 
 
-def test_a_changed_secret_is_seen_though_it_is_hidden(fake_node: FakeNode) -> None:
+async def test_masked_secret_still_shows_that_it_changed(fake_node: FakeNode) -> None:
     """The console asks for each revision alone, and compares the texts."""
     for password in (b"horse", b"zebra", b"horse"):
         fake_node.put(b"k", value=b'{"apiVersion": "v1", "kind": "Secret", "data": {"password": "%s"}}' % password)
@@ -184,32 +185,28 @@ def test_a_changed_secret_is_seen_though_it_is_hidden(fake_node: FakeNode) -> No
         await until(lambda: call.replies)
         return pb.ValueResponse.FromString(call.replies[0]).text
 
-    first, second, third = [asyncio.run(read(revision)) for revision in (2, 3, 4)]
+    first, second, third = [await read(revision) for revision in (2, 3, 4)]
     assert first == third != second
     assert "horse" not in first
 
 
-def test_a_mistake_here_does_not_end_the_member(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_fails_only_the_call(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_node.put(b"k")
     monkeypatch.setattr(module, "parse_event", lambda _: 1 / 0)
     call: Any = FakeCall()
     keys_of(fake_node).changes(call, pb.ChangesRequest(key=b"k"), b"")
-    fake_node.run_slices()
+    fake_node.run_steps()
     assert "division by zero" in call.failure[1]
 
 
-def test_a_value_that_cannot_be_decoded_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is decoded in a thread. The client must not wait for ever."""
+async def test_a_value_that_cannot_be_decoded_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is decoded in a thread. The client must not wait forever."""
     fake_node.put(b"k")
     monkeypatch.setattr(module, "readable", lambda *_: 1 / 0)
     call: Any = FakeCall()
 
-    async def ask() -> None:
-        loop = asyncio.get_running_loop()
-        keys_of(fake_node, loop).value(call, pb.ValueRequest(key=b"k"), b"")
-        await until(lambda: call.failure)
-
-    asyncio.run(ask())
+    keys_of(fake_node, asyncio.get_running_loop()).value(call, pb.ValueRequest(key=b"k"), b"")
+    await until(lambda: call.failure)
     assert "division by zero" in call.failure[1]
 
 

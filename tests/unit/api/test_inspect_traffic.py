@@ -14,7 +14,8 @@ from raftkv.api.traffic import Tally, Traffic
 from raftkv.pb import inspect_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.state.auth import Identity
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 HEADER = pb.ResponseHeader(cluster_id=1, member_id=2, revision=3)
 
@@ -34,7 +35,7 @@ def counted(request: Any, response: Any = None, *, peer: str = "10.0.0.1:99", ta
     call: Any = FakeCall()
     call.peer = peer
     traffic.counted(call, request).reply(raw(response or pb.PutResponse(header=HEADER)))
-    assert call.replies, "the client still gets its answer"
+    assert call.replies, "the client still gets its response"
     return tally
 
 
@@ -54,7 +55,7 @@ def test_writes_and_reads() -> None:
 
 
 @pytest.mark.parametrize("succeeded", [True, False])
-def test_the_branch_of_a_transaction_that_was_done(succeeded: bool) -> None:
+def test_only_the_branch_that_ran_is_counted(succeeded: bool) -> None:
     request = pb.TxnRequest(success=[put(b"a/1", b"12"), put(b"b/1")], failure=[get(b"c/1")])
     tally = counted(request, pb.TxnResponse(header=HEADER, succeeded=succeeded))
     assert numbers(tally) == ({b"a/": (1, 0, 5), b"b/": (1, 0, 3)} if succeeded else {b"c/": (0, 1, 0)})
@@ -62,8 +63,8 @@ def test_the_branch_of_a_transaction_that_was_done(succeeded: bool) -> None:
     assert (client.writes, client.reads) == ((1, 0) if succeeded else (0, 1))
 
 
-def test_a_large_answer_tells_the_branch_too() -> None:
-    """It comes in pieces, of which the first is only the header."""
+def test_branch_is_found_in_a_large_response() -> None:
+    """It comes in parts, of which the first is only the header."""
     tally = Tally(1)
     traffic = Traffic()
     traffic.tallies.append(tally)
@@ -75,8 +76,8 @@ def test_a_large_answer_tells_the_branch_too() -> None:
     assert numbers(tally) == {b"a/": (0, 1, 0)}
 
 
-def test_the_caller_of_a_counted_stream_is_known_outside() -> None:
-    """Else the audit log would not name the user while somebody counts."""
+def test_counted_stream_passes_the_identity_through() -> None:
+    """Otherwise the audit log would lose the user while requests are sampled."""
     call: Any = FakeCall()
 
     def identify(stream: Any) -> Any:
@@ -97,16 +98,12 @@ def test_names_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert tally.prefixes[b""].writes == 6
 
 
-def test_nothing_is_counted_for_somebody_who_has_gone(fake_node: FakeNode) -> None:
-    """Only a few can count at a time, and every call costs more meanwhile."""
-
-    async def ask_and_go() -> None:
-        traffic = Traffic()
-        call: Any = FakeCall()
-        requests = Requests(fake_node.context(), traffic, asyncio.get_running_loop())
-        requests.requests(call, inspect_pb2.RequestsRequest(seconds=60), b"")
-        assert traffic.tallies
-        call.cancel()
-        assert not traffic.tallies
-
-    asyncio.run(ask_and_go())
+async def test_sampling_stops_when_the_client_disconnects(fake_node: FakeNode) -> None:
+    """Concurrent samplers are limited, and each one slows every call."""
+    traffic = Traffic()
+    call: Any = FakeCall()
+    requests = Requests(fake_node.context(), traffic, asyncio.get_running_loop())
+    requests.requests(call, inspect_pb2.RequestsRequest(seconds=60), b"")
+    assert traffic.tallies
+    call.cancel()
+    assert not traffic.tallies

@@ -1,4 +1,4 @@
-"""What fills the store: complete, in slices, and without a snapshot that is left open."""
+"""Inspect.Usage counts the whole store in steps, and releases its pinned transaction."""
 
 from __future__ import annotations
 
@@ -12,17 +12,18 @@ from raftkv.api.inspect.usage import Usage
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import usage
-from tests.unit.api.support import FakeCall, FakeNode, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, raw
 
 LONG = b"long" * 1000
 
 
-def ask(node: FakeNode, prefix: bytes = b"", depth: int = 1) -> Any:
+def query(node: FakeNode, prefix: bytes = b"", depth: int = 1) -> Any:
     call: Any = FakeCall()
     Usage(node.context(), node.backend, node.scheduler).usage(
         call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth), b""
     )
-    node.run_slices()
+    node.run_steps()
     assert node.backend.pin_count == 0
     return call
 
@@ -33,20 +34,20 @@ def found(call: Any) -> dict[bytes, tuple[int, int]]:
     return {each.prefix: (each.keys, each.revisions) for each in response.prefixes}
 
 
-@pytest.mark.parametrize("slice_keys", [1, 2, 2000])
-def test_usage_by_prefix(fake_node: FakeNode, slice_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage, "KEYS_PER_STEP", slice_keys)
+@pytest.mark.parametrize("step_keys", [1, 2, 2000])
+def test_usage_by_prefix(fake_node: FakeNode, step_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(usage, "KEYS_PER_STEP", step_keys)
     fake_node.put(b"/a/x/1", b"/a/x/1", b"/a/2", b"b", b"c/1", b"/a/" + LONG)
     fake_node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=b"c/1"))))
-    assert found(ask(fake_node)) == {b"/a/": (3, 4), b"": (1, 1), b"c/": (0, 2)}
-    assert found(ask(fake_node, depth=2)) == {b"/a/x/": (1, 2), b"/a/": (2, 2), b"": (1, 1), b"c/": (0, 2)}
-    assert found(ask(fake_node, b"/a/")) == {b"/a/x/": (1, 2), b"/a/": (2, 2)}
-    assert found(ask(fake_node, b"nothing")) == {}
+    assert found(query(fake_node)) == {b"/a/": (3, 4), b"": (1, 1), b"c/": (0, 2)}
+    assert found(query(fake_node, depth=2)) == {b"/a/x/": (1, 2), b"/a/": (2, 2), b"": (1, 1), b"c/": (0, 2)}
+    assert found(query(fake_node, b"/a/")) == {b"/a/x/": (1, 2), b"/a/": (2, 2)}
+    assert found(query(fake_node, b"nothing")) == {}
 
 
 def test_bytes_are_counted_as_they_were_before_compression(fake_node: FakeNode) -> None:
     fake_node.apply((Kind.PUT, raw(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)))))
-    (only,) = inspect_pb2.UsageResponse.FromString(ask(fake_node).replies[0]).prefixes
+    (only,) = inspect_pb2.UsageResponse.FromString(query(fake_node).replies[0]).prefixes
     assert 100_000 < only.bytes < 100_100
 
 
@@ -66,15 +67,15 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     assert found(call) == {b"": (1, 4)}
 
 
-def test_what_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert ask(fake_node, depth=0).failure[1] == "the depth must be at least 1"
+def test_invalid_depth_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert query(fake_node, depth=0).failure[1] == "the depth must be at least 1"
     monkeypatch.setattr(usage, "MAX_PREFIXES", 2)
     fake_node.put(b"a/1", b"b/1", b"c/1")
-    assert "use a smaller depth" in ask(fake_node).failure[1]
+    assert "use a smaller depth" in query(fake_node).failure[1]
 
 
 @given(st.binary(max_size=12), st.integers(0, 12), st.integers(1, 5))
-def test_a_prefix_is_the_beginning_of_its_key(key: bytes, begin: int, depth: int) -> None:
+def test_prefix_of_returns_a_prefix_of_the_key(key: bytes, begin: int, depth: int) -> None:
     begin = min(begin, len(key))
     prefix = usage.prefix_of(key, begin, depth)
     assert key.startswith(prefix)

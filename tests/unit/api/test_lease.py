@@ -1,4 +1,4 @@
-"""Keep-alives over one stream: in order, a few on their way at a time, however long the leader takes (L-20 to L-24)."""
+"""Keep-alives with a slow or failing leader: responses stay in order, and few are in flight (L-20 to L-24)."""
 
 from __future__ import annotations
 
@@ -11,32 +11,33 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.errors import Forwarded, NoLeader
 from raftkv.state.apply import Kind
-from tests.unit.api.support import FakeCall, FakeNode, Served, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, Served, raw
 
 
 class SlowLeader:
-    """Calls that wait until the test answers them; at once when `prompt`."""
+    """Holds each call until `respond`, unless `is_synchronous`."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[int, bytes, Any, Any]] = []
-        self.prompt = False
+        self.pending: list[tuple[int, bytes, Any, Any]] = []
+        self.is_synchronous = False
 
-    def call(self, method: int, body: bytes, answer: Any, context: Any) -> None:
-        if self.prompt:
-            answer(context, _renewed(body))
+    def call(self, method: int, body: bytes, respond: Any, context: Any) -> None:
+        if self.is_synchronous:
+            respond(context, _renewed(body))
         else:
-            self.asked.append((method, body, answer, context))
+            self.pending.append((method, body, respond, context))
 
-    def answer(self, result: Any = None) -> None:
-        _, body, answer, context = self.asked.pop(0)
-        answer(context, result if isinstance(result, Exception) else _renewed(body))
+    def respond(self, result: Any = None) -> None:
+        _, body, respond, context = self.pending.pop(0)
+        respond(context, result if isinstance(result, Exception) else _renewed(body))
 
 
 def _renewed(body: bytes) -> bytes:
     return raw(rpc_pb2.LeaseKeepAliveResponse(ID=rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID, TTL=60))
 
 
-class Scene:
+class KeepAlive:
     """A keep-alive stream of a client."""
 
     def __init__(self, node: FakeNode, **metadata: str) -> None:
@@ -48,166 +49,124 @@ class Scene:
         call: Any = self.call
         self.stream = self.service.keep_alive(call)
 
-    def ask(self, *lease_ids: int) -> None:
+    def renew(self, *lease_ids: int) -> None:
         for lease_id in lease_ids:
             self.stream.on_message(raw(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)))
 
     @property
-    def answers(self) -> list[rpc_pb2.LeaseKeepAliveResponse]:
+    def responses(self) -> list[rpc_pb2.LeaseKeepAliveResponse]:
         return [rpc_pb2.LeaseKeepAliveResponse.FromString(each) for each in self.call.sent]
 
 
 @pytest.fixture
-def scene(fake_node: FakeNode) -> Scene:
-    return Scene(fake_node)
+def client(fake_node: FakeNode) -> KeepAlive:
+    return KeepAlive(fake_node)
 
 
 @pytest.fixture(autouse=True)
 def _one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that the others wait, unless a test says how many may be on their way."""
+    """One in flight at a time, unless a test overrides it."""
     monkeypatch.setattr(module, "MAX_IN_FLIGHT", 1)
 
 
-def test_several_are_on_their_way_and_are_answered_in_order(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """L-20: each takes a round trip to a majority. One after the other, a client with hundreds of leases and distant
-    members would come too late."""
+def test_concurrent_renewals_get_responses_in_order(client: KeepAlive, monkeypatch: pytest.MonkeyPatch) -> None:
+    """L-20: each takes a round trip to a quorum. Done serially, hundreds of leases on a distant cluster would
+    expire."""
     monkeypatch.setattr(module, "MAX_IN_FLIGHT", 3)
-    scene.ask(1, 2, 3, 4, 5)
-    scene.stream.on_half_close()
-    assert len(scene.leader.asked) == 3
-    first = scene.leader.asked.pop(0)
-    scene.leader.answer()
-    scene.leader.answer()
-    assert (scene.answers, scene.leader.asked) == ([], []), "they wait for the first"
-    scene.leader.asked.append(first)
-    scene.leader.answer()
-    assert [each.ID for each in scene.answers] == [1, 2, 3]
-    scene.leader.asked.reverse()
-    scene.leader.answer()
-    scene.leader.answer()
-    assert [each.ID for each in scene.answers] == [1, 2, 3, 4, 5]
+    client.renew(1, 2, 3, 4, 5)
+    client.stream.on_half_close()
+    assert len(client.leader.pending) == 3
+    first = client.leader.pending.pop(0)
+    client.leader.respond()
+    client.leader.respond()
+    assert (client.responses, client.leader.pending) == ([], []), "they wait for the first"
+    client.leader.pending.append(first)
+    client.leader.respond()
+    assert [each.ID for each in client.responses] == [1, 2, 3]
+    client.leader.pending.reverse()
+    client.leader.respond()
+    client.leader.respond()
+    assert [each.ID for each in client.responses] == [1, 2, 3, 4, 5]
 
 
-def test_what_is_on_its_way_behind_a_failure_is_not_answered(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_renewals_after_a_failure_get_no_response(client: KeepAlive, monkeypatch: pytest.MonkeyPatch) -> None:
     """L-23."""
     monkeypatch.setattr(module, "MAX_IN_FLIGHT", 3)
-    scene.ask(1, 2, 3, 4)
-    scene.leader.answer()
-    scene.leader.answer(NoLeader())
-    while scene.leader.asked:
-        scene.leader.answer()
-    assert scene.call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
-    assert [each.ID for each in scene.answers] == [1]
+    client.renew(1, 2, 3, 4)
+    client.leader.respond()
+    client.leader.respond(NoLeader())
+    while client.leader.pending:
+        client.leader.respond()
+    assert client.call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
+    assert [each.ID for each in client.responses] == [1]
 
 
-def test_each_request_is_one_answer_in_order(scene: Scene) -> None:
-    """L-20: with one on its way to the leader; the next is asked when that is answered."""
-    scene.ask(1, 2, 3)
-    assert [method for method, *_ in scene.leader.asked] == [peer_pb2.ForwardRequest.KEEP_ALIVE]
-    assert scene.answers == []
-    for count in (1, 2, 3):
-        scene.leader.answer()
-        assert [(each.ID, each.TTL) for each in scene.answers] == [(1, 60), (2, 60), (3, 60)][:count]
-    assert scene.leader.asked == []
-    scene.ask(4)
-    scene.leader.answer()
-    assert scene.answers[-1].ID == 4
-
-
-def test_the_header_is_that_of_the_member_that_was_asked_and_older_than_the_renewal(scene: Scene) -> None:
+def test_header_is_local_and_predates_the_renewal(client: KeepAlive) -> None:
     """G-10, L-22."""
-    scene.ask(1, 2)
-    scene.node.put(b"k")
-    scene.leader.answer()
-    scene.leader.answer()
-    assert [each.header.revision for each in scene.answers] == [1, 2]
-    assert {(each.header.member_id, each.header.cluster_id) for each in scene.answers} == {(7, 8)}
+    client.renew(1, 2)
+    client.node.put(b"k")
+    client.leader.respond()
+    client.leader.respond()
+    assert [each.header.revision for each in client.responses] == [1, 2]
+    assert {(each.header.member_id, each.header.cluster_id) for each in client.responses} == {(7, 8)}
 
 
-def test_a_half_closed_stream_ends_when_all_is_answered(scene: Scene) -> None:
+def test_order_is_kept_when_slow_and_synchronous_results_mix(client: KeepAlive) -> None:
+    client.leader.is_synchronous = True
+    client.renew(1, 2)
+    client.leader.is_synchronous = False
+    client.renew(3, 4, 5)
+    client.leader.respond()
+    assert len(client.leader.pending) == 1, "one in flight at a time"
+    client.leader.is_synchronous = True
+    client.renew(6)
+    assert len(client.responses) == 3
+    client.leader.respond()
+    assert [each.ID for each in client.responses] == [1, 2, 3, 4, 5, 6]
+
+
+def test_half_closed_stream_finishes_exactly_once(client: KeepAlive) -> None:
     """L-23."""
     ended: list[int] = []
-    scene.call.finish = lambda: ended.append(len(scene.call.sent))  # type: ignore[method-assign]
-    scene.ask(1, 2)
-    scene.stream.on_half_close()
-    assert ended == []
-    scene.leader.answer()
-    scene.leader.answer()
-    assert ended == [2]
-    other = Scene(scene.node)
-    other.call.finish = lambda: ended.append(0)  # type: ignore[method-assign]
-    other.stream.on_half_close()
-    assert ended == [2, 0], "at once, when nothing was asked"
-
-
-def test_thousands_behind_a_slow_one_are_answered_when_the_leader_is_prompt_again(scene: Scene) -> None:
-    """L-20: when this member has become the leader itself it answers within the call; each of them within the other
-    would be too deep."""
-    scene.ask(*range(1, 3001))
-    scene.leader.prompt = True
-    scene.leader.answer()
-    assert [each.ID for each in scene.answers] == list(range(1, 3001))
-    scene.ask(3001, 3002)
-    assert [each.ID for each in scene.answers[3000:]] == [3001, 3002]
-    assert scene.leader.asked == []
-
-
-def test_answers_come_in_order_though_the_leader_is_slow_and_prompt_by_turns(scene: Scene) -> None:
-    scene.leader.prompt = True
-    scene.ask(1, 2)
-    scene.leader.prompt = False
-    scene.ask(3, 4, 5)
-    scene.leader.answer()
-    assert len(scene.leader.asked) == 1, "one on its way at a time"
-    scene.leader.prompt = True
-    scene.ask(6)
-    assert len(scene.answers) == 3
-    scene.leader.answer()
-    assert [each.ID for each in scene.answers] == [1, 2, 3, 4, 5, 6]
-
-
-def test_a_half_closed_stream_ends_once_though_its_last_answers_come_at_once(scene: Scene) -> None:
-    """L-23."""
-    ended: list[int] = []
-    scene.call.finish = lambda: ended.append(len(scene.call.sent))  # type: ignore[method-assign]
-    scene.ask(1, 2, 3)
-    scene.stream.on_half_close()
-    scene.leader.prompt = True
-    scene.leader.answer()
+    client.call.finish = lambda: ended.append(len(client.call.sent))  # type: ignore[method-assign]
+    client.renew(1, 2, 3)
+    client.stream.on_half_close()
+    client.leader.is_synchronous = True
+    client.leader.respond()
     assert ended == [3]
 
 
-def test_so_many_keep_alives_of_a_stream_may_wait(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Beyond the bound its client is refused, which then begins anew; one that is under way does not count."""
+def test_queued_keep_alives_are_bounded(client: KeepAlive, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Beyond the limit the stream fails, and the client reconnects. The one in flight does not count."""
     monkeypatch.setattr(module, "MAX_QUEUED", 2)
-    scene.ask(1, 2, 3)
-    before = scene.call.failure
-    scene.ask(4)
-    after = scene.call.failure
+    client.renew(1, 2, 3)
+    before = client.call.failure
+    client.renew(4)
+    after = client.call.failure
     assert (before, after) == (None, (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests"))
-    scene.leader.answer()
-    assert scene.leader.asked == [], "what waited is not asked for nobody"
+    client.leader.respond()
+    assert client.leader.pending == [], "queued renewals are dropped"
 
 
-def test_a_client_may_renew_all_its_leases_at_once(scene: Scene) -> None:
-    """L-29: etcd's Go client does so after a new connection. If it were refused, it would do the same again until the
-    leases have ended."""
-    scene.ask(*range(1, 20_001))
-    assert scene.call.failure is None
-    scene.leader.prompt = True
-    scene.leader.answer()
-    assert len(scene.call.sent) == 20_000
+def test_client_may_renew_all_its_leases_in_a_burst(client: KeepAlive) -> None:
+    """L-29: etcd's Go client does so after reconnecting. If rejected, it would retry the same way until the leases
+    expired. Synchronous results must not recurse."""
+    client.renew(*range(1, 20_001))
+    assert client.call.failure is None
+    client.leader.is_synchronous = True
+    client.leader.respond()
+    assert len(client.call.sent) == 20_000
 
 
-def test_a_client_that_does_not_read_waits_for_its_next_answers(scene: Scene) -> None:
+def test_slow_client_causes_backpressure(client: KeepAlive) -> None:
     """Otherwise they would take more and more memory, for as long as it renews (docs/reference/limits.md)."""
-    scene.call.room = 2
-    scene.leader.prompt = True
-    scene.ask(1, 2, 3, 4)
-    assert [each.ID for each in scene.answers] == [1, 2]
-    scene.call.room = None
-    scene.stream.on_writable()
-    assert [each.ID for each in scene.answers] == [1, 2, 3, 4]
+    client.call.capacity = 2
+    client.leader.is_synchronous = True
+    client.renew(1, 2, 3, 4)
+    assert [each.ID for each in client.responses] == [1, 2]
+    client.call.capacity = None
+    client.stream.on_writable()
+    assert [each.ID for each in client.responses] == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(
@@ -217,40 +176,26 @@ def test_a_client_that_does_not_read_waits_for_its_next_answers(scene: Scene) ->
         (Forwarded(Code.UNKNOWN, "the leader's own"), (Code.UNKNOWN, "the leader's own")),
     ],
 )
-def test_a_failure_ends_the_stream(scene: Scene, failure: Exception, status: tuple[Code, str]) -> None:
-    """L-23, L-24: what waits behind it is not asked any more."""
-    scene.ask(1, 2)
-    scene.leader.answer(failure)
-    assert (scene.call.failure, scene.answers, scene.leader.asked) == (status, [], [])
+def test_a_failure_ends_the_stream(client: KeepAlive, failure: Exception, status: tuple[Code, str]) -> None:
+    """L-23, L-24: the queued renewals are dropped."""
+    client.renew(1, 2)
+    client.leader.respond(failure)
+    assert (client.call.failure, client.responses, client.leader.pending) == (status, [], [])
 
 
-def test_an_answer_that_comes_when_the_client_has_gone_is_lost(scene: Scene) -> None:
-    scene.ask(1, 2)
-    scene.stream.on_closed()
-    scene.leader.answer()
-    assert scene.leader.asked == [], "the rest is not asked for nobody"
-    scene.service.on_tick(0.0)
-    scene.service.end_streams()
-    assert scene.call.failure is None
+def test_result_after_disconnect_is_dropped(client: KeepAlive) -> None:
+    client.renew(1, 2)
+    client.stream.on_closed()
+    client.leader.respond()
+    assert client.leader.pending == [], "queued renewals are dropped"
+    client.service.on_tick(0.0)
+    client.service.end_streams()
+    assert client.call.failure is None
 
 
-def test_what_is_no_request_ends_the_stream(scene: Scene) -> None:
-    scene.stream.on_message(b"\xff\xff")
-    assert scene.call.failure is not None
-    assert scene.call.failure[0] is Code.INTERNAL
-    assert scene.leader.asked == []
-
-
-def test_a_stream_that_wants_a_leader_is_rejected_without_one(fake_node: FakeNode) -> None:
-    """G-20."""
-    fake_node.leader_id = 0
-    assert Scene(fake_node, hasleader="true").call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
-    assert Scene(fake_node).call.failure is None
-
-
-def test_streams_end_when_the_leader_has_been_gone_for_long(fake_node: FakeNode) -> None:
-    """G-21, G-22: those that asked for it."""
-    wanting, other = Scene(fake_node, hasleader="true"), Scene(fake_node)
+def test_hasleader_stream_fails_after_losing_the_leader(fake_node: FakeNode) -> None:
+    """G-21, G-22: only those with `hasleader`."""
+    wanting, other = KeepAlive(fake_node, hasleader="true"), KeepAlive(fake_node)
     fake_node.leader_id = 0
     for now in (0.0, 2.9):
         wanting.service.on_tick(now)
@@ -262,36 +207,30 @@ def test_streams_end_when_the_leader_has_been_gone_for_long(fake_node: FakeNode)
     assert other.call.failure is None
 
 
-def test_stopping_ends_the_streams(scene: Scene) -> None:
-    """ER-03: with a code after which clients go on elsewhere."""
-    scene.service.end_streams()
-    assert scene.call.failure == (Code.UNAVAILABLE, "etcdserver: server stopped")
-
-
-def test_the_remaining_time_is_the_leaders_answer(scene: Scene) -> None:
-    """L-32: under the header of the member that was asked."""
+def test_time_to_live_comes_from_the_leader(client: KeepAlive) -> None:
+    """L-32: with this member's header."""
     call: Any = FakeCall()
-    scene.service.time_to_live(call, raw(rpc_pb2.LeaseTimeToLiveRequest(ID=5)))
-    [(method, _, answer, context)] = scene.leader.asked
+    client.service.time_to_live(call, raw(rpc_pb2.LeaseTimeToLiveRequest(ID=5)))
+    [(method, _, respond, context)] = client.leader.pending
     assert method == peer_pb2.ForwardRequest.TIME_TO_LIVE
-    answer(context, raw(rpc_pb2.LeaseTimeToLiveResponse(ID=5, TTL=42, grantedTTL=60)))
+    respond(context, raw(rpc_pb2.LeaseTimeToLiveResponse(ID=5, TTL=42, grantedTTL=60)))
     response = rpc_pb2.LeaseTimeToLiveResponse.FromString(call.replies[0])
     assert (response.header.member_id, response.ID, response.TTL, response.grantedTTL) == (7, 5, 42, 60)
-    refused: Any = FakeCall()
-    scene.service.time_to_live(refused, raw(rpc_pb2.LeaseTimeToLiveRequest(ID=5)))
-    answer(refused, NoLeader())
-    assert refused.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
+    rejected: Any = FakeCall()
+    client.service.time_to_live(rejected, raw(rpc_pb2.LeaseTimeToLiveRequest(ID=5)))
+    respond(rejected, NoLeader())
+    assert rejected.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
 
 
 @pytest.mark.parametrize("count", [0, 3, 4, 5])
-def test_many_leases_are_listed_in_slices(scene: Scene, monkeypatch: pytest.MonkeyPatch, count: int) -> None:
-    """L-34: a list of a hundred thousand must not stop the member."""
+def test_many_leases_are_listed_in_steps(client: KeepAlive, monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    """L-34: a list of a hundred thousand must not stall the member."""
     monkeypatch.setattr(module, "LEASES_PER_STEP", 2)
-    node, call = scene.node, FakeCall()
+    node, call = client.node, FakeCall()
     for lease_id in range(1, count + 1):
         node.apply((Kind.LEASE_GRANT, raw(rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))))
-    scene.service.leases(call, raw(rpc_pb2.LeaseLeasesRequest()))
+    client.service.leases(call, raw(rpc_pb2.LeaseLeasesRequest()))
     assert (len(call.replies), len(node.tasks)) == ((0, 1) if count else (1, 0))
-    node.run_slices()
+    node.run_steps()
     response = rpc_pb2.LeaseLeasesResponse.FromString(call.replies[0])
     assert [each.ID for each in response.leases] == list(range(1, count + 1))

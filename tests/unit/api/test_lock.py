@@ -1,4 +1,4 @@
-"""Claims to a name: who owns it, who waits for whom, and what becomes of a claim whose call ends otherwise."""
+"""Races and failures in the lock queue, which need control over commit order. The Lock rules are in tests/contract."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.api.admission import Admission
-from raftkv.api.concurrency.lock_queue import RETRIES, claim_key
+from raftkv.api.concurrency.lock_queue import RETRIES, RETRY_S, claim_key
 from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.server.errors import ProposalLost, RequestTimedOut, Stopped
 from raftkv.state.apply import Kind
 from raftkv.state.auth import AuthOldRevision, Identity, InvalidAuthToken
-from tests.unit.api.claims_support import Scene, WaitingCall, delete, locked
-from tests.unit.api.guarded_support import Tokens
+from tests.unit.api.auth_support import Tokens
+from tests.unit.api.claims_support import Services, WaitingCall, delete, locked
 from tests.unit.api.support import raw
 
 EXPIRED = (Code.UNKNOWN, "mutex: session is expired")
@@ -27,118 +27,67 @@ TIMED_OUT = (Code.UNAVAILABLE, "etcdserver: request timed out")
 
 
 @pytest.fixture
-def scene() -> Iterator[Scene]:
-    scene = Scene()
-    yield scene
-    scene.close()
+def services() -> Iterator[Services]:
+    services = Services()
+    yield services
+    services.close()
 
 
 # --- owning -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("lease", "key"),
-    [(10, b"n/a"), (2**63 - 1, b"n/7fffffffffffffff"), (-26, b"n/-1a"), (-(2**63), b"n/-" + b"8" + b"0" * 15)],
-)
-def test_the_key_of_a_claim(lease: int, key: bytes) -> None:
-    """LK-01."""
-    assert claim_key(b"n", lease) == key
-
-
-def test_a_free_lock_takes_one_round(scene: Scene) -> None:
+def test_uncontended_lock_takes_one_proposal(services: Services) -> None:
     """LK-01, LK-03, LK-08."""
-    scene.node.read_error = RequestTimedOut()  # nothing is asked of the other members but to write
-    response = locked(scene.lock(lease=scene.lease()))
+    services.node.read_error = RequestTimedOut()  # it needs no linearizable read
+    response = locked(services.lock(lease=services.lease()))
     assert (response.key, response.header.revision) == (b"n/1", 2)
-    assert [kind for kind, _ in scene.node.proposed] == [Kind.TXN]
-    assert scene.queue() == [(2, b"n/1")]
-    assert not scene.watchers
-    assert not scene.claims.shared_keys
+    assert [kind for kind, _ in services.node.proposed] == [Kind.TXN]
+    assert services.queue() == [(2, b"n/1")]
+    assert not services.watchers
+    assert not services.claims.shared_keys
 
 
-def test_a_claim_that_goes_in_its_own_entry(scene: Scene) -> None:
-    """LK-05, LK-08: alone it was granted, at its revision; after another there is nothing to own any more."""
-    first, second = (scene.ask_lock(lease=scene.lease()) for _ in range(2))
+def test_claim_deleted_in_the_entry_that_created_it(services: Services) -> None:
+    """LK-05, LK-08: the first claim is granted as of its own revision; the second finds its key gone."""
+    first, second = (services.start_lock(lease=services.lease()) for _ in range(2))
     for key in (b"n/1", b"n/2"):
-        scene.node.add(*delete(key))
-    scene.settle()
+        services.node.add(*delete(key))
+    services.settle()
     assert locked(first).header.revision == 2
     assert second.failure == EXPIRED
-    assert not scene.claims.shared_keys
-
-
-def test_the_same_lease_again_has_the_lock(scene: Scene) -> None:
-    """LK-06."""
-    lease = scene.lease()
-    scene.lock(lease=lease)
-    scene.lock(b"other", lease)
-    again = locked(scene.lock(lease=lease))
-    assert (again.key, again.header.revision) == (b"n/1", 3)
-    assert scene.queue() == [(2, b"n/1")]
-
-
-def test_without_a_lease_one_of_a_minute_is_granted(scene: Scene) -> None:
-    """LK-02."""
-    response = locked(scene.lock())
-    (kind, message), _ = scene.node.proposed
-    granted = rpc_pb2.LeaseGrantRequest.FromString(message)
-    assert (kind, granted.TTL) == (Kind.LEASE_GRANT, 60)
-    assert response.key == b"n/%x" % granted.ID
-
-
-def test_an_unknown_lease(scene: Scene) -> None:
-    """LK-10."""
-    assert scene.lock(lease=99).failure == (Code.NOT_FOUND, "etcdserver: requested lease not found")
-    assert not scene.queue()
-    assert len(scene.node.proposed) == 1, "there is nothing to take back"
-    assert not scene.claims.shared_keys
-
-
-def test_names_do_not_reach_into_each_other(scene: Scene) -> None:
-    """LK-03: n/ is not the prefix of other names' claims."""
-    for name in (b"n", b"nn", b"n0", b"m", b""):
-        assert locked(scene.lock(name, scene.lease())).key
-
-
-def test_unlocking(scene: Scene) -> None:
-    """LK-09."""
-    key = locked(scene.lock(lease=scene.lease())).key
-    for revision in (3, 3):
-        (reply,) = scene.unlock(key).replies
-        assert lock_pb2.UnlockResponse.FromString(reply).header.revision == revision
-    assert scene.unlock(b"").failure == (Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
+    assert not services.claims.shared_keys
 
 
 # --- waiting ----------------------------------------------------------------------------------------------------------
 
 
-def test_each_waits_for_the_one_before_it(scene: Scene) -> None:
+def test_each_waiter_watches_only_its_predecessor(services: Services) -> None:
     """LK-04, LK-11: in the order of claims, and one deletion wakes one."""
-    holder, *waiters = [scene.lock(lease=scene.lease()) for _ in range(4)]
+    holder, *waiters = [services.lock(lease=services.lease()) for _ in range(4)]
     assert locked(holder).key == b"n/1"
     for number, waiter in enumerate(waiters):
         assert not waiter.ended
-        assert scene.watchers == len(waiters) - number
-        scene.node.add(*delete(b"n/%x" % (number + 1)))
-        scene.node.commit()
-        assert len(scene.node.loop.soon) == 1, "the others sleep on"
-        scene.settle()
+        assert services.watchers == len(waiters) - number
+        services.node.add(*delete(b"n/%x" % (number + 1)))
+        services.node.commit()
+        assert len(services.node.loop.delays) == 1, "only one waiter wakes"
+        services.settle()
         response = locked(waiter)
         assert response.key == b"n/%x" % (number + 2)
-        assert response.header.revision == scene.node.store.current_revision, "of what confirmed it (LK-08)"
-    assert not scene.watchers
+        assert response.header.revision == services.node.store.current_revision, "of the confirming read (LK-08)"
+    assert not services.watchers
 
 
 @pytest.mark.parametrize("again", [False, True])
-def test_many_that_come_at_once_wait_for_each_other(scene: Scene, again: bool) -> None:
-    """LK-04, LK-11: if each read the whole queue, a thousand clients would stop the member for seconds. `again`: their
-    claims exist already, and they ask in another order."""
-    holder, leases = scene.lock(lease=scene.lease()), [scene.lease() for _ in range(5)]
+def test_concurrent_claims_do_not_each_read_the_queue(services: Services, again: bool) -> None:
+    """LK-04, LK-11: if each read the whole queue, a thousand clients would stall the member for seconds. `again`: their
+    claims already exist, and they call in a different order."""
+    holder, leases = services.lock(lease=services.lease()), [services.lease() for _ in range(5)]
     reads: list[bytes] = []
     if again:
         for lease in leases:
-            scene.node.add(Kind.PUT, rpc_pb2.PutRequest(key=claim_key(b"n", lease), lease=lease))
-        scene.node.commit()
+            services.node.add(Kind.PUT, rpc_pb2.PutRequest(key=claim_key(b"n", lease), lease=lease))
+        services.node.commit()
     order = [leases[at] for at in (0, 3, 1, 4, 2)] if again else leases
 
     def noting(method: Method) -> Method:
@@ -148,320 +97,280 @@ def test_many_that_come_at_once_wait_for_each_other(scene: Scene, again: bool) -
 
         return method._replace(handler=noted)
 
-    routes = dict(scene.local._routes)
-    scene.local.bind(routes | {b"/etcdserverpb.KV/Range": noting(routes[b"/etcdserverpb.KV/Range"])})
-    waiters = {lease: scene.ask_lock(lease=lease) for lease in order}
-    scene.node.commit()
-    assert len(reads) == 1, "only the first looks who is before it"
-    scene.unlock(locked(holder).key)
+    routes = dict(services.local._routes)
+    services.local.bind(routes | {b"/etcdserverpb.KV/Range": noting(routes[b"/etcdserverpb.KV/Range"])})
+    waiters = {lease: services.start_lock(lease=lease) for lease in order}
+    services.node.commit()
+    assert len(reads) == 1, "only the first reads the queue"
+    services.unlock(locked(holder).key)
     for lease in leases:
         assert [each for each, call in waiters.items() if call.replies] == [lease]
-        scene.unlock(locked(waiters.pop(lease)).key)
+        services.unlock(locked(waiters.pop(lease)).key)
 
 
-def test_an_owner_may_ask_again_for_ever(scene: Scene) -> None:
+def test_repeated_lock_by_the_owner_uses_no_more_memory(services: Services) -> None:
     """The member forgets the queue only at the next write, and there may be none."""
-    lease = scene.lease()
-    scene.lock(lease=lease)
-    waiter = scene.lock(lease=scene.lease())
+    lease = services.lease()
+    services.lock(lease=lease)
+    waiter = services.lock(lease=services.lease())
     for _ in range(3):
-        assert locked(scene.lock(lease=lease)).key == b"n/1"
-        assert len(scene.claims._seen[b"n"]) == 1
+        assert locked(services.lock(lease=lease)).key == b"n/1"
+        assert len(services.claims._seen[b"n"]) == 1
     assert not waiter.ended
 
 
-def test_one_that_leaves_the_middle_of_the_queue_lets_nobody_in(scene: Scene) -> None:
-    """LK-04: who was woken looks again at who is before it."""
-    _holder, middle, last = [scene.lock(lease=scene.lease()) for _ in range(3)]
+def test_cancelled_waiter_does_not_release_the_lock(services: Services) -> None:
+    """LK-04: a woken waiter looks for its predecessor again."""
+    _holder, middle, last = [services.lock(lease=services.lease()) for _ in range(3)]
     middle.cancel()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1"), (4, b"n/3")]
+    services.settle()
+    assert services.queue() == [(2, b"n/1"), (4, b"n/3")]
     assert not last.ended
-    scene.unlock(b"n/1")
+    services.unlock(b"n/1")
     assert locked(last).key == b"n/3"
 
 
-def test_an_owner_that_goes_in_the_same_entry(scene: Scene) -> None:
-    """LK-04: the claim's own answer names an owner that is gone by the time it arrives."""
-    scene.lock(lease=scene.lease())
-    call = scene.ask_lock(lease=scene.lease())
-    scene.node.add(*delete(b"n/1"))
-    scene.settle()
+def test_owner_deleted_in_the_same_entry(services: Services) -> None:
+    """LK-04: the owner is already gone when the claim's response is handled."""
+    services.lock(lease=services.lease())
+    call = services.start_lock(lease=services.lease())
+    services.node.add(*delete(b"n/1"))
+    services.settle()
     assert locked(call).key == b"n/2"
 
 
-def test_an_owner_that_goes_while_a_long_queue_is_read(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """LK-04: the watcher begins where the reading stood, in the past by now."""
-    calls = [scene.lock(lease=scene.lease()) for _ in range(4)]
+def test_owner_deleted_while_a_long_queue_is_read(services: Services, monkeypatch: pytest.MonkeyPatch) -> None:
+    """LK-04: the watcher starts at the read's revision, which is in the past by then."""
+    calls = [services.lock(lease=services.lease()) for _ in range(4)]
     for call in calls[1:3]:
         call.cancel()
-    scene.settle()
+    services.settle()
     monkeypatch.setattr("raftkv.state.mvcc.scan.KEYS_PER_STEP", 1)
-    last = scene.ask_lock(lease=scene.lease())
-    scene.node.commit()
-    assert scene.node.tasks, "the queue is being read in slices"
-    scene.node.add(*delete(b"n/1"))
-    scene.node.add(*delete(b"n/4"))
-    scene.node.commit()
-    scene.settle()
+    last = services.start_lock(lease=services.lease())
+    services.node.commit()
+    assert services.node.tasks, "the queue is being read in steps"
+    services.node.add(*delete(b"n/1"))
+    services.node.add(*delete(b"n/4"))
+    services.node.commit()
+    services.settle()
     assert locked(last).key == b"n/5"
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_store_that_was_replaced(scene: Scene, compacted: bool) -> None:
-    """LK-04, W-41, W-60: nobody was told that the owner's key went; the events may even be compacted."""
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.add(*delete(b"n/1"))
-    scene.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"x"))
+def test_waiter_recovers_after_a_snapshot_is_installed(services: Services, compacted: bool) -> None:
+    """LK-04, W-41, W-60: the deletion of the owner's key was never published; the events may even be compacted."""
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.add(*delete(b"n/1"))
+    services.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"x"))
     if compacted:
-        scene.node.add(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5))
-    scene.node.commit(published=False)
-    scene.node.hub.resync_all(scene.node.backend.tables)
-    scene.node.catch_up()
-    scene.settle()
+        services.node.add(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5))
+    services.node.commit(published=False)
+    services.node.hub.resync_all(services.node.backend.tables)
+    services.node.catch_up()
+    services.settle()
     assert locked(waiter).key == b"n/2"
-    assert not scene.watchers
+    assert not services.watchers
 
 
-def test_a_lease_that_ends_while_its_claim_waits(scene: Scene) -> None:
-    """LK-05."""
-    scene.lock(lease=scene.lease())
-    lease = scene.lease()
-    waiter = scene.lock(lease=lease)
-    scene.revoke(lease)
-    assert not waiter.ended
-    scene.unlock(b"n/1")
-    assert waiter.failure == EXPIRED
-    assert not scene.claims.shared_keys
-
-
-def test_a_claim_that_was_made_anew_is_another(scene: Scene) -> None:
-    """LK-05, LK-11: the key is there again, but behind those that came meanwhile."""
-    scene.lock(lease=scene.lease())
-    first = scene.lock(lease=scene.lease())
-    scene.unlock(b"n/2")
-    other = scene.lock(lease=scene.lease())
-    again = scene.lock(lease=2)
-    scene.unlock(b"n/1")
+def test_recreated_key_is_a_different_claim(services: Services) -> None:
+    """LK-05, LK-11: the key exists again, but queues after those created in between."""
+    services.lock(lease=services.lease())
+    first = services.lock(lease=services.lease())
+    services.unlock(b"n/2")
+    other = services.lock(lease=services.lease())
+    again = services.lock(lease=2)
+    services.unlock(b"n/1")
     assert first.failure == EXPIRED
     assert locked(other).key == b"n/3"
     assert not again.ended
-    scene.unlock(b"n/3")
+    services.unlock(b"n/3")
     assert locked(again).key == b"n/2"
 
 
-# --- the client goes --------------------------------------------------------------------------------------------------
+# --- cancellation -----------------------------------------------------------------------------------------------------
 
 
-def test_a_client_that_goes_while_it_waits(scene: Scene) -> None:
-    """LK-07."""
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
+def test_cancel_deletes_an_adopted_claim(services: Services) -> None:
+    """LK-07: the claim was created through another member, where no call waits any more."""
+    services.lock(lease=services.lease())
+    services.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"n/2", lease=services.lease()))
+    services.settle()
+    waiter = services.lock(lease=2)
     waiter.cancel()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1")]
-    assert not scene.watchers
-    assert not scene.claims.shared_keys
+    services.settle()
+    assert services.queue() == [(2, b"n/1")]
 
 
-def test_a_client_that_goes_while_a_claim_of_its_lease_waits(scene: Scene) -> None:
-    """LK-07: the claim came over another member, and nobody waits there any more."""
-    scene.lock(lease=scene.lease())
-    scene.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"n/2", lease=scene.lease()))
-    scene.settle()
-    waiter = scene.lock(lease=2)
-    waiter.cancel()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1")]
-
-
-def test_a_client_that_goes_before_its_claim_is_made(scene: Scene) -> None:
-    """LK-07: nobody would know of it."""
-    call = scene.ask_lock(lease=scene.lease())
+def test_cancel_before_the_claim_is_committed(services: Services) -> None:
+    """LK-07: otherwise the claim would be orphaned."""
+    call = services.start_lock(lease=services.lease())
     call.cancel()
-    scene.settle()
-    assert not scene.queue()
+    services.settle()
+    assert not services.queue()
     assert not call.replies
-    assert not scene.claims.shared_keys
+    assert not services.claims.shared_keys
 
 
-def test_a_client_that_goes_before_its_lease_is_granted(scene: Scene) -> None:
+def test_cancel_before_the_lease_is_granted(services: Services) -> None:
     """LK-02, LK-07."""
-    call = scene.ask_lock()
+    call = services.start_lock()
     call.cancel()
-    scene.settle()
-    assert [kind for kind, _ in scene.node.proposed] == [Kind.LEASE_GRANT]
-    assert not scene.claims.shared_keys
+    services.settle()
+    assert [kind for kind, _ in services.node.proposed] == [Kind.LEASE_GRANT]
+    assert not services.claims.shared_keys
 
 
-def test_a_client_that_has_gone_already(scene: Scene) -> None:
-    """A gate in front may have held the call for a while."""
+def test_already_cancelled_call_proposes_nothing(services: Services) -> None:
+    """Admission may have delayed the call."""
     call: WaitingCall = WaitingCall()
     call.cancel()
-    scene.lock_service.lock(call, lock_pb2.LockRequest(name=b"n", lease=scene.lease()).SerializeToString())  # type: ignore[arg-type]
-    scene.settle()
-    assert not scene.node.proposed
+    services.lock_service.lock(call, lock_pb2.LockRequest(name=b"n", lease=services.lease()).SerializeToString())  # type: ignore[arg-type]
+    services.settle()
+    assert not services.node.proposed
 
 
-def test_a_client_that_goes_while_it_asks_again_keeps_its_lock(scene: Scene) -> None:
+def test_cancelled_second_lock_keeps_the_lock(services: Services) -> None:
     """LK-06, LK-07: the claim was there before this call."""
-    lease = scene.lease()
-    scene.lock(lease=lease)
-    again = scene.ask_lock(lease=lease)
+    lease = services.lease()
+    services.lock(lease=lease)
+    again = services.start_lock(lease=lease)
     again.cancel()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1")]
+    services.settle()
+    assert services.queue() == [(2, b"n/1")]
 
 
 @pytest.mark.parametrize("when", ["made", "waiting", "owned"])
-def test_a_client_that_tries_again_takes_its_claim_over(scene: Scene, when: str) -> None:
-    """LK-06, LK-07: the first call gave up after the second had come; what the second was told must hold."""
+def test_retry_adopts_the_claim(services: Services, when: str) -> None:
+    """LK-06, LK-07: the first call is cancelled after the second has arrived, which must keep the claim."""
     if when != "owned":
-        scene.lock(lease=scene.lease())
-    lease = scene.lease()
-    first = scene.ask_lock(lease=lease)
+        services.lock(lease=services.lease())
+    lease = services.lease()
+    first = services.start_lock(lease=lease)
     if when == "waiting":
-        scene.settle()
-    second = scene.ask_lock(lease=lease)
+        services.settle()
+    second = services.start_lock(lease=lease)
     first.cancel()
-    scene.settle()
+    services.settle()
     if when != "owned":
-        scene.unlock(b"n/1")
+        services.unlock(b"n/1")
     assert locked(second).key == claim_key(b"n", lease)
-    assert [key for _, key in scene.queue()] == [claim_key(b"n", lease)]
+    assert [key for _, key in services.queue()] == [claim_key(b"n", lease)]
 
 
-def test_what_is_taken_back_is_this_claim_and_no_later_one(scene: Scene) -> None:
-    """LK-07: the key went and was made again, by a client of another member, before the deletion."""
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.add(*delete(b"n/2"))
-    scene.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"n/2", lease=2))
+def test_cleanup_spares_a_recreated_key(services: Services) -> None:
+    """LK-07: before the deletion, a client of another member deleted and recreated the key."""
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.add(*delete(b"n/2"))
+    services.node.add(Kind.PUT, rpc_pb2.PutRequest(key=b"n/2", lease=2))
     waiter.cancel()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1"), (5, b"n/2")]
+    services.settle()
+    assert services.queue() == [(2, b"n/1"), (5, b"n/2")]
 
 
 @pytest.mark.parametrize("failure", [RequestTimedOut(), ProposalLost(), AuthOldRevision()])
-def test_taking_back_is_tried_again(scene: Scene, failure: Exception) -> None:
-    """LK-07: an election must not leave a claim behind that nobody knows of. A user or role may change while the
-    deletion is on its way."""
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.rejections = [failure, failure]
+def test_cleanup_is_retried(services: Services, failure: Exception) -> None:
+    """LK-07: a Raft election, or an auth change while the deletion is in flight, must not orphan the claim."""
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.rejections = [failure, failure]
     waiter.cancel()
     for _ in range(2):
-        scene.settle()
-        assert len(scene.queue()) == 2
-        (retry,) = scene.node.loop.later
-        scene.node.loop.later.clear()
-        retry()
-    scene.settle()
-    assert scene.queue() == [(2, b"n/1")]
-    assert not scene.claims.shared_keys
+        services.settle()
+        assert len(services.queue()) == 2
+        assert services.node.loop.delays == [RETRY_S]
+        services.node.loop.advance(RETRY_S)
+    services.settle()
+    assert services.queue() == [(2, b"n/1")]
+    assert not services.claims.shared_keys
 
 
-def test_taking_back_is_given_up_in_the_end(scene: Scene) -> None:
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.rejections = [RequestTimedOut()] * (RETRIES + 10)
+def test_cleanup_retries_are_bounded(services: Services) -> None:
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.rejections = [RequestTimedOut()] * (RETRIES + 10)
     waiter.cancel()
     tries = 0
-    while scene.node.loop.later:
-        scene.node.loop.later.pop()()
+    while not services.node.loop.idle:
+        services.node.loop.advance(RETRY_S)
         tries += 1
     assert tries == RETRIES
-    assert not scene.claims.shared_keys
+    assert not services.claims.shared_keys
 
 
-def test_taking_back_stops_when_the_client_comes_again(scene: Scene) -> None:
+def test_cleanup_stops_when_the_client_retries(services: Services) -> None:
     """LK-06: the claim has been granted to its second call meanwhile."""
-    scene.lock(lease=scene.lease())
-    lease = scene.lease()
-    waiter = scene.lock(lease=lease)
-    scene.node.rejections = [RequestTimedOut()]
+    services.lock(lease=services.lease())
+    lease = services.lease()
+    waiter = services.lock(lease=lease)
+    services.node.rejections = [RequestTimedOut()]
     waiter.cancel()
-    second = scene.lock(lease=lease)
-    scene.unlock(b"n/1")
+    second = services.lock(lease=lease)
+    services.unlock(b"n/1")
     assert locked(second).key == b"n/2"
-    scene.node.loop.later.pop()()
-    scene.settle()
-    assert [key for _, key in scene.queue()] == [b"n/2"]
+    services.node.loop.advance(RETRY_S)
+    services.settle()
+    assert [key for _, key in services.queue()] == [b"n/2"]
 
 
-# --- the member cannot go on ------------------------------------------------------------------------------------------
+# --- failures and shutdown
+# ---------------------------------------------------------------------------------------------
 
 
-def test_a_wait_that_cannot_be_confirmed(scene: Scene) -> None:
-    """LK-07: refused when the claim has been taken back, and not before."""
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.read_error = RequestTimedOut()
-    scene.node.add(*delete(b"n/1"))
-    scene.node.commit()
-    scene.node.loop.turn()
-    assert scene.node.waiting, "the claim is being deleted"
+def test_failed_confirmation_deletes_the_claim(services: Services) -> None:
+    """LK-07: the call fails only after its claim has been deleted."""
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.read_error = RequestTimedOut()
+    services.node.add(*delete(b"n/1"))
+    services.node.commit()
+    services.node.loop.run_once()
+    assert services.node.waiting, "the claim is being deleted"
     assert not waiter.ended
-    scene.settle()
+    services.settle()
     assert waiter.failure == TIMED_OUT
-    assert not scene.queue()
+    assert not services.queue()
 
 
-def test_a_member_that_stops(scene: Scene) -> None:
-    """ER-03: who waits is told, and its claim is taken back; who comes later does not begin to wait."""
-    holder = scene.lock(lease=scene.lease())
-    waiters = [scene.lock(lease=scene.lease()) for _ in range(2)]
-    scene.claims.end_streams()
+def test_shutdown_fails_waiters(services: Services) -> None:
+    """ER-03: waiting calls fail and their claims are deleted; later calls do not start to wait."""
+    holder = services.lock(lease=services.lease())
+    waiters = [services.lock(lease=services.lease()) for _ in range(2)]
+    services.claims.end_streams()
     assert not any(waiter.ended for waiter in waiters)
-    scene.settle()
+    services.settle()
     assert [waiter.failure for waiter in waiters] == [STOPPED, STOPPED]
-    assert scene.lock(lease=scene.lease()).failure == STOPPED
-    assert scene.queue() == [(2, locked(holder).key)]
-    assert not scene.watchers
+    assert services.lock(lease=services.lease()).failure == STOPPED
+    assert services.queue() == [(2, locked(holder).key)]
+    assert not services.watchers
 
 
-def test_a_member_that_stops_while_a_long_queue_is_read(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shutdown_while_a_long_queue_is_read(services: Services, monkeypatch: pytest.MonkeyPatch) -> None:
     """ER-03."""
     for _ in range(2):
-        scene.lock(lease=scene.lease())
+        services.lock(lease=services.lease())
     monkeypatch.setattr("raftkv.state.mvcc.scan.KEYS_PER_STEP", 1)
-    call = scene.ask_lock(lease=scene.lease())
-    scene.node.commit()
-    assert scene.node.tasks
-    scene.claims.end_streams()
-    scene.settle()
+    call = services.start_lock(lease=services.lease())
+    services.node.commit()
+    assert services.node.tasks
+    services.claims.end_streams()
+    services.settle()
     assert call.failure == STOPPED
 
 
-def test_a_member_that_has_stopped(scene: Scene) -> None:
-    scene.lock(lease=scene.lease())
-    waiter = scene.lock(lease=scene.lease())
-    scene.node.rejections = [Stopped()]
-    scene.claims.end_streams()
+def test_cleanup_is_not_retried_after_shutdown(services: Services) -> None:
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.rejections = [Stopped()]
+    services.claims.end_streams()
     assert waiter.failure == STOPPED
-    assert not scene.node.loop.later
-    assert not scene.claims.shared_keys
+    assert services.node.loop.idle
+    assert not services.claims.shared_keys
 
 
-def test_quota_and_size_limits_hold(scene: Scene) -> None:
-    """AL-23, LIM-01: a claim is a put like any other."""
-    lease = scene.lease()
-    assert scene.lock(b"n" * 2000, lease).failure == (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
-    scene.node.quota.allows = lambda _cost: False
-    assert scene.lock(lease=lease).failure == (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
-
-
-def test_a_request_that_is_none(scene: Scene) -> None:
-    for handler in (scene.lock_service.lock, scene.lock_service.unlock):
-        call = WaitingCall()
-        handler(call, b"\xff")  # type: ignore[arg-type]
-        assert call.failure is not None
-        assert call.failure[0] is Code.INTERNAL
-
-
-def test_the_steps_are_made_as_the_caller(scene: Scene) -> None:
-    """AU-73: through the gates, with the call's own token at every step; only its wish for a leader is its own."""
+def test_inner_calls_use_the_callers_token(services: Services) -> None:
+    """AU-73: every step passes admission with the caller's token, but without its `hasleader`."""
     seen: list[tuple[str, str | None, str | None]] = []
 
     def noting(method: Method) -> Method:
@@ -471,98 +380,97 @@ def test_the_steps_are_made_as_the_caller(scene: Scene) -> None:
 
         return method._replace(handler=gated)
 
-    scene.local.bind({path: noting(method) for path, method in scene.local._routes.items()})
-    scene.lock(lease=scene.lease())
-    call = scene.ask_lock(lease=scene.lease(), token="secret", hasleader="true")
-    scene.settle()
+    services.local.bind({path: noting(method) for path, method in services.local._routes.items()})
+    services.lock(lease=services.lease())
+    call = services.start_lock(lease=services.lease(), token="secret", hasleader="true")
+    services.settle()
     call.cancel()
-    scene.settle()
+    services.settle()
     steps = [("Txn", "secret", None), ("Range", "secret", None), ("Txn", "secret", None)]
     assert [each for each in seen if each[1]] == steps
 
 
-def test_a_claim_is_taken_back_though_the_token_has_expired(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cleanup_works_with_an_expired_token(monkeypatch: pytest.MonkeyPatch) -> None:
     """LK-07: the call has waited longer than its token lives. The lease may be kept alive, and the lock with it."""
-    scene = Scene()
-    node = scene.node
+    services = Services()
+    node = services.node
     node.authenticator = tokens = Tokens(node)  # type: ignore[attr-defined]
-    lease, waiting_lease = scene.lease(), scene.lease()
+    lease, waiting_lease = services.lease(), services.lease()
     node.apply((Kind.USER_ADD, raw(rpc_pb2.AuthUserAddRequest(name="root", hashedPassword="cm9vdA=="))))
     node.apply((Kind.USER_GRANT_ROLE, raw(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))))
     node.apply((Kind.AUTH_ENABLE, raw(rpc_pb2.AuthEnableRequest())))
-    scene.ask_lock(lease=lease, token="root")
-    scene.settle()
-    waiter = scene.ask_lock(lease=waiting_lease, token="root")
+    services.start_lock(lease=lease, token="root")
+    services.settle()
+    waiter = services.start_lock(lease=waiting_lease, token="root")
     waiter.identity = Identity("root", 1)  # as of the beginning of the call
-    scene.settle()
+    services.settle()
     monkeypatch.setattr(tokens, "_result", lambda _token: InvalidAuthToken())
     waiter.cancel()
-    scene.settle()
-    assert [key for _, key in scene.queue()] == [b"n/1"]
-    scene.close()
+    services.settle()
+    assert [key for _, key in services.queue()] == [b"n/1"]
+    services.close()
 
 
 # --- any order of events ----------------------------------------------------------------------------------------------
 
-_STEPS = ("lock", "cancel", "unlock", "revoke", "commit", "turn", "settle")
+_STEPS = ("lock", "cancel", "unlock", "revoke", "commit", "iterate", "settle")
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(_STEPS), st.integers(0, 3)), max_size=40))
 def test_there_is_one_owner_at_a_time(steps: list[tuple[str, int]]) -> None:
-    """LK-03 to LK-08, LK-11: whoever is told that it owns the lock had the oldest claim at the revision it was told.
-
-    When all is quiet the owner knows of it, and no claim is left behind.
+    """LK-03 to LK-08, LK-11: a granted lock was the oldest claim at the revision in its response.
+    Once settled, the owner has been notified and no claim is orphaned.
     """
-    scene = Scene()
+    services = Services()
     try:
-        leases = [scene.lease() for _ in range(4)]
+        leases = [services.lease() for _ in range(4)]
         revoked: set[int] = set()
         calls: list[tuple[int, WaitingCall]] = []
 
         for step, number in steps:
             lease = leases[number]
             if step == "lock":
-                calls.append((number, scene.ask_lock(lease=lease)))
+                calls.append((number, services.start_lock(lease=lease)))
             elif step == "cancel":
                 for owner, call in calls:
                     if owner == number:
                         call.cancel()
             elif step == "unlock":
-                scene.node.add(*delete(claim_key(b"n", lease)))
+                services.node.add(*delete(claim_key(b"n", lease)))
             elif step == "revoke" and lease not in revoked:
                 revoked.add(lease)
-                scene.node.add(Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
-            elif step == "commit" and scene.node.waiting:
-                scene.node.commit()
-            elif step == "turn":
-                scene.node.loop.turn()
+                services.node.add(Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
+            elif step == "commit" and services.node.waiting:
+                services.node.commit()
+            elif step == "iterate":
+                services.node.loop.run_once()
             elif step == "settle":
-                scene.settle()
-        scene.settle()
+                services.settle()
+        services.settle()
         for number, call in calls:
             if call.replies:
                 response = locked(call)
-                assert scene.owner_at(response.header.revision) == response.key == claim_key(b"n", leases[number])
+                assert services.owner_at(response.header.revision) == response.key == claim_key(b"n", leases[number])
         waiting = {number for number, call in calls if not call.ended}
-        assert scene.watchers == sum(not call.ended for _, call in calls)
-        keys = [key for _, key in scene.queue()]
+        assert services.watchers == sum(not call.ended for _, call in calls)
+        keys = [key for _, key in services.queue()]
         granted = {claim_key(b"n", leases[number]) for number, call in calls if call.replies}
-        assert not keys or keys[0] in granted, "nobody knows that it owns the lock"
+        assert not keys or keys[0] in granted, "the owner was not notified"
         assert set(keys) <= granted | {claim_key(b"n", leases[number]) for number in waiting}, "a claim was left behind"
-        assert set(scene.claims.shared_keys) <= {claim_key(b"n", leases[number]) for number in waiting}
+        assert set(services.claims.shared_keys) <= {claim_key(b"n", leases[number]) for number in waiting}
     finally:
-        scene.close()
+        services.close()
 
 
 # --- on a learner -----------------------------------------------------------------------------------------------------
 
 
-def test_a_learner_serves_neither_locks_nor_elections(scene: Scene) -> None:
+def test_a_learner_serves_neither_locks_nor_elections(services: Services) -> None:
     """G-30, G-31."""
-    scene.node.is_learner = True
+    services.node.is_learner = True
     routes = Admission(
-        scene.node.context(), scene.node, 4, scene.lock_service.handlers(), scene.election.handlers()
+        services.node.context(), services.node, 4, services.lock_service.handlers(), services.election.handlers()
     ).routes()
     assert len(routes) == 7
     for path, method in routes.items():
@@ -573,4 +481,4 @@ def test_a_learner_serves_neither_locks_nor_elections(scene: Scene) -> None:
         else:
             handler(call).on_message(b"")
         assert call.failure == (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"), path
-    assert not scene.node.proposed
+    assert not services.node.proposed

@@ -1,4 +1,4 @@
-"""GET /raftkv/member: what a member says of itself and of the others."""
+"""GET /raftkv/member: a member's view of itself and its peers."""
 
 import json
 import os
@@ -39,7 +39,7 @@ class Members(list):
 
 
 def node(**status: Any) -> Any:
-    """What the page asks of a node: a leader of three, one of which it has lost."""
+    """A fake leader of three members, one of which is disconnected."""
     plain: dict[str, Any] = {
         "id": OWN,
         "role": Role.LEADER,
@@ -75,8 +75,8 @@ def node(**status: Any) -> Any:
     )
 
 
-def ask(node: Any, method: str = "GET", guard: Guard | None = None, probe: bool = False) -> tuple[int, Any]:
-    answers: list[tuple[int, Any]] = []
+def fetch(node: Any, method: str = "GET", guard: Guard | None = None, probe: bool = False) -> tuple[int, Any]:
+    responses: list[tuple[int, Any]] = []
     exchange = HttpExchange(
         method,
         "/raftkv/member",
@@ -84,19 +84,19 @@ def ask(node: Any, method: str = "GET", guard: Guard | None = None, probe: bool 
         b"",
         "",
         None,
-        lambda status, headers, body: answers.append((status, (dict(headers), body))),
+        lambda status, headers, body: responses.append((status, (dict(headers), body))),
     )
     pages = Pages(node, guard or Guard(("*",), ()), {})
     (pages.handle_probe if probe else pages.handle)(exchange)
-    [(status, (headers, body))] = answers
+    [(status, (headers, body))] = responses
     if status == 200:
         assert headers["content-type"] == "application/json"
         return status, json.loads(body)
     return status, body
 
 
-def test_a_leader_says_all_it_knows() -> None:
-    status, page = ask(node())
+def test_page_of_a_leader() -> None:
+    status, page = fetch(node())
     assert status == 200
     peers = page.pop("peers")
     assert page == {
@@ -149,38 +149,32 @@ def test_a_leader_says_all_it_knows() -> None:
     }
 
 
-def test_a_member_that_is_away_has_no_round_trip() -> None:
-    """What was measured on a connection that is gone is no news."""
-    away = ask(node())[1]["peers"][1]
+def test_disconnected_peer_has_no_round_trip_time() -> None:
+    """A measurement from a closed connection would be stale."""
+    away = fetch(node())[1]["peers"][1]
     assert (away["name"], away["connected_for_s"], away["rtt_s"], away["mean_rtt_s"]) == ("", None, None, None)
     assert away["progress"] is None
 
 
 def test_a_follower_without_a_leader() -> None:
-    page = ask(node(role=Role.PRE_CANDIDATE, lead=0, vote=0, progress={}))[1]
+    page = fetch(node(role=Role.PRE_CANDIDATE, lead=0, vote=0, progress={}))[1]
     assert (page["role"], page["leader"], page["vote"]) == ("pre-candidate", None, None)
     assert all(peer["progress"] is None for peer in page["peers"])
 
 
 def test_a_link_that_has_not_measured_yet() -> None:
-    made = node()
-    made.peer_manager.links = [link(OTHER, rtt_s=None, mean_rtt_s=0.0)]
-    [peer] = ask(made)[1]["peers"]
+    member = node()
+    member.peer_manager.links = [link(OTHER, rtt_s=None, mean_rtt_s=0.0)]
+    [peer] = fetch(member)[1]["peers"]
     assert (peer["rtt_s"], peer["mean_rtt_s"]) == (None, None)
 
 
-def test_who_may_ask() -> None:
+def test_host_check_and_methods() -> None:
     """H-08, H-09: as for the other pages."""
     strict = Guard(("kv.example",), ())
-    assert ask(node(), guard=strict)[0] == 421
-    assert ask(node(), guard=strict, probe=True)[0] == 200
-    assert ask(node(), method="POST")[0] == 405
-
-
-@pytest.mark.parametrize("id_", [OWN, OTHER])
-def test_ids_are_texts(id_: int) -> None:
-    """A number of 64 bits would come out of JavaScript, and of jq, as another one."""
-    assert ask(node(lead=id_))[1]["leader"] == f"{id_:x}"
+    assert fetch(node(), guard=strict)[0] == 421
+    assert fetch(node(), guard=strict, probe=True)[0] == 200
+    assert fetch(node(), method="POST")[0] == 405
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What is refused before it is proposed: sizes, fields, and keys written twice (TXN-02 to TXN-27)."""
+"""Txn validation, checked against a naive model. The single rules are in tests/contract (TXN-02 to TXN-27)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftkv.api import errors
 from raftkv.api.errors import Status
-from raftkv.api.txn_check import TxnSummary, _check_overlap, _Intervals, check_txn, is_serializable
+from raftkv.api.txn_check import TxnSummary, _check_overlap, check_txn, is_serializable
 from raftkv.pb import rpc_pb2
 
 Op = rpc_pb2.RequestOp
@@ -39,26 +39,8 @@ def nested(success: list[Op] | None = None, failure: list[Op] | None = None) -> 
 
 
 def covers(key: bytes, range_end: bytes, candidate: bytes) -> bool:
-    """An end of one zero byte is no end everywhere else (KV 2.2); this check takes it as it stands, as etcd's does."""
+    """Elsewhere a range_end of one zero byte is open-ended (KV 2.2); this check takes it literally, as etcd's does."""
     return candidate == key if range_end == b"" else key <= candidate < range_end
-
-
-@settings(max_examples=200)
-@given(st.lists(st.tuples(st.sampled_from(KEYS), st.sampled_from(ENDS)), max_size=8), st.integers(0, 8))
-def test_intervals_hold_the_keys_of_all_that_were_added(added: list[tuple[bytes, bytes]], split: int) -> None:
-    """Whether added one by one, or some as a set of their own."""
-    intervals, others = _Intervals(), _Intervals()
-    for key, range_end in added[:split]:
-        intervals.add(key, range_end)
-    for key, range_end in added[split:]:
-        others.add(key, range_end)
-    intervals.add_all(others)
-
-    for candidate in KEYS + ENDS + [b"\xff\xff"]:
-        assert (candidate in intervals) == any(covers(*each, candidate) for each in added), candidate
-    ends = intervals._ends
-    assert None not in ends[:-1]
-    assert all(end is not None and end < start for end, start in zip(ends, intervals._starts[1:], strict=False))
 
 
 # --- keys written twice -----------------------------------------------------------------------------------------------
@@ -126,40 +108,9 @@ def txns(depth: int) -> st.SearchStrategy[Txn]:
 
 @settings(max_examples=400, deadline=None)
 @given(txns(depth=2))
-def test_overlap_is_decided_as_the_rules_say(txn: Txn) -> None:
+def test_overlap_check_matches_the_model(txn: Txn) -> None:
     """TXN-20 to TXN-27."""
     assert _check_overlap(txn) == slow_check(txn)
-
-
-FINE, TWICE = None, errors.DUPLICATE_KEY
-
-
-@pytest.mark.parametrize(
-    ("ops", "verdict"),
-    [
-        pytest.param([put(b"a"), put(b"a")], TWICE, id="21 put twice"),
-        pytest.param([delete(b"a", b"b"), put(b"a")], TWICE, id="22 delete, then put"),
-        pytest.param([put(b"a"), delete(b"a", b"b")], TWICE, id="22 put, then delete"),
-        pytest.param([put(b"b"), delete(b"a", b"b")], FINE, id="22 the end is not deleted"),
-        pytest.param([put(b"c"), delete(b"b", b"\x00")], FINE, id="22 without an end"),
-        pytest.param([put(b"b"), delete(b"b", b"a")], FINE, id="22 an empty interval"),
-        pytest.param([delete(b"a"), nested([], [put(b"a")])], TWICE, id="23 enclosing delete"),
-        pytest.param([nested([put(b"a")]), delete(b"a")], TWICE, id="23 enclosing delete that comes later"),
-        pytest.param([delete(b"a"), nested([nested([put(b"a")])])], TWICE, id="23 two levels up"),
-        pytest.param([nested([delete(b"a")]), nested([put(b"a")])], TWICE, id="23 earlier sibling"),
-        pytest.param([nested([put(b"a")]), nested([delete(b"a")])], FINE, id="23 later sibling"),
-        pytest.param([put(b"a"), nested([], [put(b"a")])], TWICE, id="24 put below"),
-        pytest.param([nested([delete(b"a")]), put(b"a")], TWICE, id="24 deleted below"),
-        pytest.param([nested([put(b"a")], [put(b"a")])], FINE, id="25 branches exclude each other"),
-        pytest.param([nested([put(b"a")], [delete(b"a")])], FINE, id="25 put or delete"),
-        pytest.param([nested([put(b"a")]), nested([], [put(b"a")])], TWICE, id="25 two nested transactions"),
-        pytest.param([delete(b"a"), delete(b"a"), delete(b"a", b"c")], FINE, id="26 deletes overlap"),
-        pytest.param([read(b"a"), put(b"a"), read(b"a")], FINE, id="26 ranges never conflict"),
-    ],
-)
-def test_overlap_rule_by_rule(ops: list[Op], verdict: Status | None) -> None:
-    for txn in (Txn(success=ops), Txn(failure=ops)):
-        assert check_txn(txn, 128) == slow_check(txn) == verdict
 
 
 # --- sizes and fields -------------------------------------------------------------------------------------------------
@@ -167,16 +118,8 @@ def test_overlap_rule_by_rule(ops: list[Op], verdict: Status | None) -> None:
 _COMPARE = rpc_pb2.Compare(key=b"k")
 
 
-@pytest.mark.parametrize("part", ["compare", "success", "failure"])
-def test_each_list_may_have_as_many_as_the_limit(part: str) -> None:
-    """TXN-10."""
-    item = _COMPARE if part == "compare" else read()
-    assert check_txn(Txn(**{part: [item] * 4}), max_ops=4) is None
-    assert check_txn(Txn(**{part: [item] * 5}), max_ops=4) == errors.TOO_MANY_OPS
-
-
-def test_a_nested_transaction_has_what_its_parent_leaves() -> None:
-    """TXN-11: the limit less the parent's own longest list; siblings do not add up."""
+def test_nested_txn_gets_the_remaining_operation_budget() -> None:
+    """TXN-11: the limit minus the parent's own longest list; siblings do not add up."""
 
     def within(levels: list[int]) -> Op:
         rest = levels[1:]
@@ -211,27 +154,7 @@ def test_every_operation_of_both_branches_is_checked_however_deep(op: Op, reject
     assert check_txn(Txn(success=[put(b"a"), put(b"a")], failure=[op]), 128) == rejection
 
 
-def test_a_compare_needs_a_key() -> None:
-    """TXN-36."""
-    assert check_txn(Txn(compare=[rpc_pb2.Compare()]), 128) == errors.EMPTY_KEY
-
-
 # --- read-only --------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("txn", "read_only"),
-    [
-        (Txn(), True),
-        (Txn(success=[read()], failure=[read()]), True),
-        (Txn(success=[read()], failure=[put(b"a")]), False),
-        (Txn(success=[delete(b"a")]), False),
-        (Txn(success=[nested([read()])]), False),
-    ],
-)
-def test_read_only_is_plain_ranges_in_both_branches(txn: Txn, read_only: bool) -> None:
-    """TXN-60: a nested transaction goes through the log even if it only reads."""
-    assert TxnSummary(txn, 128).is_read_only is read_only
 
 
 def test_serializable_only_if_every_range_is_and_there_is_one() -> None:

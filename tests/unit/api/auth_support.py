@@ -1,4 +1,4 @@
-"""A node with users on it, and who they are when they call: tokens that the test knows."""
+"""A fake node with auth enabled, users, and tokens that the test controls."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind, Response, encode_as_user
 from raftkv.state.auth import Identity, InvalidAuthToken
-from tests.unit.api.support import FakeCall, FakeNode, Late, raw
+from tests.support.fakes import FakeCall
+from tests.unit.api.support import FakeNode, Lazy, raw
 
 EMPTY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
@@ -32,18 +33,18 @@ READ, WRITE, BOTH = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb
 
 
 class Tokens:
-    """Stands for the node's authenticator: a user's token is its name. Some are known only when the test says so."""
+    """A fake authenticator: a user's token is its name. Tokens in `slow` are resolved only by `resume`."""
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node
-        self.asked: list[str] = []
+        self.requested: list[str] = []
         self.slow: set[str] = set()
         self.fixed: dict[str, Identity] = {}
-        """Tokens that tell of an authRevision of their own, as signed ones do."""
+        """Tokens that carry their own auth revision, as signed ones do."""
         self.waiting: list[tuple[str, Callable[[Any, Any], None], Any]] = []
 
     def identify(self, token: str, found: Callable[[Any, Any], None], context: Any) -> None:
-        self.asked.append(token)
+        self.requested.append(token)
         if token in self.slow:
             self.waiting.append((token, found, context))
         else:
@@ -55,15 +56,15 @@ class Tokens:
         known = self._node.auth.user(token) is not None
         return Identity(token, self._node.auth.revision) if known else InvalidAuthToken()
 
-    def go_on(self) -> None:
-        """What was waited for has come."""
+    def resume(self) -> None:
+        """Resolve the waiting tokens."""
         waiting, self.waiting = self.waiting, []
         for token, found, context in waiting:
             found(context, self._result(token))
 
 
 class Guarded:
-    """All services behind the gates. `alice` may read [a, c) and write [b, d); `bob` has no role; auth is on."""
+    """All services, with admission. `alice` may read [a, c) and write [b, d); `bob` has no role; auth is on."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node: Any = node
@@ -74,19 +75,19 @@ class Guarded:
         self.node.leader_calls = SimpleNamespace(call=lambda *call, **_: self.forwarded.append(call))
         self.node.now = lambda: 1.0
         self.context = context = node.context()
-        late = partial(Late, node)
+        lazy = partial(Lazy, node)
         watch = WatchService(context, node.hub, node.wake_watchers, node.watch_leader, node.progress_interval_s, 300)
         services = (
             node.kv(context),
             watch,
             node.leases(context),
-            Cluster(context, node.members, late("reconfiguration"), late("leader_calls"), late("linearizable")),
-            Status(context, node, late("raft_status"), node.applier, node.backend, late("alarms"), node.space, None),
-            Maintenance(context, late("defragment"), late("leadership"), late("spawn"), node.now),
+            Cluster(context, node.members, lazy("reconfiguration"), lazy("leader_calls"), lazy("linearizable")),
+            Status(context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None),
+            Maintenance(context, lazy("defragment"), lazy("leadership"), lazy("spawn"), node.now),
             Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
-            Snapshots(SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, late("loop"))),
-            Downgrade(context, node.applier, late("linearizable")),
-            Auth(context, late("authenticator"), late("spawn")),
+            Snapshots(SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop"))),
+            Downgrade(context, node.applier, lazy("linearizable")),
+            Auth(context, lazy("authenticator"), lazy("spawn")),
         )
         handlers = [each.handlers() for each in services]
         self.routes = Admission(context, node, node.config.max_txn_ops, *handlers).routes()
@@ -116,15 +117,15 @@ class Guarded:
         permission = auth_pb2.Permission(permType=kind, key=key, range_end=range_end)
         self.must(Kind.ROLE_GRANT_PERMISSION, rpc_pb2.AuthRoleGrantPermissionRequest(name="r", perm=permission))
 
-    def change_something(self) -> None:
-        """The authRevision moves; nobody's rights do."""
+    def bump_auth_revision(self) -> None:
+        """Advance the auth revision without changing any permission."""
         self.must(Kind.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=f"other{self.node.auth.revision}"))
 
-    def turn_off(self) -> None:
+    def disable_auth(self) -> None:
         self.must(Kind.AUTH_DISABLE, rpc_pb2.AuthDisableRequest())
 
     def call(self, path: str, request: Any, user: str | None = None, **metadata: str) -> Any:
-        """A unary call that has been served as far as it goes."""
+        """Run a unary call until it completes or blocks."""
         if user is not None:
             metadata["token"] = user
         call: Any = FakeCall(**metadata)

@@ -3,15 +3,15 @@
 import asyncio
 import errno
 import os
+import resource
 import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from raftkv.api import listeners
-from raftkv.api.listeners import BoundUrl, Purpose, Serving
+from raftkv.api.listeners import BoundUrl, Purpose, Serving, _connections, _limits
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.server.security.tls import MemberTls
@@ -19,15 +19,15 @@ from raftkv.system.launcher.ports import free_port
 
 
 @pytest.fixture
-def doors() -> Iterator[list[BoundUrl]]:
-    """What a test binds into this list is closed after it."""
+def bound_urls() -> Iterator[list[BoundUrl]]:
+    """Sockets added to this list are closed after the test."""
     bound: list[BoundUrl] = []
     yield bound
     listeners.close(bound)
 
 
 def bind(*argv: str) -> list[BoundUrl]:
-    """With a peer URL of its own: the door that a member always has, and the last."""
+    """Adds a peer URL, which every member needs. It is last in the result."""
     return listeners.bind(load([ADVERTISED, f"--listen-peer-urls={ANY}", *argv], {}))
 
 
@@ -35,15 +35,17 @@ ADVERTISED = "--advertise-client-urls=http://127.0.0.1:2379"
 ANY = "http://127.0.0.1:0"
 
 
-def test_the_real_port_is_known(doors: list[BoundUrl]) -> None:
-    doors += bind(f"--listen-client-urls={ANY}", f"--listen-client-http-urls={ANY}", f"--listen-metrics-urls={ANY}")
-    assert [door.purpose for door in doors] == [Purpose.CLIENT, Purpose.HTTP, Purpose.PROBES, Purpose.PEER]
-    for door in doors:
-        assert door.url.port == door.sock.getsockname()[1] != 0
-        assert str(door.url) == f"http://127.0.0.1:{door.url.port}"
+def test_the_real_port_is_known(bound_urls: list[BoundUrl]) -> None:
+    bound_urls += bind(
+        f"--listen-client-urls={ANY}", f"--listen-client-http-urls={ANY}", f"--listen-metrics-urls={ANY}"
+    )
+    assert [bound.purpose for bound in bound_urls] == [Purpose.CLIENT, Purpose.HTTP, Purpose.PROBES, Purpose.PEER]
+    for bound in bound_urls:
+        assert bound.url.port == bound.sock.getsockname()[1] != 0
+        assert str(bound.url) == f"http://127.0.0.1:{bound.url.port}"
 
 
-def test_a_port_in_use_is_named(doors: list[BoundUrl]) -> None:
+def test_a_port_in_use_is_named(bound_urls: list[BoundUrl]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         url = f"http://127.0.0.1:{other.getsockname()[1]}"
         with pytest.raises(StartError) as caught:
@@ -52,38 +54,36 @@ def test_a_port_in_use_is_named(doors: list[BoundUrl]) -> None:
     assert caught.value.hint.endswith("--listen-metrics-urls")
 
 
-def test_a_peer_port_in_use_is_named(doors: list[BoundUrl]) -> None:
+def test_a_peer_port_in_use_is_named(bound_urls: list[BoundUrl]) -> None:
     """And what was bound before it is free again."""
     with socket.create_server(("127.0.0.1", 0)) as other, socket.create_server(("127.0.0.1", 0)) as probe:
         url, client_url = (f"http://127.0.0.1:{each.getsockname()[1]}" for each in (other, probe))
         probe.close()
         with pytest.raises(StartError) as caught:
             listeners.bind(load([ADVERTISED, f"--listen-peer-urls={url}", f"--listen-client-urls={client_url}"], {}))
-        doors += bind(f"--listen-client-urls={client_url}")
+        bound_urls += bind(f"--listen-client-urls={client_url}")
     assert caught.value.text == f"cannot listen on {url}: Address already in use"
     assert caught.value.hint.endswith("--listen-peer-urls")
 
 
-def test_a_port_that_was_taken_after_it_was_bound_is_named(doors: list[BoundUrl]) -> None:
+async def test_port_taken_between_bind_and_listen_is_reported(bound_urls: list[BoundUrl]) -> None:
     """Linux lets several servers bind a port until one listens, and a member may wait long before it does."""
-    doors += bind(f"--listen-client-urls={ANY}")
-    url = doors[0].url
+    bound_urls += bind(f"--listen-client-urls={ANY}")
+    url = bound_urls[0].url
     argv = [ADVERTISED, f"--listen-peer-urls={ANY}", f"--listen-client-urls={url}"]
     config = load(argv, {})
     late = listeners.bind(config)
-    doors += late
-    doors[0].sock.listen()
+    bound_urls += late
+    bound_urls[0].sock.listen()
 
-    async def serve() -> None:
-        await Serving(asyncio.get_running_loop(), config, late, MemberTls()).open_clients({}, lambda _exchange: None)
-
+    serving = Serving(asyncio.get_running_loop(), config, late, MemberTls())
     with pytest.raises(StartError) as caught:
-        uvloop.run(serve())
+        await serving.open_clients({}, lambda _exchange: None)
     assert caught.value.text == f"cannot listen on {url}: Address already in use"
     assert caught.value.hint.endswith("--listen-client-urls")
 
 
-def test_a_limit_is_not_taken_for_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_limit_is_not_reported_as_port_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_more(*_arguments: object) -> socket.socket:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
@@ -93,57 +93,57 @@ def test_a_limit_is_not_taken_for_another_server(monkeypatch: pytest.MonkeyPatch
     assert caught.value.hint.startswith("Raise `ulimit -n`")
 
 
-def test_localhost_is_127_0_0_1(doors: list[BoundUrl]) -> None:
+def test_localhost_is_127_0_0_1(bound_urls: list[BoundUrl]) -> None:
     """Though a resolver may name ::1 first."""
-    doors += bind("--listen-client-urls=http://localhost:0")
-    assert doors[0].sock.getsockname()[0] == "127.0.0.1"
+    bound_urls += bind("--listen-client-urls=http://localhost:0")
+    assert bound_urls[0].sock.getsockname()[0] == "127.0.0.1"
 
 
-def test_a_restart_finds_its_port_free(doors: list[BoundUrl]) -> None:
+def test_a_restart_finds_its_port_free(bound_urls: list[BoundUrl]) -> None:
     """Whether --socket-reuse-address is given or not."""
-    doors += bind(f"--listen-client-urls={ANY}")
-    assert doors[0].sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR) == 1
-    assert doors[0].sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) == 0
+    bound_urls += bind(f"--listen-client-urls={ANY}")
+    assert bound_urls[0].sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR) == 1
+    assert bound_urls[0].sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) == 0
 
 
-def test_two_processes_may_share_a_port(doors: list[BoundUrl]) -> None:
-    doors += bind(f"--listen-client-urls={ANY}", "--socket-reuse-port")
-    doors += bind(f"--listen-client-urls={doors[0].url}", "--socket-reuse-port")
-    clients = [door.url for door in doors if door.purpose is Purpose.CLIENT]
+def test_two_processes_may_share_a_port(bound_urls: list[BoundUrl]) -> None:
+    bound_urls += bind(f"--listen-client-urls={ANY}", "--socket-reuse-port")
+    bound_urls += bind(f"--listen-client-urls={bound_urls[0].url}", "--socket-reuse-port")
+    clients = [bound.url for bound in bound_urls if bound.purpose is Purpose.CLIENT]
     assert clients[0] == clients[1]
 
 
-def test_unix_sockets(tmp_path: Path, doors: list[BoundUrl]) -> None:
-    """H-06. The file of a process that was killed is no obstacle, one that is served is."""
+def test_unix_sockets(tmp_path: Path, bound_urls: list[BoundUrl]) -> None:
+    """H-06. A killed process's socket file is replaced; one that is in use is not."""
     path = tmp_path / "kv.sock"
     argv = (f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{path}")
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(str(path))
-    doors += bind(*argv)
-    doors[1].sock.listen()
+    bound_urls += bind(*argv)
+    bound_urls[1].sock.listen()
     with pytest.raises(StartError, match="Address already in use"):
         bind(*argv)
     assert path.is_socket(), "the one that failed leaves the other's file alone"
-    listeners.close(doors)
+    listeners.close(bound_urls)
     assert not path.exists()
 
 
 @pytest.mark.parametrize("directory", ["", "."], ids=["absolute", "relative"])
 def test_a_second_start_leaves_the_socket_of_a_member_that_waits(
-    directory: str, tmp_path: Path, doors: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
+    directory: str, tmp_path: Path, bound_urls: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first one has bound it, and listens only when there is a quorum."""
     monkeypatch.chdir(tmp_path)
     path = Path(directory or tmp_path) / "kv.sock"
     argv = (f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{path}")
-    doors += bind(*argv)
+    bound_urls += bind(*argv)
     with pytest.raises(StartError, match="Address already in use"):
         bind(*argv)
     assert path.is_socket()
 
 
 def test_a_connection_that_outlives_its_server_does_not_stop_the_next_start(
-    tmp_path: Path, doors: list[BoundUrl]
+    tmp_path: Path, bound_urls: list[BoundUrl]
 ) -> None:
     path = tmp_path / "kv.sock"
     with socket.socket(socket.AF_UNIX) as client:
@@ -153,11 +153,11 @@ def test_a_connection_that_outlives_its_server_does_not_stop_the_next_start(
             client.connect(str(path))
             accepted, _ = killed.accept()
         with accepted:
-            doors += bind(f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{path}")
+            bound_urls += bind(f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{path}")
 
 
-def test_a_socket_of_the_same_name_elsewhere_is_another_one(
-    tmp_path: Path, doors: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
+def test_same_relative_path_in_another_directory_does_not_conflict(
+    tmp_path: Path, bound_urls: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A relative path names one in the directory of each process."""
     argv = (f"--listen-client-urls={ANY}", "--listen-client-http-urls=unix://kv.sock")
@@ -166,10 +166,10 @@ def test_a_socket_of_the_same_name_elsewhere_is_another_one(
         monkeypatch.chdir(tmp_path / name)
         with socket.socket(socket.AF_UNIX) as killed:
             killed.bind("kv.sock")
-        doors += bind(*argv)
+        bound_urls += bind(*argv)
 
 
-def test_a_socket_that_had_the_same_path_is_another_one(tmp_path: Path, doors: list[BoundUrl]) -> None:
+def test_moved_socket_does_not_block_its_old_path(tmp_path: Path, bound_urls: list[BoundUrl]) -> None:
     """Containers may share their network, and so the kernel's list of sockets, but have files of their own."""
     directory = tmp_path / "run"
     argv = (f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{directory}/kv.sock")
@@ -177,11 +177,11 @@ def test_a_socket_that_had_the_same_path_is_another_one(tmp_path: Path, doors: l
         directory.mkdir()
         with socket.socket(socket.AF_UNIX) as killed:
             killed.bind(f"{directory}/kv.sock")
-        doors += bind(*argv)
+        bound_urls += bind(*argv)
         directory.rename(tmp_path / elsewhere)
 
 
-def test_a_file_in_the_way_is_kept(tmp_path: Path, doors: list[BoundUrl]) -> None:
+def test_regular_file_at_the_socket_path_is_kept(tmp_path: Path, bound_urls: list[BoundUrl]) -> None:
     path = tmp_path / "notes.txt"
     path.write_text("mine")
     with pytest.raises(StartError, match="cannot listen on"):
@@ -194,7 +194,7 @@ def test_a_file_in_the_way_is_kept(tmp_path: Path, doors: list[BoundUrl]) -> Non
     [("/tmp/" + 120 * "x", "AF_UNIX path too long"), ("/nowhere/kv.sock", "No such file or directory")],
     ids=["too long", "no directory"],
 )
-def test_a_socket_file_that_cannot_be_is_not_taken_for_another_server(path: str, problem: str) -> None:
+def test_invalid_socket_path_is_not_reported_as_in_use(path: str, problem: str) -> None:
     with pytest.raises(StartError) as caught:
         bind(f"--listen-client-urls={ANY}", f"--listen-metrics-urls=unix://{path}")
     assert caught.value.text == f"cannot listen on unix://{path}: {problem}"
@@ -215,16 +215,18 @@ def accepts(bound: list[BoundUrl], host: str) -> bool:
 @pytest.mark.parametrize(
     "hosts", [["0.0.0.0"], ["[::]"], ["0.0.0.0", "[::]"], ["0.0.0.0", "[::1]"], ["127.0.0.1", "[::]"]]
 )
-def test_wildcards_serve_both_families(doors: list[BoundUrl], hosts: list[str]) -> None:
+def test_wildcards_serve_both_families(bound_urls: list[BoundUrl], hosts: list[str]) -> None:
     port = free_port()
     urls = [f"http://{host}:{port}" for host in hosts]
-    doors += bind(f"--listen-client-urls={','.join(urls)}")
-    assert [str(each.url) for each in doors[:-1]] == urls
-    assert accepts(doors, "127.0.0.1")
-    assert accepts(doors, "::1")
+    bound_urls += bind(f"--listen-client-urls={','.join(urls)}")
+    assert [str(each.url) for each in bound_urls[:-1]] == urls
+    assert accepts(bound_urls, "127.0.0.1")
+    assert accepts(bound_urls, "::1")
 
 
-def test_the_wildcard_is_ipv4_on_a_kernel_without_ipv6(doors: list[BoundUrl], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wildcard_is_ipv4_on_a_kernel_without_ipv6(
+    bound_urls: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
+) -> None:
     class WithoutIpv6(socket.socket):
         def __init__(self, family: int, *more: int) -> None:
             if family == socket.AF_INET6:
@@ -232,13 +234,26 @@ def test_the_wildcard_is_ipv4_on_a_kernel_without_ipv6(doors: list[BoundUrl], mo
             super().__init__(family, *more)
 
     monkeypatch.setattr(socket, "socket", WithoutIpv6)
-    doors += bind("--listen-client-urls=http://0.0.0.0:0")
-    assert accepts(doors, "127.0.0.1")
+    bound_urls += bind("--listen-client-urls=http://0.0.0.0:0")
+    assert accepts(bound_urls, "127.0.0.1")
 
 
 @needs_ipv6
-def test_the_wildcard_is_ipv4_if_another_program_has_the_ipv6_port(doors: list[BoundUrl]) -> None:
+def test_the_wildcard_is_ipv4_if_another_program_has_the_ipv6_port(bound_urls: list[BoundUrl]) -> None:
     port = free_port()
     with socket.create_server(("::1", port), family=socket.AF_INET6):
-        doors += bind(f"--listen-client-urls=http://0.0.0.0:{port}")
-        assert accepts(doors, "127.0.0.1")
+        bound_urls += bind(f"--listen-client-urls=http://0.0.0.0:{port}")
+        assert accepts(bound_urls, "127.0.0.1")
+
+
+@pytest.mark.parametrize("size", ["100KiB", "1.5MiB", "300MiB"])
+def test_lim_01_several_large_requests_may_be_in_flight(size: str) -> None:
+    limits = _limits(load([f"--max-request-bytes={size}"], {}))
+    assert limits.max_partial_bytes >= 32 * limits.max_message_bytes
+
+
+@pytest.mark.parametrize(
+    ("open_files", "connections"), [(resource.RLIM_INFINITY, 16384), (65536, 16384), (1024, 874), (64, 1)]
+)
+def test_connections_leave_file_descriptors_for_the_wal(open_files: int, connections: int) -> None:
+    assert _connections(open_files) == connections
