@@ -234,7 +234,7 @@ def test_tls_01_https_needs_a_certificate(subject_program: Program, tmp_path: Pa
     text = startup_error(server)
     if subject_program.kind == "raftkv":
         assert f"{server.client_url} uses TLS, but no certificate is configured" in text
-        assert "Give --cert-file and --key-file, or --auto-tls." in text
+        assert "Set --cert-file and --key-file, or --auto-tls." in text
 
 
 def test_tls_01_mismatched_key_fails_startup(new_server: NewServer, subject_program: Program) -> None:

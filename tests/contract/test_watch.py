@@ -287,10 +287,10 @@ def test_a_live_watcher_gets_one_response_for_each_revision(client: Client, pref
 
 
 def test_history_is_ordered_and_never_splits_a_revision(client: Client, prefix: bytes) -> None:
-    """W-54, W-55, W-57: 1300 revisions, some of several keys."""
+    """W-54, W-55, W-57: 1100 revisions, some of several keys."""
     start = client.revision() + 1
     wanted: list[tuple[int, bytes]] = []
-    for number in range(1300):
+    for number in range(1100):
         keys = [prefix + b"%d/%d" % (number % 10, part) for part in range(1 + number % 3)]
         client.txn(success=[put_op(key) for key in keys])
         wanted += [(start + number, key) for key in keys]

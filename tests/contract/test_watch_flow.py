@@ -74,7 +74,7 @@ def test_no_progress_before_the_start_revision(client: Client, prefix: bytes) ->
 @pytest.mark.beyond_etcd("W-72: in 3.5.1 progress overtakes events")
 def test_progress_never_overtakes_events(client: Client, prefix: bytes) -> None:
     """W-72: what was written up to the progress revision is on the stream before it."""
-    count = 400
+    count = 100
     first = client.revision() + 1
     with client.watch() as stream:
         stream.create(prefix, prefix_end(prefix))

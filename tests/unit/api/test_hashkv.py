@@ -10,7 +10,7 @@ from raftkv.api.grpc.hash import Hashes
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.rpc.codes import Code
-from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_OVERTAKEN
+from raftkv.server.maintenance.compaction_hashes import KEPT, MAX_SUPERSEDED
 from raftkv.state.apply import Kind, Policy, Response, encode_batch
 from raftkv.state.mvcc import hashkv
 from raftkv.steps import run_to_end
@@ -126,7 +126,7 @@ def test_compactions_that_come_too_fast_are_not_hashed(fake_node: FakeNode) -> N
     fake_node.put(*[b"1"] * 20)
     hashes = fake_node.compactor.hashes
     steps = hashes.steps()
-    for revision in range(12, 12 + MAX_OVERTAKEN + 1):
+    for revision in range(12, 12 + MAX_SUPERSEDED + 1):
         _compact(fake_node, revision)
         next(steps)
     _compact(fake_node, 20)

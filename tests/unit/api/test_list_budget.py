@@ -149,7 +149,7 @@ def test_full_queue_rejects_the_call(node: FakeNode, kv: Any, monkeypatch: pytes
     node.list_budget.limit_bytes = 250_000
     calls = [start_range(kv) for _ in range(3)]
     assert [call.failure for call in calls] == [None, None, TOO_MANY]
-    assert node.list_budget.refused == 1
+    assert node.list_budget.rejected == 1
     stream = stream_of(node)
     assert stream.failure == TOO_MANY
 
