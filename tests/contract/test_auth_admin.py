@@ -247,7 +247,7 @@ def test_login_is_rejected_while_auth_is_off(admin: Admin) -> None:
 @pytest.mark.beyond_etcd("later patch releases check tokens only while auth is on")
 def test_identities_are_ignored_while_auth_is_off(client: Client, prefix: bytes) -> None:
     """AU-13."""
-    for metadata in (("token", "of nobody.5"), ("authorization", "Bearer x")):
+    for metadata in (("token", "unknown.5"), ("authorization", "Bearer x")):
         other = with_metadata(client, metadata)
         other.put(prefix)
         assert other.only(prefix).key == prefix
@@ -398,7 +398,7 @@ def test_passwords(guarded: Guarded) -> None:
     guarded.admin.change_password(name, "three")
     guarded.login(name, "three")
     with rejected(AUTH_FAILED):
-        guarded.login(new_name("nobody"), "three")
+        guarded.login(new_name("unknown"), "three")
 
 
 def test_empty_password_is_valid(guarded: Guarded) -> None:

@@ -233,7 +233,7 @@ def test_locks_and_elections(gateway: Gateway, opened: Opened) -> None:
         ("kv/put", {}, (400, 3, "etcdserver: key is not provided")),
         ("kv/put", {"key": "Zm9v", "lease": "123456"}, (404, 5, "etcdserver: requested lease not found")),
         ("kv/compaction", {"revision": "1000000"}, (400, 11, f"{MVCC} required revision is a future revision")),
-        ("auth/user/get", {"name": "nobody"}, (400, 9, "etcdserver: user name not found")),
+        ("auth/user/get", {"name": "unknown"}, (400, 9, "etcdserver: user name not found")),
         ("lease/grant", {"TTL": "9000000001"}, (400, 11, "etcdserver: too large lease TTL")),
     ],
 )  # fmt: skip

@@ -56,8 +56,8 @@ def test_a_revision_is_found_by_its_time_and_a_time_by_its_revision(client: Clie
 @pytest.mark.beyond_etcd(NO_TIMES)
 def test_history_requires_a_user_when_auth_is_enabled(guarded: Guarded, guarded_server: Server, key: bytes) -> None:
     revision = guarded.root.put(key).header.revision
-    with Client(guarded_server.endpoint, timeout=30) as nobody, pytest.raises(PermissionDenied):
-        nobody.time_of(revision)
+    with Client(guarded_server.endpoint, timeout=30) as anonymous, pytest.raises(PermissionDenied):
+        anonymous.time_of(revision)
     with Client(guarded_server.endpoint, user="root:secret") as root:
         assert root.time_of(revision)
 

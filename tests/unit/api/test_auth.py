@@ -129,7 +129,7 @@ def test_anonymous_and_unprivileged_callers_change_nothing(guarded: Guarded, kin
     path, request = PROPOSED[kind]
     before = guarded.node.applier.state_hash, guarded.node.store.current_revision, guarded.node.auth.revision
     assert guarded.call(path, request).failure == EMPTY
-    assert guarded.call(path, request, "nobody").failure == INVALID
+    assert guarded.call(path, request, "unknown").failure == INVALID
     assert (guarded.node.store.current_revision, guarded.node.auth.revision) == before[1:]
     call = guarded.call(path, request, "bob")
     if kind in (Kind.LEASE_GRANT, Kind.ALARM):
@@ -416,7 +416,7 @@ def test_lease_keys_need_read_permission(leases: Guarded) -> None:
         ("bob", True, (b"a",), DENIED),
         (None, True, (), EMPTY),
         (None, False, (), EMPTY),
-        ("nobody", False, (), INVALID),
+        ("unknown", False, (), INVALID),
     ):
         leases.forwarded.clear()
         call = _time_to_live(leases, user, keys, returned)
@@ -486,7 +486,7 @@ def test_method_requires_root(guarded: Guarded, path: str) -> None:
     assert guarded.call(path, FOR_ROOT[path]).failure == EMPTY
     denied = guarded.call(path, FOR_ROOT[path], "bob")
     assert (denied.failure, denied.identity.user) == (DENIED, "bob"), "the audit log names the denied user"
-    assert guarded.call(path, FOR_ROOT[path], "nobody").failure == INVALID
+    assert guarded.call(path, FOR_ROOT[path], "unknown").failure == INVALID
     guarded.tokens.fixed["gone"] = Identity("gone", guarded.node.auth.revision)
     assert guarded.call(path, FOR_ROOT[path], "gone").failure == NOT_FOUND
     assert (spawned, guarded.node.tasks, guarded.forwarded) == ([], [], [])
@@ -496,7 +496,7 @@ def test_method_requires_root(guarded: Guarded, path: str) -> None:
 def test_method_requires_an_existing_user(guarded: Guarded, path: str) -> None:
     """Contract section 6.8, CL-12, MT-02."""
     assert guarded.call(path, FOR_USERS[path]).failure == EMPTY
-    assert guarded.call(path, FOR_USERS[path], "nobody").failure == INVALID
+    assert guarded.call(path, FOR_USERS[path], "unknown").failure == INVALID
     guarded.tokens.fixed["gone"] = Identity("gone", guarded.node.auth.revision)
     assert guarded.call(path, FOR_USERS[path], "gone").failure == DENIED
 
@@ -505,14 +505,14 @@ def test_stream_is_authorised_when_its_request_arrives(guarded: Guarded, monkeyp
     """Contract section 6.8, AU-13: auth may have been enabled or disabled since it was opened."""
     copied: list[Any] = []
     monkeypatch.setattr("raftkv.api.grpc.etcd_snapshot.EtcdSnapshotStream.on_message", lambda *_: copied.append(1))
-    for user, failure in ((None, EMPTY), ("bob", DENIED), ("nobody", INVALID)):
+    for user, failure in ((None, EMPTY), ("bob", DENIED), ("unknown", INVALID)):
         guarded.disable_auth()
         call, stream = guarded.open("Maintenance/Snapshot", user)
         guarded.must(Kind.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
         stream.on_message(b"")
         assert call.failure == failure
     assert copied == []
-    for user in (None, "bob", "nobody"):
+    for user in (None, "bob", "unknown"):
         call, stream = guarded.open("Maintenance/Snapshot", user)
         guarded.disable_auth()
         stream.on_message(b"")
@@ -525,7 +525,7 @@ def test_every_method_but_authenticate_rejects_an_invalid_token(guarded: Guarded
     """AU-47: a new method is protected by default."""
     unary = {path: method for path, method in guarded.routes.items() if method.kind is MethodKind.UNARY}
     for path, method in unary.items():
-        call: Any = FakeCall(token="nobody")
+        call: Any = FakeCall(token="unknown")
         if not path.endswith(b"/Authenticate"):
             method.handler(call, b"malformed, so no validation error takes precedence")
             assert call.failure == INVALID, path
@@ -548,7 +548,7 @@ class FakeHasher:
 
 @pytest.fixture
 def hasher(guarded: Guarded) -> FakeHasher:
-    """Auth is off, so that nobody needs a token."""
+    """Auth is off, so no token is required."""
     guarded.disable_auth()
     hasher = FakeHasher()
     guarded.node.authenticator = hasher

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from raftkv.api.gateway import forms as gateway_json
 from raftkv.api.gateway.forms import BASE64, MalformedJSON, decode_text, next_value
 from raftkv.api.gateway.paths import BINDINGS
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.pb import inspect_pb2, kv_pb2, rpc_pb2
 
 REQUESTS = sorted({binding.request for binding in BINDINGS.values()}, key=lambda each: each.DESCRIPTOR.full_name)
 RESPONSES = sorted({binding.response for binding in BINDINGS.values()}, key=lambda each: each.DESCRIPTOR.full_name)
@@ -107,6 +107,11 @@ def test_chunks_join_to_the_same_json(message: Message, chunk_bytes: int) -> Non
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(gateway_json, "CHUNK_BYTES", chunk_bytes)
         assert "".join(BASE64.chunks(message)) == BASE64.to_json(message)
+
+
+@pytest.mark.parametrize(("value", "written"), [("0.5", 0.5), ("-inf", "-Infinity"), ("nan", "NaN")])
+def test_double_is_a_number_unless_json_has_none_for_it(value: str, written: object) -> None:
+    assert json.loads(BASE64.to_json(inspect_pb2.Figure(value=float(value)))) == {"value": written}
 
 
 def test_long_list_is_split_into_many_chunks() -> None:

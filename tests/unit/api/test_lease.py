@@ -234,3 +234,12 @@ def test_many_leases_are_listed_in_steps(client: KeepAlive, monkeypatch: pytest.
     node.run_steps()
     response = rpc_pb2.LeaseLeasesResponse.FromString(call.replies[0])
     assert [each.ID for each in response.leases] == list(range(1, count + 1))
+
+
+def test_grant_over_the_quota_raises_the_alarm(client: KeepAlive) -> None:
+    """AL-21, AL-23. A client cannot fill a real store to within the few bytes that a grant costs."""
+    node, call = client.node, FakeCall()
+    node.quota.allows = lambda _cost: False
+    client.service.grant(call, raw(rpc_pb2.LeaseGrantRequest(TTL=60)))
+    assert call.failure == (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+    assert (node.no_space_alarms, node.proposed) == (1, [])
