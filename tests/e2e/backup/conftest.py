@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.system.launcher.ports import free_port
-from tests.e2e.backup.histories_support import LocalBackup
+from tests.e2e.backup.support import LocalBackup
 from tests.support.backup_service import S3_KEYS, Backup
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
@@ -65,7 +65,7 @@ def s3_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         env=os.environ | S3_KEYS,
     )
 
-    def makes_bucket() -> bool:
+    def creates_bucket() -> bool:
         try:
             request = urllib.request.Request(f"{url}/backups", method="PUT")
             with urllib.request.urlopen(request, timeout=5) as response:
@@ -74,7 +74,7 @@ def s3_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             return False
 
     try:
-        wait_until("the S3 server has a bucket", makes_bucket, 60)
+        wait_until("the S3 server has a bucket", creates_bucket, 60)
         yield url
     finally:
         process.kill()

@@ -182,7 +182,7 @@ def test_a_full_disk_is_reported_even_at_the_last_write(key: Key, capacity_bytes
     encryptor.abort()
 
 
-def test_an_aborted_stream_cannot_pass_for_a_whole_one(key: Key) -> None:
+def test_an_aborted_stream_does_not_decrypt(key: Key) -> None:
     parts: list[bytes] = []
     encryptor = Encryptor(parts.append, (key.public,))
     encryptor.write(bytes(200_000))
@@ -191,7 +191,7 @@ def test_an_aborted_stream_cannot_pass_for_a_whole_one(key: Key) -> None:
         decrypted(b"".join(parts), key)
 
 
-def test_a_failure_of_the_input_is_not_taken_for_corruption(key: Key) -> None:
+def test_an_input_error_is_not_reported_as_corruption(key: Key) -> None:
     def chunks() -> Iterator[bytes]:
         yield pyrage.encrypt(bytes(200_000), [pyrage.x25519.Recipient.from_str(key.public)])[:100_000]
         raise ConnectionResetError
@@ -215,9 +215,9 @@ def test_an_encrypted_snapshot(
     data = (raftkv.directory / "s").read_bytes()
     assert SECRET not in data
     assert SECRET in decrypted(data, key)
-    for verb in ("status", "hashkv", "restore"):
-        assert "s is encrypted, and no private key was given" in raftkv.fails("snapshot", verb, "s")
-        assert f"no private key in {other.file} matches" in raftkv.fails("snapshot", verb, "s", other.identity)
+    for subcommand in ("status", "hashkv", "restore"):
+        assert "s is encrypted, and no private key was given" in raftkv.fails("snapshot", subcommand, "s")
+        assert f"no private key in {other.file} matches" in raftkv.fails("snapshot", subcommand, "s", other.identity)
     assert raftkv.hash_of("s", other.identity, key.identity) == expected
     assert raftkv.hash_of("-", key.identity, stdin=data) == expected
     (raftkv.directory / "cut").write_bytes(data[:-1])
@@ -229,7 +229,7 @@ def test_an_encrypted_snapshot(
 
 
 @pytest.mark.slow
-def test_the_age_tool_reads_our_files_and_we_read_its(raftkv: Raftkv, raftkv_server: Server, client: Client) -> None:
+def test_files_are_compatible_with_the_age_tool(raftkv: Raftkv, raftkv_server: Server, client: Client) -> None:
     identity, target = raftkv.directory / "key", raftkv.directory / "target"
     age("age-keygen", "-o", identity)
     public = age("age-keygen", "-y", identity).decode().strip()
@@ -273,9 +273,9 @@ def test_an_encrypted_backup_needs_the_key_only_to_restore(
     assert b"the state hashes match" in raftkv("backup", "verify", target, "--full", key.identity)
     for words in (("verify", "--full"), ("restore", "--data-dir=new"), ("restore", "--snapshot=s")):
         for identity, expected in (((), "no private key was given"), ((other.identity,), "other.key matches")):
-            said = raftkv.fails("backup", words[0], target, words[1], *identity)
-            assert f"is encrypted to {key.public}" in said
-            assert expected in said
+            stderr = raftkv.fails("backup", words[0], target, words[1], *identity)
+            assert f"is encrypted to {key.public}" in stderr
+            assert expected in stderr
     for revision, expected_hash in hashes.items():
         raftkv("backup", "restore", target, f"--to={revision}", "--snapshot=s", key.identity, other.encrypt_to)
         assert raftkv.hash_of("-", stdin=decrypted((raftkv.directory / "s").read_bytes(), other)) == expected_hash
@@ -289,18 +289,18 @@ def test_an_encrypted_backup_needs_the_key_only_to_restore(
 
 
 @pytest.mark.slow
-def test_each_moment_needs_only_the_key_of_its_time(
+def test_each_revision_needs_only_the_key_in_use_at_its_time(
     raftkv: Raftkv, raftkv_server: Server, client: Client, key: Key, other: Key, tmp_path: Path
 ) -> None:
-    target, moments = tmp_path / "target", []
+    target, points = tmp_path / "target", []
     target.mkdir()
     for each in (None, key, other):
         for _ in range(2):
             revision = client.put("k", str(each)).revision
             flags = [each.encrypt_to] if each else []
             raftkv("backup", "run", target, "--once", f"--endpoints={raftkv_server.endpoint}", *flags)
-            moments.append((revision, client.maintenance.hash_kv(revision).hash, [each.identity] if each else []))
-    for revision, expected, identity in moments[::2]:  # the last revision of a key ends in a file of the next one
+            points.append((revision, client.maintenance.hash_kv(revision).hash, [each.identity] if each else []))
+    for revision, expected, identity in points[::2]:  # the last revision of a key ends in a file of the next one
         snapshot = raftkv("backup", "restore", target, f"--to={revision}", "--snapshot=-", *identity)
         assert raftkv.hash_of("-", stdin=snapshot) == expected
     raftkv("backup", "verify", target)
@@ -317,7 +317,7 @@ def test_retention_needs_no_key_and_a_drill_uses_one(backup: Backup, client: Cli
     wait_until("the first snapshot has expired", lambda: not first.exists(), 60)
     backup.kill()
     backup.start(key.encrypt_to, key.identity, "--verify-every=1h")
-    wait_until("a drill has ended", lambda: "restore drill" in backup.log.read_text(), 60)
+    wait_until("a drill has finished", lambda: "restore drill" in backup.log.read_text(), 60)
     assert "restore drill succeeded" in backup.log.read_text()
 
 

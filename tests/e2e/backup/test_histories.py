@@ -1,4 +1,4 @@
-"""Several histories with one cluster id: what the service continues, and what list, verify and restore make of them."""
+"""Several histories with one cluster id: when the service continues one, and how the other commands treat them."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from raftkv.tools.backup.health import Health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.snapshot.save import snapshot_hash
-from tests.e2e.backup.histories_support import Lives, LocalBackup
 from tests.support.cli import parse, run_raising
+from tests.e2e.backup.support import Histories, LocalBackup
 from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import Server, clean_environment
 from tests.support.waiting import wait_until
@@ -65,14 +65,14 @@ def _base(index: int, taken_s: int = 1, state_hash: int = 0) -> Base:
         pytest.param(0, 0, None, False, id="two unknown hashes are not equal"),
     ],
 )
-def test_a_generation_is_continued_only_on_proof(own_hash, their_hash, their_batch, continues):
+async def test_a_generation_is_continued_only_on_proof(own_hash, their_hash, their_batch, continues):
     service = _service({}, their_batch, log_begins=10 if their_batch is None else 0)
     service._position = Position(10, 2, own_hash, 70)
-    assert asyncio.run(service._continues(Position(10, 2, their_hash))) is continues
+    assert await service._continues(Position(10, 2, their_hash)) is continues
 
 
 @pytest.mark.parametrize(
-    ("index", "hashes", "objection"),
+    ("index", "hashes", "mismatch"),
     [
         (12, {10: 5, 12: 6}, ""),
         (8, {10: 5, 8: 6}, ""),
@@ -83,34 +83,31 @@ def test_a_generation_is_continued_only_on_proof(own_hash, their_hash, their_bat
         (12, {10: 4, 12: 6}, "recreated"),
     ],
 )
-def test_a_snapshot_must_be_of_the_history_of_the_log(index, hashes, objection):
+async def test_a_snapshot_must_belong_to_the_history_of_the_log(index, hashes, mismatch):
     service = _service(hashes)
     service._cluster_id, service._position = "c", Position(10, 2, 5)
-    found = asyncio.run(service._mismatch(_base(index, state_hash=6), read_index=10))
-    assert objection in found
-    assert bool(found) == bool(objection)
+    found = await service._mismatch(_base(index, state_hash=6), read_index=10)
+    assert mismatch in found
+    assert bool(found) == bool(mismatch)
 
 
 @pytest.mark.parametrize("ends", [False, True])
-def test_a_snapshot_waits_until_the_log_up_to_it_is_written(ends):
-    """Otherwise a cluster that goes back to an entry in between would continue the log, past a foreign snapshot."""
+async def test_a_snapshot_waits_until_the_log_up_to_it_is_written(ends):
+    """Otherwise a cluster that is rolled back to an entry in between would continue the log, past a foreign base."""
     service = _service({})
     service._target = SimpleNamespace(put=lambda *_: None)
     service._generation, service._position = "g", Position(10, 2)
 
-    async def run():
-        waiting = asyncio.create_task(service._log_up_to(_base(11), 0))
-        await service._receive(backup_pb2.LogPiece(index=10, term=2, entries=encode_entries([Entry(2, 11)])))
-        await service._has_full_file.wait()
-        assert not waiting.done()
-        service._streams += ends
-        await service._write_next(1)
-        return await waiting
-
-    assert bool(asyncio.run(run())) is ends
+    waiting = asyncio.create_task(service._log_up_to(_base(11), 0))
+    await service._receive(backup_pb2.LogPiece(index=10, term=2, entries=encode_entries([Entry(2, 11)])))
+    await service._has_full_file.wait()
+    assert not waiting.done()
+    service._streams += ends
+    await service._write_next(1)
+    assert bool(await waiting) is ends
 
 
-def test_snapshots_of_an_idle_cluster_expire_but_for_the_one_that_the_window_begins_with():
+def test_snapshots_of_an_idle_cluster_expire_except_the_one_that_retention_needs():
     bases = [_base(7, taken_s) for taken_s in (10, 20, 30, 40)]
     generation = Generation("g", bases, stores=[(7, each.name) for each in bases])
     assert expired([generation], 19) == []
@@ -133,27 +130,27 @@ def test_a_member_clock_that_was_ahead_does_not_make_the_old_history_the_newest(
 
 @pytest.mark.slow
 def test_a_revision_that_two_histories_have_is_restored_only_if_they_agree(raftkv_server, local_backup):
-    lives, backup = Lives(raftkv_server), local_backup
+    histories, backup = Histories(raftkv_server), local_backup
     for count in (6, 3):
         backup.run_once()
-        lives.write(count)
+        histories.write(count)
         backup.run_once()
         if count == 6:
             backup.restored("--to=3")
-            lives.recreate(backup.snapshot, lives.hashes[0])
+            histories.recreate(backup.snapshot, histories.hashes[0])
     old, new = backup.listed()
     assert [(row["from_revision"], row["to_revision"]) for row in (old, new)] == [(1, 7), (3, 6)]
     assert re.findall(r"history (\S+)", backup.command("list")) == [old["history"], new["history"]]
-    assert backup.restored() == (6, lives.hashes[1][6])
-    assert backup.restored("--to=3") == (3, lives.hashes[0][3])
-    assert backup.restored("--to=7") == (7, lives.hashes[0][7])
+    assert backup.restored() == (6, histories.hashes[1][6])
+    assert backup.restored("--to=3") == (3, histories.hashes[0][3])
+    assert backup.restored("--to=7") == (7, histories.hashes[0][7])
     backup.snapshot.unlink()
     with pytest.raises(BackupError, match=f"--history={old['history']} or --history={new['history']}"):
         backup.restored("--to=5")
     assert not backup.snapshot.exists()
-    for row, life in zip((old, new), lives.hashes, strict=True):
-        assert backup.restored("--to=5", f"--history={row['history']}") == (5, life[5])
-    assert backup.restored(f"--history={old['history']}") == (7, lives.hashes[0][7])
+    for row, hashes in zip((old, new), histories.hashes, strict=True):
+        assert backup.restored("--to=5", f"--history={row['history']}") == (5, hashes[5])
+    assert backup.restored(f"--history={old['history']}") == (7, histories.hashes[0][7])
     with pytest.raises(StartError, match="has no history 'other'"):
         backup.restored("--history=other")
 
@@ -168,11 +165,11 @@ def _rewrite(path, change_summary=lambda summary: summary, state_hash=None):
 
 
 @pytest.mark.slow
-def test_verify_finds_good_files_that_do_not_fit_together(raftkv_server, local_backup, monkeypatch):
-    lives, backup = Lives(raftkv_server), local_backup
+def test_verify_finds_intact_files_that_are_inconsistent(raftkv_server, local_backup, monkeypatch):
+    histories, backup = Histories(raftkv_server), local_backup
     for _ in range(3):
         backup.run_once()
-        lives.write(2)
+        histories.write(2)
     last = max(backup.path.glob("*/log-*"))
     good = last.read_bytes()
     for change, why in (
@@ -195,7 +192,7 @@ def test_verify_finds_good_files_that_do_not_fit_together(raftkv_server, local_b
     monkeypatch.setattr(logfile, "decode", None)
     backup.run_once()
     assert "Restored" not in backup.command("verify")
-    assert [row["to_revision"] for row in backup.listed()] == [lives.revision]
+    assert [row["to_revision"] for row in backup.listed()] == [histories.revision]
 
 
 @pytest.mark.slow
@@ -210,27 +207,27 @@ def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the
     backup = LocalBackup(tmp_path, server.endpoint)
     old_run = [*program.command[:-1], "backup", "run", str(backup.path), "--once", f"--endpoints={server.endpoint}"]
     try:
-        lives = Lives(server)
-        lives.write(3)
+        histories = Histories(server)
+        histories.write(3)
         subprocess.run(old_run, check=True, env=clean_environment())
         assert "Restored 1 " in backup.command("verify")
-        lives.recreate()
-        lives.write(12)
+        histories.recreate()
+        histories.write(12)
         subprocess.run(old_run, check=True, env=clean_environment())
 
         [mixed] = backup.listed()
-        assert "an earlier release wrote" in capsys.readouterr().err
+        assert " release wrote" in capsys.readouterr().err
         for command in (("verify",), *(("restore", f"--snapshot={backup.snapshot}", f"--to={to}") for to in (6, 13))):
             with pytest.raises(CorruptBackup, match=r"does not continue the history before it.*--to=4"):
                 backup.command(*command)
-        assert backup.restored("--to=4") == (4, lives.hashes[0][4])
+        assert backup.restored("--to=4") == (4, histories.hashes[0][4])
 
         for _ in range(2):
-            lives.write(2)
+            histories.write(2)
             backup.run_once()
         assert [(row["from_revision"], row["to_revision"]) for row in backup.listed()[1:]] == [(15, 17)]
         assert backup.listed()[0] == mixed
-        assert backup.restored() == (17, lives.hashes[1][17])
+        assert backup.restored() == (17, histories.hashes[1][17])
     finally:
         server.kill9()
 

@@ -13,22 +13,22 @@ from datetime import UTC, datetime
 import pytest
 
 from raftkv.tools.backup.errors import BackupError
-from tests.e2e.backup.histories_support import HOUR_S, Lives, LocalBackup
+from tests.e2e.backup.support import HOUR_S, Histories, LocalBackup
 from tests.support.waiting import wait_until
 
 SEEDS = [int(each) for each in os.environ.get("RAFTKV_BACKUP_SEEDS", "1,2").split(",")]
 SHORT_KEEP_S = 1
 
 
-class Story:
-    def __init__(self, seed: int, lives: Lives, backup: LocalBackup) -> None:
-        self.random, self.lives, self.backup = random.Random(seed), lives, backup
+class Scenario:
+    def __init__(self, seed: int, histories: Histories, backup: LocalBackup) -> None:
+        self.random, self.histories, self.backup = random.Random(seed), histories, backup
         self.promises: list[tuple[float, int, int]] = []
         """(time, revision, HashKV): the backup had this state, and it was still the cluster's at that time."""
         self.kept_since = 0.0
         """Retention was allowed to delete what is older."""
 
-    def play(self) -> None:
+    def run(self) -> None:
         events = [self.write, self.idle, self.kill_service, self.recreate, self.restore, self.force_new_cluster]
         events += [self.recreate_unseen, self.kill_service]
         self.random.shuffle(events)
@@ -41,44 +41,44 @@ class Story:
     def catch_up(self) -> None:
         if not self.backup.is_running:
             self.backup.start(base_every_s=self.random.choice((0.5, HOUR_S)))
-        began_s, state = time.time(), (self.lives.revision, self.lives.hashes[-1][self.lives.revision])
+        started_s, state = time.time(), (self.histories.revision, self.histories.hashes[-1][self.histories.revision])
         # Not health.revision, which waits for a confirmation: `list` must know the newest revision without one.
         wait_until("list has the newest revision", lambda: self._newest() == state, 60)
-        self.promises.append((began_s, *state))
+        self.promises.append((started_s, *state))
 
     def _newest(self) -> tuple[int, int] | None:
         rows = self.backup.listed()
-        return self.backup.restored() if rows and rows[-1]["to_revision"] == self.lives.revision else None
+        return self.backup.restored() if rows and rows[-1]["to_revision"] == self.histories.revision else None
 
     def write(self) -> None:
         for _ in range(self.random.randint(2, 4)):
-            self.lives.write(self.random.randint(1, 4))
+            self.histories.write(self.random.randint(1, 4))
             self.catch_up()
 
     def idle(self) -> None:
         """With a short window: old histories expire, and so must snapshots of an unchanged store."""
         self.catch_up()
         self.backup.kill()
-        began_s = time.time()
+        started_s = time.time()
         self.backup.start(base_every_s=0.5, keep_s=SHORT_KEEP_S)
 
         def has_expired() -> bool:
-            return min(row["from_time"] for row in self.backup.listed()) > began_s + 1
+            return min(row["from_time"] for row in self.backup.listed()) > started_s + 1
 
         wait_until("snapshots of the idle cluster expire", has_expired, 60)
         self.backup.kill()
         self.kept_since = time.time() - SHORT_KEEP_S
-        assert self.backup.listed()[0]["from_time"] <= self.kept_since, "the window is whole"
+        assert self.backup.listed()[0]["from_time"] <= self.kept_since, "the retention period is intact"
 
     def kill_service(self) -> None:
-        self.lives.write(self.random.randint(1, 4))
+        self.histories.write(self.random.randint(1, 4))
         self.backup.start(base_every_s=0.1)
-        self.lives.write(self.random.randint(1, 9))
+        self.histories.write(self.random.randint(1, 9))
         self.backup.kill(after_changes=self.random.randint(1, 6))
 
     def recreate(self) -> None:
         self.catch_up()
-        self.lives.recreate()
+        self.histories.recreate()
         self.write()
 
     def recreate_unseen(self) -> None:
@@ -86,27 +86,27 @@ class Story:
         ends with a snapshot the first time, and with a log file the second time."""
         for at in range(3):
             self.backup.kill()
-            self.lives.recreate()
-            self.lives.write(12 * at + self.random.randint(1, 4))
+            self.histories.recreate()
+            self.histories.write(12 * at + self.random.randint(1, 4))
             self.catch_up()
             if at:
-                self.lives.write(1)
+                self.histories.write(1)
                 self.catch_up()
 
     def restore(self) -> None:
         row = self.random.choice(self.backup.listed())
         to = self.random.randint(row["from_revision"], row["to_revision"])
         revision, hash_ = self.backup.restored(f"--history={row['history']}", f"--to={to}")
-        life = next(each for each in self.lives.hashes if each.get(revision) == hash_)
+        hashes = next(each for each in self.histories.hashes if each.get(revision) == hash_)
         if self.random.random() < 0.5:
             self.catch_up()
             self.backup.restored(f"--history={row['history']}", f"--to={to}")
-        self.lives.recreate(self.backup.snapshot, life)
+        self.histories.recreate(self.backup.snapshot, hashes)
         self.write()
 
     def force_new_cluster(self) -> None:
         self.catch_up()
-        self.lives.force_new_cluster()
+        self.histories.force_new_cluster()
         self.write()
 
     def check(self) -> None:
@@ -129,7 +129,7 @@ class Story:
         assert [revision for revision, _ in states] == revisions
         times = {datetime.fromtimestamp(row[each], UTC).isoformat() for each in ("from_time", "to_time")}
         states += [self.backup.restored(history, f"--to={each}") for each in times]
-        assert any(set(states) <= life.items() for life in self.lives.hashes), "all are states of one cluster"
+        assert any(set(states) <= hashes.items() for hashes in self.histories.hashes), "all are states of one cluster"
 
     def _check_without_history(self, rows: list[dict], revision: int) -> None:
         states = self._states(rows, revision)
@@ -147,4 +147,4 @@ class Story:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_whatever_is_listed_and_verified_restores_to_the_right_state(raftkv_server, local_backup, seed):
-    Story(seed, Lives(raftkv_server), local_backup).play()
+    Scenario(seed, Histories(raftkv_server), local_backup).run()

@@ -1,4 +1,4 @@
-"""What survives: a killed service, a target that is away, a restarted member, a lost leader."""
+"""The backup survives a killed service, an unavailable target, a restarted member and a lost leader."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 
 def _write(client: Client, count: int, name: str = "k") -> list[int]:
-    """Also several revisions in one entry, deletes and leases; the revisions."""
+    """Puts, mixed with deletes and transactions. Returns the revisions of the puts."""
     revisions = []
     for number in range(count):
         revisions.append(client.put(f"{name}{number % 9}", f"{number}" * 50).revision)
@@ -32,13 +32,11 @@ def _write(client: Client, count: int, name: str = "k") -> list[int]:
 
 
 @pytest.mark.slow
-def test_a_service_that_is_killed_at_any_moment_loses_no_revision(
-    backup: Backup, client: Client, tmp_path: Path
-) -> None:
+def test_a_killed_service_loses_no_revision(backup: Backup, client: Client, tmp_path: Path) -> None:
     revisions = _write(client, 10)
-    for life in range(4):
+    for attempt in range(4):
         backup.start()
-        if life == 0:
+        if attempt == 0:
             backup.wait_for(revisions[-1])
             first = revisions[-1]
         revisions += _write(client, 60)
@@ -79,13 +77,13 @@ def test_a_restore_to_a_time_ends_with_that_second(backup: Backup, client: Clien
 
 
 @pytest.mark.slow
-def test_a_target_that_was_away_is_caught_up(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_the_backup_catches_up_after_the_target_was_unavailable(backup: Backup, client: Client, tmp_path: Path) -> None:
     backup.start()
     backup.wait_for(client.put("k", "v").revision)
     target, away = Path(backup.target), tmp_path / "unmounted"
     target.rename(away)
     revisions = _write(client, 50)
-    wait_until("the log says so", lambda: "cannot write to" in backup.log.read_text())
+    wait_until("the failure is logged", lambda: "cannot write to" in backup.log.read_text())
     assert not target.exists(), "nothing may be written below a disk that is not mounted"
     assert backup.metrics()["raftkv_backup_waiting_bytes"] > 0
     away.rename(target)
@@ -96,27 +94,29 @@ def test_a_target_that_was_away_is_caught_up(backup: Backup, client: Client, tmp
 
 
 @pytest.mark.slow
-def test_a_service_that_is_killed_leaves_no_copy_of_the_store(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_a_killed_service_leaves_no_snapshot_in_the_work_directory(
+    backup: Backup, client: Client, tmp_path: Path
+) -> None:
     work_dir, target = tmp_path / "work", Path(backup.target)
     work_dir.mkdir()
     backup.start("--base-every=1s", f"--work-dir={work_dir}")
     backup.wait_for(client.put("k", "v").revision)
-    target.rename(tmp_path / "unmounted")  # the next copy has to wait
+    target.rename(tmp_path / "unmounted")  # the next snapshot has to wait
     assert backup.process is not None
     descriptors = Path(f"/proc/{backup.process.pid}/fd")
 
-    def has_a_copy() -> bool:
+    def has_snapshot() -> bool:
         with suppress(FileNotFoundError):
             return any(each.readlink().parent == work_dir for each in descriptors.iterdir())
         return False
 
-    wait_until("a copy waits", lambda: "cannot write to" in backup.log.read_text() and has_a_copy())
+    wait_until("a snapshot is waiting", lambda: "cannot write to" in backup.log.read_text() and has_snapshot())
     backup.kill()
     assert not any(work_dir.iterdir())
 
 
 @pytest.mark.slow
-def test_a_full_target_is_caught_up_when_it_has_room(raftkv_server: Server, client: Client, tmp_path: Path) -> None:
+def test_the_backup_catches_up_after_the_target_was_full(raftkv_server: Server, client: Client, tmp_path: Path) -> None:
     (tmp_path / "disk").mkdir()
     with small_file_system(tmp_path / "disk", 4) as disk:
         backup = Backup(str(disk), raftkv_server.endpoint, tmp_path)
@@ -126,7 +126,7 @@ def test_a_full_target_is_caught_up_when_it_has_room(raftkv_server: Server, clie
             ballast = disk / "ballast"
             ballast.write_bytes(bytes(shutil.disk_usage(disk).free))
             revision = client.put("k", os.urandom(100_000)).revision
-            wait_until("the log says so", lambda: "No space left" in backup.log.read_text())
+            wait_until("the failure is logged", lambda: "No space left" in backup.log.read_text())
             ballast.unlink()
             backup.wait_for(revision)
             assert backup.run("verify").returncode == 0
@@ -169,7 +169,7 @@ def test_corruption_is_found_and_rejected(backup: Backup, client: Client, tmp_pa
 
 
 @pytest.mark.slow
-def test_a_backup_goes_on_when_leaders_are_lost(tmp_path: Path) -> None:
+def test_the_backup_continues_when_leaders_are_lost(tmp_path: Path) -> None:
     cluster = Cluster(RAFTKV, tmp_path / "cluster", 3)
     (tmp_path / "target").mkdir()
     endpoints = ",".join(member.endpoint for member in cluster.members)

@@ -22,7 +22,7 @@ STORE = bytes(range(256)) * 4
 DIGEST = hashlib.sha256(STORE).digest()
 NO_LEADER = (Code.UNAVAILABLE, "etcdserver: no leader")
 LEARNER = (Code.UNAVAILABLE, "etcdserver: rpc not supported for learner")
-BREAKS_OFF = (Code.UNAVAILABLE, "it breaks off")
+INTERRUPTED = (Code.UNAVAILABLE, "stream reset")
 HANGS = "hangs"
 
 
@@ -32,7 +32,7 @@ def snapshot_of(byte):
 
 
 class Member:
-    """`consensus`: what becomes of linearizable reads and logins. `end`: how the stream ends after its blobs."""
+    """`consensus`: the outcome of linearizable reads and logins. `end`: how the stream ends after its blobs."""
 
     def __init__(self, blobs, end, consensus, revision):
         self.blobs, self.end, self.consensus, self.revision = blobs, end, consensus, revision
@@ -124,7 +124,7 @@ def file(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def impatient(file, monkeypatch):
+def short_timeout(file, monkeypatch):
     """For tests that wait until a confirmation has timed out."""
     monkeypatch.setattr("raftkv.tools.snapshot.download.REQUEST_S", 1.0)
 
@@ -137,7 +137,7 @@ def save(file, members, *flags):
     "blobs",
     [[STORE, DIGEST], [STORE + DIGEST], [STORE[:100], STORE[100:] + DIGEST[:5], DIGEST[5:]], [STORE, b"", DIGEST]],
 )
-def test_wherever_the_server_cuts(blobs, serve, file):
+def test_chunk_boundaries_do_not_matter(blobs, serve, file):
     """MT-10, MT-11."""
     assert save(file, [serve(*blobs)]) == 0
     assert file.read_bytes() == STORE + DIGEST
@@ -160,8 +160,8 @@ def test_with_a_token(serve, file, capsys):
         ([STORE[:512], DIGEST], None, "does not match the SHA-256"),
         ([STORE], None, "not a complete snapshot"),
         ([], None, "not a complete snapshot"),
-        ([STORE], (Code.INTERNAL, "it breaks off"), "it breaks off"),
-        ([STORE, DIGEST], BREAKS_OFF, "it breaks off"),
+        ([STORE], (Code.INTERNAL, "stream reset"), "stream reset"),
+        ([STORE, DIGEST], INTERRUPTED, "stream reset"),
     ],
 )
 def test_a_failed_download_leaves_nothing(blobs, end, text, serve, file, capsys):
@@ -170,7 +170,7 @@ def test_a_failed_download_leaves_nothing(blobs, end, text, serve, file, capsys)
     assert list(file.parent.iterdir()) == []
 
 
-def test_an_earlier_release_cannot_give_the_format_of_etcd(serve, file, capsys):
+def test_an_older_release_cannot_send_etcd_format(serve, file, capsys):
     assert save(file, [serve(STORE, DIGEST)], "--format=etcd") == 1
     assert "this member runs an older release" in capsys.readouterr().err
     assert list(file.parent.iterdir()) == []
@@ -193,7 +193,7 @@ def test_on_a_full_disk(serve, file, monkeypatch, capsys):
 
 @pytest.mark.parametrize("flags", [(), ("--allow-stale",)])
 @pytest.mark.parametrize("consensus", [NO_LEADER, LEARNER, HANGS])
-def test_a_member_that_is_not_confirmed_is_passed_over(consensus, flags, serve, file, capsys):
+def test_a_member_that_is_not_confirmed_is_skipped(consensus, flags, serve, file, capsys):
     members = [serve(snapshot_of(b"o"), consensus=consensus), serve(snapshot_of(b"n"))]
     assert save(file, members, *flags) == 0
     assert file.read_bytes() == snapshot_of(b"n")
@@ -201,12 +201,12 @@ def test_a_member_that_is_not_confirmed_is_passed_over(consensus, flags, serve, 
 
 
 def test_the_next_member_takes_over_a_broken_download(serve, file):
-    assert save(file, [serve(STORE, end=BREAKS_OFF), serve(snapshot_of(b"n"))]) == 0
+    assert save(file, [serve(STORE, end=INTERRUPTED), serve(snapshot_of(b"n"))]) == 0
     assert file.read_bytes() == snapshot_of(b"n")
 
 
 @pytest.mark.parametrize("consensus", [NO_LEADER, LEARNER, HANGS])
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys):
     file.write_bytes(b"yesterday")
     assert save(file, [serve(STORE, DIGEST, consensus=consensus)]) == 1
@@ -217,7 +217,7 @@ def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys)
 @pytest.mark.parametrize(
     ("name", "flags"), [("raftkv", ["--allow-stale"]), ("etcdctl", []), ("etcdctl", ["--user=root:right"])]
 )
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_a_stale_snapshot_is_the_newest_one_and_has_a_warning(name, flags, serve, file, monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", [name])
     old = serve(snapshot_of(b"o"), consensus=NO_LEADER, revision=2)
@@ -250,12 +250,12 @@ def test_the_command_timeout_includes_the_download(serve, file, monkeypatch, cap
     assert list(file.parent.iterdir()) == []
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_by_default_a_download_may_take_longer_than_a_request(serve, file):
     assert save(file, [serve(STORE, DIGEST, end=1.3)]) == 0
 
 
-def test_a_member_that_stops_sending_is_given_up(serve, file, monkeypatch, capsys):
+def test_a_member_that_stops_sending_times_out(serve, file, monkeypatch, capsys):
     monkeypatch.setattr("raftkv.client._aio.maintenance.SNAPSHOT_SILENCE_S", 0.1)
     assert save(file, [serve(STORE, end=HANGS)]) == 1
     assert "has sent nothing for 0.1 s" in capsys.readouterr().err
@@ -266,13 +266,13 @@ def test_a_member_that_stops_sending_is_given_up(serve, file, monkeypatch, capsy
 
 def test_two_members_are_never_mixed_in_standard_output(serve, file, monkeypatch, capfdbinary):
     monkeypatch.setattr("raftkv.tools.snapshot.download.HEAD_START_S", 60.0)
-    assert save("-", [serve(STORE, end=BREAKS_OFF), serve(snapshot_of(b"n"))]) == 1
+    assert save("-", [serve(STORE, end=INTERRUPTED), serve(snapshot_of(b"n"))]) == 1
     out, err = capfdbinary.readouterr()
     assert out == STORE
     assert b"What was written is incomplete" in err
 
 
-def test_a_reader_that_leaves_is_a_failure(serve, monkeypatch, capsys):
+def test_a_closed_pipe_is_a_failure(serve, monkeypatch, capsys):
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w") as stdout:

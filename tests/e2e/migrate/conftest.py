@@ -1,13 +1,15 @@
-"""Two members that know nothing of each other."""
+"""Two independent single-node clusters."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import pytest
 
 from raftkv.client import Client
 from raftkv.testing._sandbox import clear_store
+from tests.e2e.migrate.support import RunImport
+from tests.support.forked_cli import ForkedCli
 from tests.support.processes import RAFTKV, Server
 
 
@@ -27,6 +29,16 @@ def old_member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture(scope="session")
 def new_member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     yield from _member(tmp_path_factory, "new")
+
+
+@pytest.fixture(scope="session")
+def run_import() -> Iterator[RunImport]:
+    def run(*argv: str, environ: Mapping[str, str] | None = None) -> tuple[int, str]:
+        done = cli.run(("import", "--command-timeout=60s", *argv), environ=environ)
+        return done.returncode, (done.stdout + done.stderr).decode()
+
+    with ForkedCli() as cli:
+        yield run
 
 
 def _emptied(server: Server) -> Iterator[Client]:

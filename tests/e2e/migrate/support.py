@@ -1,10 +1,10 @@
-"""`raftkv import` as a process of its own, and a comparison of two clusters that does not use it."""
+"""`raftkv import` in the background, and an independent comparison of two clusters."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 from raftkv.client import Client
@@ -12,21 +12,23 @@ from tests.support.processes import clean_environment
 from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError, wait_until
 
 RESERVED = b"~raftkv-import"
+RunImport = Callable[..., tuple[int, str]]
+"""Runs the command with these flags, and returns its exit code and output."""
 
 
 class Import:
-    """Use it in `with`: at the end the process is gone."""
+    """A context manager that kills the process on exit."""
 
-    def __init__(self, directory: Path, *argv: str, environ: Mapping[str, str] | None = None) -> None:
+    def __init__(self, directory: Path, *argv: str) -> None:
         self._log = directory / "import.log"
         with self._log.open("ab") as log:
-            self._begin = log.tell()
+            self._offset = log.tell()
             self.process = subprocess.Popen(
                 (sys.executable, "-m", "raftkv", "import", "--command-timeout=60s", *argv),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env=clean_environment() | dict(environ or {}),
+                env=clean_environment(),
             )
 
     def __enter__(self) -> Import:
@@ -38,29 +40,23 @@ class Import:
 
     @property
     def text(self) -> str:
-        return self._log.read_bytes()[self._begin :].decode()
+        return self._log.read_bytes()[self._offset :].decode()
 
-    def wait_says(self, text: str, timeout_s: float = 4 * WAIT_TIMEOUT_S) -> None:
-        def look() -> bool:
+    def wait_for_output(self, text: str, timeout_s: float = 4 * WAIT_TIMEOUT_S) -> None:
+        def has_text() -> bool:
             assert text in self.text or self.process.poll() is None, self.text
             return text in self.text
 
         try:
-            wait_until(f"the import says {text!r}", look, timeout_s)
+            wait_until(f"the import prints {text!r}", has_text, timeout_s)
         except WaitTimeoutError as late:
             raise WaitTimeoutError(f"{late}\n{self.text}") from late
 
     def wait_follows(self) -> None:
-        self.wait_says("Both sides are equal")
+        self.wait_for_output("Both sides are equal")
 
-    def wait_end(self, timeout_s: float = 120.0) -> int:
+    def wait_exit(self, timeout_s: float = 120.0) -> int:
         return self.process.wait(timeout_s)
-
-
-def run_import(directory: Path, *argv: str, environ: Mapping[str, str] | None = None) -> tuple[int, str]:
-    """Exit code and output."""
-    with Import(directory, *argv, environ=environ) as running:
-        return running.wait_end(), running.text
 
 
 def content(client: Client, prefix: bytes = b"") -> dict[bytes, tuple[bytes, int]]:

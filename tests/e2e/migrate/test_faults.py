@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, EtcdError, Op
-from tests.e2e.migrate.support import Import, content, run_import
+from tests.e2e.migrate.support import Import, RunImport, content
 from tests.support import etcd_tools
 from tests.support.cluster import Cluster
 from tests.support.processes import RAFTKV, Program
@@ -99,7 +99,7 @@ def clusters(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[C
     indirect=True,
 )
 def test_nothing_is_lost_when_members_and_the_import_are_killed(
-    clusters: tuple[Cluster, Cluster], tmp_path: Path
+    clusters: tuple[Cluster, Cluster], run_import: RunImport, tmp_path: Path
 ) -> None:
     old, new = clusters
     sources, targets = ([member.endpoint for member in cluster.members] for cluster in clusters)
@@ -110,7 +110,7 @@ def test_nothing_is_lost_when_members_and_the_import_are_killed(
         with Clients(sources) as clients:
             clients.wait_more(50)
             with Import(tmp_path, *flags):
-                wait_until("the copy has begun", lambda: target.count() > 100, 120)
+                wait_until("the copy has started", lambda: target.count() > 100, 120)
             with Import(tmp_path, *flags) as running:  # the first one was killed
                 running.wait_follows()
                 clients.wait_more()
@@ -124,7 +124,7 @@ def test_nothing_is_lost_when_members_and_the_import_are_killed(
                 old.restart(member)
                 assert running.process.poll() is None, running.text
             clients.wait_more()  # the second one was killed
-        code, text = run_import(tmp_path, *flags, "--until-synced")
+        code, text = run_import(*flags, "--until-synced")
         assert code == 0, text
         assert content(target) == content(source)
         assert len(content(source)) > 5000

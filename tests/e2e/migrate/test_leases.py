@@ -9,7 +9,7 @@ from raftkv.config import load
 from raftkv.state.etcdfiles.bbolt.reader import BboltReader
 from raftkv.state.etcdfiles.bbolt.writer import FileWriter, SmallBucket
 from raftkv.tools.snapshot.restore import restore
-from tests.e2e.migrate.support import Import, content, run_import
+from tests.e2e.migrate.support import Import, RunImport, content
 from tests.support.archives import unpack
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 Sides = tuple[str, ...]
 
 
-def test_a_new_lease_comes_and_a_revoked_one_goes(source: Client, target: Client, sides: Sides, tmp_path: Path) -> None:
+def test_grants_and_revocations_are_mirrored(source: Client, target: Client, sides: Sides, tmp_path: Path) -> None:
     with Import(tmp_path, *sides) as running:
         running.wait_follows()
         kept, revoked = source.leases.grant(600).id, source.leases.grant(600).id
@@ -26,12 +26,12 @@ def test_a_new_lease_comes_and_a_revoked_one_goes(source: Client, target: Client
         wait_until("the keys arrive", lambda: len(content(target)) == 2)
         source.put("b", "2", lease=kept)
         source.leases.revoke(revoked)
-        wait_until("the revoked lease ends", lambda: target.leases.list() == (kept,))
+        wait_until("the mirror is revoked", lambda: target.leases.list() == (kept,))
         assert content(target) == {b"b": (b"2", kept)}
 
 
-def test_keys_come_back_whose_lease_expired_while_no_import_ran(
-    source: Client, target: Client, sides: Sides, tmp_path: Path
+def test_keys_are_copied_again_if_their_mirror_expired_between_runs(
+    source: Client, target: Client, sides: Sides, run_import: RunImport, tmp_path: Path
 ) -> None:
     lease = source.leases.grant(600).id
     source.put("a", "1", lease=lease)
@@ -40,19 +40,19 @@ def test_keys_come_back_whose_lease_expired_while_no_import_ran(
         running.wait_follows()
     target.leases.revoke(lease)
     assert target.get("a") is None
-    code, text = run_import(tmp_path, *sides, "--until-synced")
+    code, text = run_import(*sides, "--until-synced")
     assert code == 0, text
     assert content(target) == {b"a": (b"1", lease), b"b": (b"1", 0)}
 
 
 def test_a_lease_id_that_the_target_uses_is_replaced(
-    source: Client, target: Client, sides: Sides, tmp_path: Path
+    source: Client, target: Client, sides: Sides, run_import: RunImport
 ) -> None:
     for client in (source, target):
         client.leases.grant(300, id=77)
     target.put("mine", "1", lease=77)
     source.put("jobs/1", "1", lease=77)
-    code, text = run_import(tmp_path, *sides, "--prefix=jobs/", "--until-synced")
+    code, text = run_import(*sides, "--prefix=jobs/", "--until-synced")
     assert code == 0, text
     kv = target.get("jobs/1")
     assert kv is not None
@@ -61,8 +61,8 @@ def test_a_lease_id_that_the_target_uses_is_replaced(
     assert target.leases.info(kv.lease).ttl <= 302
 
 
-def test_keys_whose_lease_is_gone_arrive(target: Client, tmp_path: Path) -> None:
-    """etcd keeps them if its store lost the lease, and no request could make them."""
+def test_keys_whose_lease_is_gone_arrive(target: Client, run_import: RunImport, tmp_path: Path) -> None:
+    """etcd keeps them if its store lost the lease, although no request can create such keys."""
     unpack(next((Path(__file__).parents[1] / "etcdfiles").glob("etcd-*.tar.xz")), tmp_path)
     with BboltReader(tmp_path / "snapshot.db") as file:
         buckets = [SmallBucket(name, bucket.items()) for name, bucket in file.buckets() if name != b"lease"]
@@ -74,9 +74,7 @@ def test_keys_whose_lease_is_gone_arrive(target: Client, tmp_path: Path) -> None
     try:
         with Client(server.start().endpoint) as source:
             assert any(lease for _, lease in content(source).values())
-            code, text = run_import(
-                tmp_path, "--from", server.endpoint, "--endpoints", *target.endpoints, "--until-synced"
-            )
+            code, text = run_import("--from", server.endpoint, "--endpoints", *target.endpoints, "--until-synced")
             assert code == 0, text
             assert content(target) == {key: (value, 0) for key, (value, _) in content(source).items()}
     finally:

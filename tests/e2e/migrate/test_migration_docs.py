@@ -26,7 +26,7 @@ def test_examples(source: Client, target: Client, tmp_path: Path) -> None:
         source.txn().then(*(Op.put(f"k{number}", "x") for number in range(start, start + 100))).commit()
     goal = target.delete("k").header.revision + 100
     while source.put("k0", "x").revision <= goal:
-        pass  # the page tells of a source with more history
+        pass  # the page shows a source with more history
     raftkv_script(tmp_path)
     environ = clean_environment()
     environ["PATH"] = f"{tmp_path}:{environ['PATH']}"

@@ -1,4 +1,4 @@
-"""A store replaced by another member's, offline: what becomes of the log, what is refused, and what a crash leaves."""
+"""Rebuilding a store from a peer's snapshot: the effect on the log, rejections, and crashes."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ from tests.unit.server.peers_support import no_inspection, peer_service
 
 OURS, PEER = "m1", "m2"
 PORTS: Final = {OURS: 1, PEER: 2}
-"""For the members' ids; where the peer really listens, it says itself."""
+"""For the members' ids; the peer reports where it really listens."""
 VOTE: Final = 0xB0B
 
 
 def config(directory: Path, name: str, token: str = "cluster") -> Config:
-    """Of one of two members that were founded together."""
+    """The settings of a member of a two-member cluster."""
     urls = {each: f"http://127.0.0.1:{port}" for each, port in PORTS.items()}
     argv = {
         "data-dir": directory,
@@ -59,15 +59,15 @@ def put(index: int, term: int, text: str) -> Entry:
 
 
 @dataclass(kw_only=True)
-class Story:
-    """What a member has in its log, from entry 2 on (entry 1 of a cluster is its founding), and in its store."""
+class MemberState:
+    """The log of a member from entry 2 on (entry 1 is the bootstrap), and its store."""
 
     name: str
     terms: list[int]
     """Of entry 2, 3, ..."""
     applied: int
     text: str = "right"
-    """What its store says; the log is right."""
+    """The value in its store. The log always has the right one."""
     hard_term: int = 0
     """The last entry's unless given."""
     token: str = "cluster"
@@ -89,7 +89,7 @@ def directories(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
 
 
 class _Host:
-    """As much of a node as the peer service asks for in these tests."""
+    """The parts of a node that the peer service needs."""
 
     def __init__(self, booted: Booted, url: str) -> None:
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
@@ -139,12 +139,9 @@ async def serving(directory: Path, token: str = "cluster") -> AsyncIterator[Peer
         close(booted)
 
 
-def run(ours: Path, peers: Path, token: str = "cluster") -> Rebuilt:
-    async def scenario() -> Rebuilt:
-        async with serving(peers, token) as peer:
-            return await rebuild(ours, ours / "member" / "wal", peer.url)
-
-    return asyncio.run(scenario())
+async def run(ours: Path, peers: Path, token: str = "cluster") -> Rebuilt:
+    async with serving(peers, token) as peer:
+        return await rebuild(ours, ours / "member" / "wal", peer.url)
 
 
 def booted_again(directory: Path) -> AbstractContextManager[Booted]:
@@ -162,15 +159,15 @@ def leftovers(directory: Path) -> list[str]:
     return sorted(path.name for pattern in ("received-*", "incoming*", "data.mdb.*") for path in store.glob(pattern))
 
 
-# --- what becomes of the log ------------------------------------------------------------------------------------------
+# --- the effect on the log --------------------------------------------------------------------------------------------
 
 
-def test_a_log_that_holds_the_last_entry_of_the_copy_is_kept(directories: tuple[Path, Path]) -> None:
-    """The copy is older than what this member has acknowledged: only its log has the rest."""
+async def test_a_log_that_has_the_last_entry_of_the_snapshot_is_kept(directories: tuple[Path, Path]) -> None:
+    """The snapshot is older than what this member has acknowledged: only its log has the rest."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 7, applied=6, text="wrong", hard_term=3).write(ours)
-    Story(name=PEER, terms=[1] * 4, applied=5).write(peers)
-    rebuilt = run(ours, peers)
+    MemberState(name=OURS, terms=[1] * 7, applied=6, text="wrong", hard_term=3).write(ours)
+    MemberState(name=PEER, terms=[1] * 4, applied=5).write(peers)
+    rebuilt = await run(ours, peers)
     assert (rebuilt.copy, rebuilt.last, rebuilt.log_restarted) == (LogPosition(5, 1), LogPosition(8, 1), False)
     assert rebuilt.peer_name == PEER
     with booted_again(ours) as booted:
@@ -184,16 +181,18 @@ def test_a_log_that_holds_the_last_entry_of_the_copy_is_kept(directories: tuple[
     assert leftovers(ours) == []
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for another user")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root creates files for another user")
 @pytest.mark.parametrize("terms", [[1] * 4, [1] * 9], ids=["log kept", "log restarted"])
-def test_what_root_makes_belongs_to_the_user_of_the_member(directories: tuple[Path, Path], terms: list[int]) -> None:
+async def test_files_created_by_root_belong_to_the_user_of_the_member(
+    directories: tuple[Path, Path], terms: list[int]
+) -> None:
     """That user could not open the store otherwise."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=terms, applied=len(terms) + 1).write(peers)
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=terms, applied=len(terms) + 1).write(peers)
     for path in (ours, *ours.rglob("*")):
         os.chown(path, 1234, 1235)
-    run(ours, peers)
+    await run(ours, peers)
     assert {(path.stat().st_uid, path.stat().st_gid) for path in ours.rglob("*")} == {(1234, 1235)}
 
 
@@ -205,14 +204,14 @@ def test_what_root_makes_belongs_to_the_user_of_the_member(directories: tuple[Pa
         (1, HardState(2, 0, 9)),  # this member has not voted in a term that it has not seen
     ],
 )
-def test_a_log_that_ends_before_the_copy_restarts_behind_it(
+async def test_a_log_that_ends_before_the_snapshot_restarts_after_it(
     hard_term: int, kept: HardState, directories: tuple[Path, Path]
 ) -> None:
     """RF-45; thesis §3.8: a term does not go back, a vote is not given twice in it."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong", hard_term=hard_term).write(ours)
-    Story(name=PEER, terms=[1, 1, 1, 1, 1, 2, 2, 2], applied=9).write(peers)
-    rebuilt = run(ours, peers)
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong", hard_term=hard_term).write(ours)
+    MemberState(name=PEER, terms=[1, 1, 1, 1, 1, 2, 2, 2], applied=9).write(peers)
+    rebuilt = await run(ours, peers)
     assert (rebuilt.copy, rebuilt.last, rebuilt.log_restarted) == (LogPosition(9, 2), LogPosition(9, 2), True)
     with booted_again(ours) as booted:
         assert value(booted) == b"right 9"
@@ -222,12 +221,12 @@ def test_a_log_that_ends_before_the_copy_restarts_behind_it(
         assert booted.member_id == rebuilt.member_id
 
 
-def test_entries_that_were_never_committed_go(directories: tuple[Path, Path]) -> None:
+async def test_entries_that_were_never_committed_are_dropped(directories: tuple[Path, Path]) -> None:
     """Another entry was committed in the place of one of ours (thesis §3.6)."""
     ours, peers = directories
-    Story(name=OURS, terms=[1, 1, 1, 2, 2], applied=4, text="wrong").write(ours)
-    Story(name=PEER, terms=[1, 1, 1, 3], applied=5).write(peers)
-    rebuilt = run(ours, peers)
+    MemberState(name=OURS, terms=[1, 1, 1, 2, 2], applied=4, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1, 1, 1, 3], applied=5).write(peers)
+    rebuilt = await run(ours, peers)
     assert (rebuilt.last, rebuilt.log_restarted) == (LogPosition(5, 3), True)
     with booted_again(ours) as booted:
         assert (value(booted), booted.storage.last_index()) == (b"right 5", 5)
@@ -263,19 +262,19 @@ def test_whether_the_log_restarts(copy: LogPosition, restarts: bool) -> None:
         (LogPosition(11, 3), "entry 11 was committed with term 2 here, and with term 3 there"),
     ],
 )
-def test_copies_that_do_not_go_with_the_log(copy: LogPosition, text: str) -> None:
+def test_a_snapshot_that_contradicts_the_log_is_rejected(copy: LogPosition, text: str) -> None:
     with pytest.raises(StartError, match=text):
         must_restart(log_with(LogPosition(10, 2), [2, 4, 4], commit=11), copy)
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
+# --- rejections -------------------------------------------------------------------------------------------------------
 
 
 async def _from_another_url(peer: Peer, ours: Path) -> Rebuilt:
     return await rebuild(ours, ours / "member" / "wal", peer.url.replace("127.0.0.1", "localhost"))
 
 
-async def _from_nobody(peer: Peer, ours: Path) -> Rebuilt:
+async def _from_closed_port(peer: Peer, ours: Path) -> Rebuilt:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
     return await rebuild(ours, ours / "member" / "wal", f"http://127.0.0.1:{port}")
@@ -321,7 +320,7 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
             _from_another_url,
             r"no other member of the cluster has the peer URL http://localhost:\d+. Give one of these: m2=",
         ),
-        (_from_nobody, "no member responds at http"),
+        (_from_closed_port, "no member responds at http"),
         (_after_removal, "was removed from the cluster. Remove this member from the cluster and add it again"),
         (_without_log, "there is no WAL in .*, so there is no member to rebuild"),
         (_while_in_use, "is in use by another raftkv"),
@@ -329,19 +328,16 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
         (_too_many_copies, "cannot fetch a snapshot from .*: too many copies. Nothing was changed"),
     ],
 )
-def test_rejected_and_nothing_changed(
+async def test_rejected_and_nothing_changed(
     attempt: Callable[[Peer, Path], Coroutine[Any, Any, Rebuilt]], text: str, directories: tuple[Path, Path]
 ) -> None:
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 6, applied=7).write(peers)
-
-    async def scenario() -> None:
-        async with serving(peers) as peer:
-            await attempt(peer, ours)
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 6, applied=7).write(peers)
 
     with pytest.raises(StartError, match=text):
-        asyncio.run(scenario())
+        async with serving(peers) as peer:
+            await attempt(peer, ours)
     _expect_unchanged(ours)
 
 
@@ -351,42 +347,39 @@ def _expect_unchanged(ours: Path) -> None:
         assert (value(booted), booted.applier.index, booted.storage.last_index()) == (b"wrong 6", 6, 6)
 
 
-def test_another_clusters_member_is_rejected(directories: tuple[Path, Path]) -> None:
+async def test_another_clusters_member_is_rejected(directories: tuple[Path, Path]) -> None:
     """H-71."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 6, applied=7, token="other").write(peers)
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 6, applied=7, token="other").write(peers)
     with pytest.raises(StartError, match="belongs to cluster"):
-        run(ours, peers, token="other")
+        await run(ours, peers, token="other")
     _expect_unchanged(ours)
 
 
-def test_a_peer_that_lags_behind_the_beginning_of_the_log_is_rejected(directories: tuple[Path, Path]) -> None:
+async def test_a_peer_that_lags_behind_the_beginning_of_the_log_is_rejected(directories: tuple[Path, Path]) -> None:
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 8, applied=9).write(ours)
-    Story(name=PEER, terms=[1] * 4, applied=5).write(peers)
+    MemberState(name=OURS, terms=[1] * 8, applied=9).write(ours)
+    MemberState(name=PEER, terms=[1] * 4, applied=5).write(peers)
     booted = boot(config(ours, OURS))
-    booted.wal.stage(None, (), LogPosition(9, 1))  # what came before was let go
+    booted.wal.stage(None, (), LogPosition(9, 1))  # earlier entries were compacted
     close(booted)
     with pytest.raises(StartError, match=r"has applied entry 5, 9 is wanted. Nothing was changed. Wait until"):
-        run(ours, peers)
+        await run(ours, peers)
     with booted_again(ours) as again:
         assert (value(again), again.storage.first_index()) == (b"right 9", 10)
 
 
-def test_no_room_for_the_copy(directories: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_changes_nothing(directories: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch) -> None:
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 6, applied=7).write(peers)
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 6, applied=7).write(peers)
 
-    async def scenario() -> None:
-        async with serving(peers) as peer:
-            with monkeypatch.context() as full:
-                full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", _no_space)
+    async with serving(peers) as peer:
+        with monkeypatch.context() as full:
+            full.setattr("raftkv.storage.backend.snapshot.received.os.posix_fallocate", _no_space)
+            with pytest.raises(StartError, match=r"not enough disk space for a snapshot of .* Free disk space"):
                 await rebuild(ours, ours / "member" / "wal", peer.url)
-
-    with pytest.raises(StartError, match=r"not enough disk space for a snapshot of .* Free disk space"):
-        asyncio.run(scenario())
     _expect_unchanged(ours)
 
 
@@ -407,8 +400,8 @@ from raftkv.cli.main import run
 
 module, _, path = sys.argv[1].partition(":")
 owner = importlib.import_module(module)
-*way, name = path.split(".")
-for step in way:
+*steps, name = path.split(".")
+for step in steps:
     owner = getattr(owner, step)
 getattr(owner, name)  # it must exist
 setattr(owner, name, lambda *_args: os._exit(99))
@@ -417,7 +410,7 @@ sys.exit(run(["rebuild", *sys.argv[2:]]))
 
 
 async def _run_and_die(where: str, ours: Path, peers: Path) -> None:
-    """The command in a process of its own, which dies when it comes to that function."""
+    """The command in a process of its own, which dies when it reaches that function."""
     async with serving(peers) as peer:
         argv = ("-c", _DIES_AT, where, "--data-dir", str(ours), "--from", peer.url)
         process = await asyncio.create_subprocess_exec(sys.executable, *argv, stderr=asyncio.subprocess.PIPE)
@@ -427,29 +420,29 @@ async def _run_and_die(where: str, ours: Path, peers: Path) -> None:
 
 @pytest.mark.crash
 @pytest.mark.parametrize(("where", "new"), [(FINISH, False), (INSTALL, False), (SWAP, True)])
-def test_death_on_the_way_with_the_log_kept(where: str, new: bool, directories: tuple[Path, Path]) -> None:
-    """RF-46: either store goes with the log as it is."""
+async def test_crash_with_the_log_kept(where: str, new: bool, directories: tuple[Path, Path]) -> None:
+    """RF-46: the unchanged log fits both stores."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 7, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 4, applied=5).write(peers)
-    asyncio.run(_run_and_die(where, ours, peers))
+    MemberState(name=OURS, terms=[1] * 7, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 4, applied=5).write(peers)
+    await _run_and_die(where, ours, peers)
     with booted_again(ours) as booted:
         expected = (b"right 5", 5, 8) if new else (b"wrong 6", 6, 8)
         assert (value(booted), booted.applier.index, booted.storage.last_index()) == expected
     assert leftovers(ours) == []
-    assert run(ours, peers).copy == LogPosition(5, 1)
+    assert (await run(ours, peers)).copy == LogPosition(5, 1)
     with booted_again(ours) as booted:
         assert value(booted) == b"right 5"
 
 
 @pytest.mark.crash
 @pytest.mark.parametrize(("where", "new"), [(FINISH, False), (RECORD, False), (INSTALL, True), (SWAP, True)])
-def test_death_on_the_way_with_the_log_restarted(where: str, new: bool, directories: tuple[Path, Path]) -> None:
-    """RF-46: from the record in the log on the copy is the store, before it the old one is; never one of each."""
+async def test_crash_with_the_log_restarted(where: str, new: bool, directories: tuple[Path, Path]) -> None:
+    """RF-46: the WAL record is the commit point. Store and log are both old or both new."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 8, applied=9).write(peers)
-    asyncio.run(_run_and_die(where, ours, peers))
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 8, applied=9).write(peers)
+    await _run_and_die(where, ours, peers)
     with booted_again(ours) as booted:
         expected = (b"right 9", 9, 9) if new else (b"wrong 6", 6, 6)
         assert (value(booted), booted.applier.index, booted.storage.last_index()) == expected
@@ -457,10 +450,10 @@ def test_death_on_the_way_with_the_log_restarted(where: str, new: bool, director
 
 
 @pytest.mark.crash
-def test_death_while_a_store_is_replaced_that_was_ahead_of_its_log(directories: tuple[Path, Path]) -> None:
-    """The log had lost its end, which is why the store is replaced. What that had applied does not count any more."""
+async def test_crash_while_replacing_a_store_that_was_ahead_of_its_log(directories: tuple[Path, Path]) -> None:
+    """The log had lost its end, which is why the store is replaced. What the old store had applied no longer counts."""
     ours, peers = directories
-    Story(name=OURS, terms=[1], applied=2).write(ours)
+    MemberState(name=OURS, terms=[1], applied=2).write(ours)
     short = ours.with_name("short")
     shutil.copytree(ours / "member" / "wal", short)
     with booted(config(ours, OURS)) as member:
@@ -473,19 +466,19 @@ def test_death_while_a_store_is_replaced_that_was_ahead_of_its_log(directories: 
     settings = replace(config(ours, OURS), unsafe_no_fsync=False)
     with pytest.raises(StartError, match="Entries are missing"):
         boot(settings)
-    Story(name=PEER, terms=[1] * 5, applied=6).write(peers)
-    asyncio.run(_run_and_die(INSTALL, ours, peers))
+    MemberState(name=PEER, terms=[1] * 5, applied=6).write(peers)
+    await _run_and_die(INSTALL, ours, peers)
     with booted(settings) as again:
         assert (value(again), again.applier.index, again.storage.last_index()) == (b"right 6", 6, 6)
 
 
 @pytest.mark.crash
-def test_an_interrupted_installation_does_not_come_after_the_next(directories: tuple[Path, Path]) -> None:
-    """A copy that the log waits for is settled first: otherwise the next start would put it over the newer one."""
+async def test_an_interrupted_installation_does_not_overwrite_the_next(directories: tuple[Path, Path]) -> None:
+    """A pending snapshot is installed first. Otherwise the next start would overwrite the newer one with it."""
     ours, peers = directories
-    Story(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
-    Story(name=PEER, terms=[1] * 11, applied=9).write(peers)
-    asyncio.run(_run_and_die(INSTALL, ours, peers))
+    MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong").write(ours)
+    MemberState(name=PEER, terms=[1] * 11, applied=9).write(peers)
+    await _run_and_die(INSTALL, ours, peers)
     log = [put(index, 1, "right") for index in (10, 11, 12)]
     wal, _ = Wal.open(ours / "member" / "wal")
     wal.stage(None, log)
@@ -493,7 +486,7 @@ def test_an_interrupted_installation_does_not_come_after_the_next(directories: t
     booted = boot(config(peers, PEER))
     booted.applier.apply(log[:2])
     close(booted)
-    rebuilt = run(ours, peers)
+    rebuilt = await run(ours, peers)
     assert (rebuilt.copy, rebuilt.log_restarted) == (LogPosition(11, 1), False)
     with booted_again(ours) as again:
         assert (value(again), again.applier.index, again.storage.last_index()) == (b"right 11", 11, 12)

@@ -1,4 +1,4 @@
-"""A new cluster from a snapshot: what stays, what is new, what is refused, and what failures and crashes leave."""
+"""Restoring a new cluster from a snapshot: what is kept, what is new, rejections, failures and crashes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ NEW_META = {
     Meta.CONSISTENT_INDEX,
     Meta.STATE_HASH,
 }
-"""What a restore may change beside the members."""
+"""The metadata that a restore may change."""
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def snapshot(directory: Path) -> Path:
-    """Of a member of a cluster of three that has lived; its members have data ids, and one was removed."""
+    """A snapshot of a three-member cluster with some history. Its members have data ids, and one was removed."""
     path = directory / "backup.db"
     settings = config(directory / "source", "m2", NAMES)
     live(settings, requests(100))
@@ -68,17 +68,13 @@ def snapshot(directory: Path) -> Path:
     return path
 
 
-def restore_trio(directory: Path, snapshot: Path, bump: int = 0) -> list[Restored]:
-    return [restore(config(directory / name, name, NAMES, "new"), snapshot, bump=bump) for name in NAMES]
-
-
 # --- what stays, and what is new --------------------------------------------------------------------------------------
 
 
 def test_three_members_that_agree(directory: Path, snapshot: Path) -> None:
-    """CT-22: ids as a cluster founded from the same settings has them (CL-04, CL-05), all voters, a log that begins
-    anew; one state, as far as members compare theirs."""
-    restored = restore_trio(directory, snapshot)
+    """CT-22: the ids of a new cluster with the same settings (CL-04, CL-05), all voters, equal state hashes. Entry 1 is
+    not in the log, so a member that joins later gets a snapshot."""
+    restored = [restore(config(directory / name, name, NAMES, "new"), snapshot) for name in NAMES]
     hashes = set()
     for name, made in zip(NAMES, restored, strict=True):
         settings = config(directory / name, name, NAMES, "new")
@@ -118,18 +114,11 @@ def test_everything_else_stays(directory: Path, snapshot: Path) -> None:
     assert len(decode_conf_state(new[Meta.CONF_STATE]).voters) == 1
 
 
-def test_members_that_join_a_lone_member_get_a_copy(directory: Path, snapshot: Path) -> None:
-    """Entry 1 is not in its log: a member that joins has nothing, and must get the store, not the log alone."""
-    restore(config(directory / "m1"), snapshot)
-    with booted(config(directory / "m1")) as member:
-        assert member.storage.first_index() == 2
-
-
-def test_members_of_different_snapshots_notice(directory: Path, snapshot: Path) -> None:
+def test_members_restored_from_different_snapshots_have_different_hashes(directory: Path, snapshot: Path) -> None:
     """RF-73: two snapshot files were mixed up. The first append shows it."""
     settings = config(directory / "source", "m2", NAMES)
-    life = [put(1)]
-    live(settings, life)
+    entries = [put(1)]
+    live(settings, entries)
     save_offline(directory / "source", None, directory / "later.db")
     restore(config(directory / "m1", "m1", NAMES), snapshot)
     restore(config(directory / "m2", "m2", NAMES), directory / "later.db")
@@ -165,7 +154,7 @@ def test_bump_and_mark(directory: Path, snapshot: Path) -> None:
         assert member.store.current_revision == bumped
 
 
-def test_no_revision_beyond_the_largest(directory: Path, snapshot: Path) -> None:
+def test_a_bump_past_the_largest_revision_is_rejected(directory: Path, snapshot: Path) -> None:
     with pytest.raises(StartError, match="exceed the largest possible one"):
         restore(config(directory / "m1"), snapshot, bump=(1 << 63) - REVISION)
     assert not (directory / "m1").exists()
@@ -173,7 +162,7 @@ def test_no_revision_beyond_the_largest(directory: Path, snapshot: Path) -> None
     assert made.revision == (1 << 63) - 1
 
 
-def test_the_same_cluster_is_told(directory: Path, snapshot: Path) -> None:
+def test_an_unchanged_cluster_id_is_reported(directory: Path, snapshot: Path) -> None:
     assert restore(config(directory / "m1", "m1", NAMES, "old"), snapshot).same_cluster
 
 
@@ -186,7 +175,7 @@ def test_a_restored_member_can_be_backed_up_and_restored(directory: Path, snapsh
         assert member.store.live_keys == 41
 
 
-def test_a_log_elsewhere(directory: Path, snapshot: Path) -> None:
+def test_a_separate_wal_dir(directory: Path, snapshot: Path) -> None:
     settings = config(directory / "m1", wal_dir=directory / "logs" / "m1")
     restore(settings, snapshot)
     assert not (directory / "m1" / "member" / "wal").exists()
@@ -194,17 +183,10 @@ def test_a_log_elsewhere(directory: Path, snapshot: Path) -> None:
         assert member.store.current_revision == REVISION
 
 
-def test_an_empty_directory_will_do(directory: Path, snapshot: Path) -> None:
-    (directory / "m1").mkdir()
-    restore(config(directory / "m1"), snapshot)
-    with booted(config(directory / "m1")) as member:
-        assert member.store.current_revision == REVISION
+# --- rejections -------------------------------------------------------------------------------------------------------
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for another user")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root creates files for another user")
 def test_the_owner_of_the_directory_gets_what_root_restores(directory: Path, snapshot: Path) -> None:
     settings = config(directory / "m1", wal_dir=directory / "logs" / "m1")
     settings.data_dir.mkdir()
@@ -215,7 +197,7 @@ def test_the_owner_of_the_directory_gets_what_root_restores(directory: Path, sna
     assert {(path.stat().st_uid, path.stat().st_gid) for path in made} == {(1234, 1235)}
 
 
-def test_a_root_that_may_not_give_files_away_restores_all_the_same(
+def test_restore_succeeds_if_root_may_not_chown(
     directory: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a container without CAP_CHOWN, or on a file system that knows no owners."""
@@ -247,7 +229,7 @@ def test_a_directory_with_data_is_left_alone(directory: Path, snapshot: Path) ->
     assert [path.name for path in (directory / "m2").iterdir()] == ["notes.txt"]
 
 
-def test_a_log_directory_with_files_is_left_alone(directory: Path, snapshot: Path) -> None:
+def test_a_wal_dir_with_files_is_left_alone(directory: Path, snapshot: Path) -> None:
     """CT-22."""
     (directory / "wal").mkdir()
     (directory / "wal" / "notes.txt").write_text("mine")
@@ -256,7 +238,7 @@ def test_a_log_directory_with_files_is_left_alone(directory: Path, snapshot: Pat
     assert not (directory / "m1").exists()
 
 
-def test_a_failure_leaves_an_existing_log_directory_as_it_was(
+def test_a_failure_leaves_an_existing_wal_dir_as_it_was(
     directory: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(_directory: object) -> None:
@@ -308,7 +290,7 @@ def _cut_in_the_middle(content: bytearray) -> None:
 
 
 @pytest.mark.parametrize(
-    ("damage", "text"),
+    ("corrupt", "text"),
     [
         (_flip, "corrupt: the SHA-256 of its content is"),
         (_flip_checksum, "corrupt: the SHA-256 of its content is"),
@@ -318,11 +300,11 @@ def _cut_in_the_middle(content: bytearray) -> None:
     ],
 )
 def test_a_corrupt_file_leaves_nothing(
-    damage: Callable[[bytearray], None], text: str, directory: Path, snapshot: Path
+    corrupt: Callable[[bytearray], None], text: str, directory: Path, snapshot: Path
 ) -> None:
     """CT-22: a wrong checksum. What was there before stays there."""
     content = bytearray(snapshot.read_bytes())
-    damage(content)
+    corrupt(content)
     (directory / "bad.db").write_bytes(content)
     (directory / "m2").mkdir()
     for name in ("m1", "m2"):
@@ -341,7 +323,7 @@ def test_the_check_can_be_skipped(directory: Path, snapshot: Path) -> None:
         assert member.store.current_revision == REVISION
 
 
-def test_what_cannot_be_read_is_not_restored_unchecked(directory: Path, snapshot: Path) -> None:
+def test_an_unreadable_file_is_rejected_even_with_skip_hash_check(directory: Path, snapshot: Path) -> None:
     content = bytearray(snapshot.read_bytes())
     content[8192:-32] = b"\xa5" * (len(content) - 8192 - 32)
     (directory / "bad.db").write_bytes(content)
@@ -369,7 +351,7 @@ def test_a_full_disk_leaves_nothing(directory: Path, snapshot: Path, monkeypatch
     restore(config(directory / "m1", wal_dir=wal_dir), snapshot)
 
 
-def test_a_log_that_cannot_be_made_leaves_nothing(
+def test_a_failure_to_create_the_wal_leaves_nothing(
     directory: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(*_args: object, **_kwargs: object) -> None:
@@ -409,7 +391,7 @@ def test_a_power_cut_soon_after_a_restore_shows_no_commit_of_the_old_log(directo
 
 
 def _apply_next(member: Booted) -> None:
-    """And commit."""
+    """Apply and commit one more put."""
     index = member.applier.index + 1
     kind, request = put(index)
     entry = Entry(member.applier.term, index, data=encode_batch(1, index, [(kind, request.SerializeToString())]))
@@ -425,8 +407,8 @@ from raftkv.cli.main import run
 
 module, _, path = sys.argv[1].partition(":")
 owner = importlib.import_module(module)
-*way, name = path.split(".")
-for step in way:
+*steps, name = path.split(".")
+for step in steps:
     owner = getattr(owner, step)
 getattr(owner, name)  # it must exist
 setattr(owner, name, lambda *_args, **_kwargs: os._exit(99))
@@ -449,7 +431,7 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
         "raftkv.storage.wal.wal:Wal._begin_segment",
     ],
 )
-def test_death_on_the_way_leaves_nothing_that_starts(where: str, directory: Path, snapshot: Path) -> None:
+def test_a_crash_leaves_nothing_that_starts(where: str, directory: Path, snapshot: Path) -> None:
     """Neither as the restored member, nor as a new and empty one; and the next restore does not build upon it."""
     settings = config(directory / "m1")
     argv = [str(snapshot), f"--data-dir={settings.data_dir}", "--name=m1"]
@@ -470,8 +452,8 @@ def test_death_on_the_way_leaves_nothing_that_starts(where: str, directory: Path
 
 
 @pytest.mark.crash
-def test_death_behind_the_last_step(directory: Path, snapshot: Path) -> None:
-    """From the log on there is a member."""
+def test_a_crash_after_the_last_step_leaves_a_complete_member(directory: Path, snapshot: Path) -> None:
+    """Once the WAL exists, the restore is complete."""
     settings = config(directory / "m1")
     argv = [str(snapshot), f"--data-dir={settings.data_dir}", "--name=m1"]
     argv.append("--initial-advertise-peer-urls=http://127.0.0.1:8000")

@@ -1,4 +1,4 @@
-"""Snapshots of a stopped member, and what is said of them."""
+"""Saving the snapshot of a stopped member, and `snapshot status`."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ def data_dir(tmp_path: Path) -> Iterator[Path]:
 # --- of a stopped member ----------------------------------------------------------------------------------------------
 
 
-def test_what_is_only_in_the_log_is_in_the_snapshot(data_dir: Path) -> None:
-    """RF-41: the store lags after a kill, and the commit index on disk lags behind what a lone voter acknowledged."""
+def test_entries_that_are_only_in_the_wal_are_included(data_dir: Path) -> None:
+    """RF-41: the store lags after a kill, and the commit index on disk lags behind what a sole voter acknowledged."""
     settings = config(data_dir)
-    life = requests(100)
-    live(settings, life, applied=60, commit=80)
+    entries = requests(100)
+    live(settings, entries, applied=60, commit=80)
     path = data_dir.parent / "backup.db"
-    told: list[tuple[int, int]] = []
-    saved = save_offline(data_dir, None, path, lambda *each: told.append(each))
-    assert (saved.applied, saved.replayed, saved.left_out) == (len(life), len(life) - 60, 0)
+    progress: list[tuple[int, int]] = []
+    saved = save_offline(data_dir, None, path, lambda *each: progress.append(each))
+    assert (saved.applied, saved.replayed, saved.left_out) == (len(entries), len(entries) - 60, 0)
     assert saved.size_bytes == path.stat().st_size - 32
-    assert told[-1] == (saved.size_bytes, saved.size_bytes)
-    with booted(settings) as member:  # it goes on as if it had been started
-        assert member.applier.index == len(life)
+    assert progress[-1] == (saved.size_bytes, saved.size_bytes)
+    with booted(settings) as member:  # its store is as if it had been started
+        assert member.applier.index == len(entries)
         assert dump_backend(member.backend) == dump_file(path)
         value = member.store.get(member.backend.read(), b"k019")
         assert value is not None
@@ -53,7 +53,7 @@ def test_what_is_only_in_the_log_is_in_the_snapshot(data_dir: Path) -> None:
 
 
 def test_an_interrupted_save_leaves_no_half_applied_entry(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ctrl-C may come at any moment. The store must not keep what the next start applies again."""
+    """Ctrl-C may arrive at any time. The store must not keep what the next start applies again."""
     live(config(data_dir), requests(100), applied=60)
     paths = [data_dir.parent / name for name in ("whole.db", "interrupted.db")]
     shutil.copytree(data_dir, data_dir.parent / "other")
@@ -76,32 +76,32 @@ def test_an_interrupted_save_leaves_no_half_applied_entry(data_dir: Path, monkey
     assert dump_file(paths[1]) == dump_file(paths[0])
 
 
-def test_of_a_stopped_member_in_the_format_of_etcd(data_dir: Path) -> None:
+def test_save_in_etcd_format(data_dir: Path) -> None:
     live(config(data_dir), requests(100), applied=60, commit=80)
     own, of_etcd = data_dir.parent / "own.db", data_dir.parent / "etcd.db"
-    told: list[tuple[int, int]] = []
+    progress: list[tuple[int, int]] = []
     save_offline(data_dir, None, own)
-    saved = save_offline(data_dir, None, of_etcd, lambda *each: told.append(each), format_="etcd")
+    saved = save_offline(data_dir, None, of_etcd, lambda *each: progress.append(each), format_="etcd")
     assert saved.size_bytes == of_etcd.stat().st_size - 32
-    assert told[-1] == (saved.size_bytes, saved.size_bytes)
+    assert progress[-1] == (saved.size_bytes, saved.size_bytes)
     assert of_etcd.read_bytes().startswith(file_start())
     assert snapshot_hash(of_etcd) == snapshot_hash(own)
 
 
-def test_of_a_cluster_only_what_is_known_to_be_committed(data_dir: Path) -> None:
+def test_a_cluster_member_includes_only_committed_entries(data_dir: Path) -> None:
     """RF-41: what only this member has may have been overwritten on the others."""
     settings = config(data_dir, "m2", NAMES)
     live(settings, [put(number) for number in range(20)], applied=5, commit=12)
     path = data_dir.parent / "backup.db"
     saved = save_offline(data_dir, None, path)
     assert (saved.applied, saved.replayed, saved.left_out) == (13, 7, 8)
-    assert saved.last_term == 3, "the log of another member that is left may have more, or an older end"
+    assert saved.last_term == 3, "the operator needs it to choose among surviving members"
     assert snapshot_status(path).total_keys == 12
     with booted(settings) as member:
         assert (member.applier.index, member.storage.last_index()) == (13, 21)
 
 
-def test_a_lone_voter_speaks_for_itself_until_it_has_company(data_dir: Path) -> None:
+def test_a_sole_voter_includes_entries_up_to_the_first_membership_change(data_dir: Path) -> None:
     settings = config(data_dir)
     live(settings, [put(number) for number in range(4)], commit=2)
     change = encode_member_change(1, 5, peer_pb2.MemberChange.ADD, 0xB, ["http://127.0.0.1:8001"])
@@ -113,7 +113,7 @@ def test_a_lone_voter_speaks_for_itself_until_it_has_company(data_dir: Path) -> 
     assert (saved.applied, saved.left_out) == (5, 2)
 
 
-def test_company_counts_before_the_store_knows_of_it(data_dir: Path) -> None:
+def test_a_membership_change_counts_before_it_is_applied(data_dir: Path) -> None:
     """After a kill the store may not have the change yet that is committed in the log."""
     settings = config(data_dir)
     live(settings, [put(number) for number in range(4)], applied=2)
@@ -126,7 +126,7 @@ def test_company_counts_before_the_store_knows_of_it(data_dir: Path) -> None:
     assert (saved.applied, saved.left_out) == (6, 2)
 
 
-def test_a_log_elsewhere(data_dir: Path) -> None:
+def test_a_separate_wal_dir(data_dir: Path) -> None:
     wal_dir = data_dir.parent / "wal"
     live(config(data_dir, wal_dir=wal_dir), [put(1)])
     with pytest.raises(StartError, match=r"there is no WAL in .*data/member/wal"):
@@ -134,8 +134,8 @@ def test_a_log_elsewhere(data_dir: Path) -> None:
     assert save_offline(data_dir, wal_dir, data_dir.parent / "backup.db").applied == 1
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for another user")
-def test_what_root_makes_belongs_to_the_user_of_the_member(data_dir: Path) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root creates files for another user")
+def test_files_created_by_root_belong_to_the_user_of_the_member(data_dir: Path) -> None:
     """That user could not start the member otherwise."""
     live(config(data_dir), [put(1)])
     (data_dir / "member/snap/checkpoint.tmp").unlink()
@@ -145,14 +145,14 @@ def test_what_root_makes_belongs_to_the_user_of_the_member(data_dir: Path) -> No
     assert {(path.stat().st_uid, path.stat().st_gid) for path in data_dir.rglob("*")} == {(1234, 1235)}
 
 
-def test_there_is_no_member(data_dir: Path) -> None:
-    """Looking for one must not make one."""
+def test_a_missing_data_directory_is_rejected(data_dir: Path) -> None:
+    """The command must not create one."""
     with pytest.raises(StartError, match="there is no member to take a snapshot of"):
         save_offline(data_dir, None, data_dir.parent / "backup.db")
     assert list(data_dir.parent.iterdir()) == []
 
 
-def test_a_member_that_runs_is_left_alone(data_dir: Path) -> None:
+def test_a_running_member_is_rejected(data_dir: Path) -> None:
     """PY-36."""
     live(config(data_dir), [put(1)])
     lock = DirectoryLock(data_dir / "member")
@@ -178,7 +178,7 @@ def test_a_full_disk_leaves_neither_half_a_file_nor_a_lock(data_dir: Path, monke
     assert save_offline(data_dir, None, data_dir.parent / "backup.db").applied == 1
 
 
-# --- what is in one ---------------------------------------------------------------------------------------------------
+# --- snapshot status --------------------------------------------------------------------------------------------------
 
 
 def test_status(data_dir: Path) -> None:
@@ -198,7 +198,7 @@ def test_status(data_dir: Path) -> None:
     assert snapshot_status(copy) == status._replace(verified=False)
 
 
-def test_status_of_a_corrupt_one(data_dir: Path) -> None:
+def test_status_rejects_a_corrupt_snapshot(data_dir: Path) -> None:
     live(config(data_dir), [put(1)])
     path = data_dir.parent / "backup.db"
     save_offline(data_dir, None, path)

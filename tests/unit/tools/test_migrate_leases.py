@@ -1,4 +1,4 @@
-"""Counterparts of leases in virtual time: whatever the clients of the source do, none expires too early."""
+"""Mirrored leases in virtual time: whatever the source's clients do, no mirror expires too early."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftkv.tools.migrate.leases import MARGIN_S, Leases
 
 
 class Clock:
-    """Stands still but for `sleep`."""
+    """Advances only in `sleep`."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -27,7 +27,7 @@ class Clock:
         return self.now
 
     async def sleep(self, duration_s: float) -> None:
-        """In small steps, so that something can happen between two looks."""
+        """In small steps, so that something can happen between two polls."""
         end = self.now + duration_s
         while self.now < end:
             self.now = min(self.now + 0.05, end)
@@ -43,7 +43,7 @@ class Cluster:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.leases: dict[int, tuple[int, float]] = {}
-        """Id -> granted time, and the end."""
+        """Id -> (granted TTL, expiry time)."""
         self.keys: dict[int, list[bytes]] = {}
 
     def expire(self) -> None:
@@ -85,7 +85,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-async def _tend(leases: Leases, clock: Clock, monkeypatch: pytest.MonkeyPatch, duration_s: float) -> None:
+async def _maintain(leases: Leases, clock: Clock, monkeypatch: pytest.MonkeyPatch, duration_s: float) -> None:
     end = clock.now + duration_s
 
     async def sleep(pause_s: float) -> None:
@@ -99,7 +99,7 @@ async def _tend(leases: Leases, clock: Clock, monkeypatch: pytest.MonkeyPatch, d
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_no_counterpart_expires_before_its_lease(seed: int, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_mirror_expires_before_its_lease(seed: int, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Some clients renew late, some irregularly, some never."""
     chance = random.Random(seed)
     source, target = Cluster(clock), Cluster(clock)
@@ -120,22 +120,22 @@ def test_no_counterpart_expires_before_its_lease(seed: int, clock: Clock, monkey
 
     clock.on_tick.append(tick)
     leases = Leases(source, target)  # type: ignore[arg-type]
-    asyncio.run(_tend(leases, clock, monkeypatch, 120))
+    await _maintain(leases, clock, monkeypatch, 120)
     assert len(seen) > 20
     assert source.leases.keys() <= target.leases.keys()
 
 
-def test_a_counterpart_has_the_time_that_is_left_and_the_full_time_after_a_renewal(
+async def test_a_mirror_gets_the_remaining_ttl_and_the_full_ttl_after_a_renewal(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = Cluster(clock), Cluster(clock)
     source.leases[7] = 600, clock.now + 100
     source.keys[7] = target.keys[7] = [b"a"]
     leases = Leases(source, target)  # type: ignore[arg-type]
-    asyncio.run(_tend(leases, clock, monkeypatch, 10))
+    await _maintain(leases, clock, monkeypatch, 10)
     assert target.leases[7][0] == 100 + MARGIN_S
-    assert asyncio.run(leases.settle(1)) == set()
+    assert await leases.settle(1) == set()
     source.renew(7)
-    asyncio.run(_tend(leases, clock, monkeypatch, 60))
-    assert asyncio.run(leases.settle(1)) == {b"a"}  # with the old counterpart the key went, too
+    await _maintain(leases, clock, monkeypatch, 60)
+    assert await leases.settle(1) == {b"a"}  # the key was deleted with the old mirror
     assert target.leases[7][0] == 600

@@ -22,14 +22,14 @@ from tests.support.waiting import wait_until
 HOUR_S = 3600
 
 
-class Lives:
-    """The clusters that a lone member has been, all with the same id."""
+class Histories:
+    """The successive single-node clusters at one address, all with the same id."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
         self.hashes: list[dict[int, int]] = []
-        """For each of them: revision -> HashKV, as the member told it."""
-        self._begin({})
+        """For each of them: revision -> HashKV, as the member reported it."""
+        self._record({})
 
     @property
     def revision(self) -> int:
@@ -42,25 +42,25 @@ class Lives:
                 self.hashes[-1][revision] = client.maintenance.hash_kv(revision).hash
 
     def recreate(self, snapshot: Path | None = None, hashes: dict[int, int] | None = None) -> None:
-        """Empty, or from a snapshot of the life with these hashes."""
+        """Empty, or restored from a snapshot of the history with these hashes."""
         self.server.kill9()
         shutil.rmtree(self.server.data_dir)
         if snapshot is not None:
             flags = [each for each in self.server.command() if each.startswith(("--name", "--data-dir", "--initial-"))]
             assert run_raising("snapshot", "restore", str(snapshot), *flags) == 0
         self.server.start()
-        self._begin(hashes or {})
+        self._record(hashes or {})
 
     def force_new_cluster(self) -> None:
         self.server.kill9()
         self.server._extra_flags = ("--force-new-cluster",)
         self.server.start()
         self.server._extra_flags = ()
-        self._begin(self.hashes[-1])
+        self._record(self.hashes[-1])
 
-    def _begin(self, earlier: dict[int, int]) -> None:
+    def _record(self, earlier: dict[int, int]) -> None:
         with Client(self.server.endpoint, timeout=60) as client:
-            # After one reader a lone member keeps its log, as the members of a larger cluster do.
+            # Once it has had a reader, a sole voter keeps its log, as the members of a larger cluster do.
             with closing(client.maintenance.log()) as chunks:
                 revision = next(chunks).revision
             kept = {each: hash_ for each, hash_ in earlier.items() if each < revision}
@@ -71,8 +71,8 @@ class _Killed(Exception):
     pass
 
 
-class _MortalTarget(DirectoryTarget):
-    """After `changes_left` files were written or deleted, nothing more happens: what SIGKILL leaves behind."""
+class _KillableTarget(DirectoryTarget):
+    """After `changes_left` files were written or deleted, every change fails, which simulates SIGKILL."""
 
     changes_left = float("inf")
 
@@ -110,7 +110,7 @@ class LocalBackup:
         return self._thread is not None
 
     def start(self, base_every_s: float = HOUR_S, keep_s: float = HOUR_S, *, once: bool = False) -> None:
-        self._target, self._stop, self.health = _MortalTarget(str(self.path)), threading.Event(), Health()
+        self._target, self._stop, self.health = _KillableTarget(str(self.path)), threading.Event(), Health()
         work = self._work(Schedule(0.05, base_every_s, keep_s), once)
         self._thread = threading.Thread(target=asyncio.run, args=(work,))
         self._thread.start()
@@ -140,7 +140,7 @@ class LocalBackup:
         self._target.changes_left = after_changes
         try:
             if after_changes:
-                wait_until("the service has ended", lambda: not self._thread.is_alive(), 60)
+                wait_until("the service has stopped", lambda: not self._thread.is_alive(), 60)
         finally:
             self._stop.set()
             self._thread.join()
@@ -148,10 +148,10 @@ class LocalBackup:
         if self._failure is not None:
             raise self._failure
 
-    def command(self, verb: str, *flags: str) -> str:
+    def command(self, subcommand: str, *flags: str) -> str:
         """Its output. Raises StartError."""
         with redirect_stdout(io.StringIO()) as output:
-            assert run_raising("backup", verb, str(self.path), *flags) == 0
+            assert run_raising("backup", subcommand, str(self.path), *flags) == 0
         return output.getvalue()
 
     def listed(self) -> list[dict]:

@@ -1,4 +1,4 @@
-"""What `raftkv import` says when it cannot work. Nothing is written to the target then."""
+"""The errors of `raftkv import` for unusable clusters and flags. It writes nothing to the target then."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ import pytest
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.tools.migrate.journal import State
-from tests.e2e.migrate.support import RESERVED, content, run_import
+from tests.e2e.migrate.support import RESERVED, RunImport, content
 from tests.support.http_server import serving
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 
 
 class _Web(BaseHTTPRequestHandler):
-    answers: dict[str, bytes]
+    pages: dict[str, bytes]
 
     def do_GET(self) -> None:
-        body = self.answers.get(self.path, b"")
+        body = self.pages.get(self.path, b"")
         self.send_response(200 if body else 404)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -32,8 +32,8 @@ class _Web(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def web(request: pytest.FixtureRequest) -> Iterator[str]:
-    """The address of an HTTP server with these answers."""
-    handler = type("Web", (_Web,), {"answers": request.param})
+    """The address of an HTTP server with these pages."""
+    handler = type("Web", (_Web,), {"pages": request.param})
     with serving(handler) as address:
         yield address
 
@@ -49,14 +49,14 @@ def web(request: pytest.FixtureRequest) -> Iterator[str]:
     ids=["no-etcd", "etcd-2", "nonsense", "deep"],
     indirect=["web"],
 )
-def test_a_web_server_is_no_source(web: str, reason: str, target: Client, tmp_path: Path) -> None:
-    code, text = run_import(tmp_path, "--from", web, "--endpoints", target.endpoints[0])
+def test_a_web_server_is_rejected_as_source(web: str, reason: str, target: Client, run_import: RunImport) -> None:
+    code, text = run_import("--from", web, "--endpoints", target.endpoints[0])
     assert code == 1
     assert f"the source {web} {reason}" in text
     assert len(text.splitlines()) == 2
 
 
-def test_an_import_without_a_reader_is_not_complete(sides: tuple[str, ...]) -> None:
+def test_a_closed_stdout_fails_the_import(sides: tuple[str, ...]) -> None:
     """As with `| head -n 1`. Exit code 0 would let a script switch its clients to half a copy."""
     reader, writer = os.pipe()
     os.close(reader)
@@ -75,48 +75,48 @@ def test_an_import_without_a_reader_is_not_complete(sides: tuple[str, ...]) -> N
 def test_a_journal_that_cannot_be_read(data: bytes) -> None:
     with pytest.raises(ValueError):
         State.decode(data)
-    sound = State(7, b"a", 5, None).encode(1, "me")
+    valid = State(7, b"a", 5, None).encode(1, "me")
     with pytest.raises(ValueError, match="infinity"):
-        State.decode(sound.replace(b'"revision":5', b'"revision":1e999'))
+        State.decode(valid.replace(b'"revision":5', b'"revision":1e999'))
 
 
 @pytest.mark.parametrize(("prefix", "what"), [(b"", "all keys"), (b"jobs/", "the keys below jobs/")])
 def test_another_import_is_not_complete(
-    prefix: bytes, what: str, target: Client, sides: tuple[str, ...], tmp_path: Path
+    prefix: bytes, what: str, target: Client, sides: tuple[str, ...], run_import: RunImport
 ) -> None:
     target.put(RESERVED, State(7, prefix, 5, None).encode(1, "me"))
-    code, text = run_import(tmp_path, *sides, "--until-synced")
+    code, text = run_import(*sides, "--until-synced")
     assert code == 1
     assert f"another import into the target is not complete: it copies {what} of the cluster 7\n" in text
 
 
-def test_an_address_where_nothing_listens(source: Client, target: Client, tmp_path: Path) -> None:
+def test_an_address_where_nothing_listens(source: Client, target: Client, run_import: RunImport) -> None:
     nothing = f"127.0.0.1:{free_port()}"
-    code, text = run_import(tmp_path, "--from", nothing, "--endpoints", target.endpoints[0])
+    code, text = run_import("--from", nothing, "--endpoints", target.endpoints[0])
     assert code == 1
     assert text.startswith(f"raftkv: the source http://{nothing} cannot be reached: ")
     assert "--from" in text
-    code, text = run_import(tmp_path, "--from", source.endpoints[0], "--endpoints", nothing)
+    code, text = run_import("--from", source.endpoints[0], "--endpoints", nothing)
     assert code == 1
     assert text.startswith(f"raftkv: the target http://{nothing} cannot be reached: ")
     assert "--endpoints" in text
 
 
-def test_source_and_target_are_one_cluster(source: Client, tmp_path: Path) -> None:
+def test_source_and_target_are_one_cluster(source: Client, run_import: RunImport) -> None:
     source.put("a", "1")
     endpoint = source.endpoints[0]
-    code, text = run_import(tmp_path, "--from", endpoint, "--endpoints", endpoint.replace("127.0.0.1", "localhost"))
+    code, text = run_import("--from", endpoint, "--endpoints", endpoint.replace("127.0.0.1", "localhost"))
     assert code == 1
     assert "source and target are the same cluster" in text
     assert content(source) == {b"a": (b"1", 0)}
 
 
-def test_a_target_without_space(source: Client, target: Client, sides: tuple[str, ...], tmp_path: Path) -> None:
+def test_a_target_without_space(source: Client, target: Client, sides: tuple[str, ...], run_import: RunImport) -> None:
     source.put("a", "1")
     alarm = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, alarm=rpc_pb2.NOSPACE)
     target.call("etcdserverpb.Maintenance/Alarm", alarm, rpc_pb2.AlarmResponse)
     try:
-        code, text = run_import(tmp_path, *sides)
+        code, text = run_import(*sides)
         assert code == 1
         assert "the target has no space left" in text
         assert "--quota-backend-bytes" in text
@@ -136,16 +136,16 @@ def test_a_target_without_space(source: Client, target: Client, sides: tuple[str
         (("--from", "127.0.0.1:1", "--max-txn-ops", "1"), "--max-txn-ops"),
     ],
 )
-def test_a_wrong_command_line(flags: tuple[str, ...], reason: str, tmp_path: Path) -> None:
-    code, text = run_import(tmp_path, *flags)
+def test_a_wrong_command_line(flags: tuple[str, ...], reason: str, run_import: RunImport) -> None:
+    code, text = run_import(*flags)
     assert code in (1, 128)
     assert reason in text
 
 
 @pytest.fixture
-def guarded(tmp_path: Path) -> Iterator[Server]:
+def secured(tmp_path: Path) -> Iterator[Server]:
     """A member where ann may only read and write below jobs/, and bob nothing."""
-    server = Server(RAFTKV, tmp_path / "guarded", ("--bcrypt-cost=4",)).start()
+    server = Server(RAFTKV, tmp_path / "secured", ("--bcrypt-cost=4",)).start()
     try:
         with Client(server.endpoint, timeout=60) as client:
             client.put("jobs/1", "1")
@@ -162,19 +162,21 @@ def guarded(tmp_path: Path) -> Iterator[Server]:
         server.stop()
 
 
-def test_permissions_and_passwords(guarded: Server, source: Client, target: Client, tmp_path: Path) -> None:
-    flags = ("--from", guarded.endpoint, "--endpoints", target.endpoints[0], "--until-synced")
-    code, text = run_import(tmp_path, *flags, "--from-user", "ann:wrong")
+def test_permissions_and_passwords(
+    secured: Server, source: Client, target: Client, run_import: RunImport, tmp_path: Path
+) -> None:
+    flags = ("--from", secured.endpoint, "--endpoints", target.endpoints[0], "--until-synced")
+    code, text = run_import(*flags, "--from-user", "ann:wrong")
     assert code != 0
     assert "authentication failed" in text
-    code, text = run_import(tmp_path, *flags, "--from-user", "bob:bob-secret", "--prefix=jobs/")
+    code, text = run_import(*flags, "--from-user", "bob:bob-secret", "--prefix=jobs/")
     assert code == 1
     assert "the source denies access" in text
     assert "--from-user must be allowed to read all keys that begin with jobs/\n" in text
     assert content(target) == {}
 
     environ = {"RAFTKV_FROM_PASSWORD": "ann-secret"}
-    code, text = run_import(tmp_path, *flags, "--from-user", "ann", "--prefix=jobs/", environ=environ)
+    code, text = run_import(*flags, "--from-user", "ann", "--prefix=jobs/", environ=environ)
     assert code == 0, text
     assert "ann-secret" not in text
     assert content(target) == {b"jobs/1": (b"1", 0)}
@@ -182,12 +184,12 @@ def test_permissions_and_passwords(guarded: Server, source: Client, target: Clie
     source.put("jobs/2", "2")
     file = tmp_path / "password"
     file.write_text("bob-secret\n")
-    back = ("--from", source.endpoints[0], "--endpoints", guarded.endpoint, "--until-synced", "--prefix=jobs/")
-    code, text = run_import(tmp_path, *back, "--user", "bob", "--password-file", str(file), "--dest-prefix=new/")
+    back = ("--from", source.endpoints[0], "--endpoints", secured.endpoint, "--until-synced", "--prefix=jobs/")
+    code, text = run_import(*back, "--user", "bob", "--password-file", str(file), "--dest-prefix=new/")
     assert code == 1
     assert "the target denies access" in text
     file.write_text("ann-secret")
-    code, text = run_import(tmp_path, *back, "--user=ann", "--password-file", str(file), "--dest-prefix=jobs/new/")
+    code, text = run_import(*back, "--user=ann", "--password-file", str(file), "--dest-prefix=jobs/new/")
     assert code == 0, text
-    with Client(guarded.endpoint, user="root", password="root-secret") as client:
+    with Client(secured.endpoint, user="root", password="root-secret") as client:
         assert content(client) == {b"jobs/1": (b"1", 0), b"jobs/new/2": (b"2", 0), b"other": (b"1", 0)}

@@ -1,4 +1,4 @@
-"""S3 as it really behaves, against a mock on loopback: outages, private CAs, untidy settings, shared buckets, roles."""
+"""The S3 target, against a mock on loopback: outages, private CAs, untidy settings, shared buckets, roles."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from xml.sax.saxutils import escape
 import pytest
 
 from raftkv.system.launcher.ports import free_port
-from raftkv.tools.backup.errors import BackupError, TargetError
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.targets import s3
 from raftkv.tools.backup.targets.s3_settings import read_settings
 from tests.support.backup_service import S3_KEYS
@@ -49,7 +49,7 @@ def error(status: int, code: str, message: str = "") -> Response:
 
 
 class Bucket:
-    """`hook` may respond in its place."""
+    """A mock of S3. `hook` can override any response."""
 
     def __init__(self) -> None:
         self.url = ""
@@ -57,10 +57,10 @@ class Bucket:
         self.requests: list[Request] = []
         self.hook: Callable[[Request], Response | None] = lambda _request: None
 
-    def target(self, place: str = "s3://backups/c1", **variables: str) -> s3.S3Target:
+    def target(self, location: str = "s3://backups/c1", **variables: str) -> s3.S3Target:
         # The metadata endpoint too: whatever goes wrong, the library must look for credentials nowhere else.
         endpoints = {"AWS_ENDPOINT_URL": self.url, "AWS_EC2_METADATA_SERVICE_ENDPOINT": self.url}
-        return s3.S3Target(place, S3_KEYS | endpoints | variables)
+        return s3.S3Target(location, S3_KEYS | endpoints | variables)
 
     def respond(self, request: Request, body: bytes) -> Response:
         self.requests.append(request)
@@ -119,7 +119,7 @@ def running(tls: ssl.SSLContext | None = None) -> Iterator[Bucket]:
 
 @pytest.fixture(autouse=True)
 def _only_loopback(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[None]:
-    """A request for any other host ends at a closed port. And no test may see a panic."""
+    """A request for any other host goes to a closed port. And no test may see a panic."""
     for name, value in (
         ("http", f"127.0.0.1:{free_port()}"),
         ("https", f"127.0.0.1:{free_port()}"),
@@ -180,7 +180,7 @@ def test_a_listing_is_retried(bucket: Bucket) -> None:
     assert bucket.target().names() == [FILE]
 
 
-def test_an_upload_repeats_only_the_failed_part(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_upload_retries_only_the_failed_part(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s3, "PART_BYTES", 1000)
     content = os.urandom(3000)
     bucket.hook = failing(3, lambda request: request.query.get("partNumber") == "2", error(503, "SlowDown"))
@@ -189,7 +189,7 @@ def test_an_upload_repeats_only_the_failed_part(bucket: Bucket, monkeypatch: pyt
     assert [each.query.get("partNumber") for each in bucket.requests].count("1") == 1
 
 
-def test_a_lasting_outage_ends_with_its_error_code(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lasting_outage_fails_with_its_error_code(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s3, "RETRY_S", 0.1)
     bucket.hook = lambda _request: error(503, "SlowDown")
     with pytest.raises(TargetError, match="responded with 503 SlowDown"):
@@ -215,7 +215,36 @@ def test_a_rejection_is_one_line_and_is_not_retried(bucket: Bucket, response: Re
     assert len(bucket.requests) == 3
 
 
-def test_a_wrong_address_is_reported_at_once(bucket: Bucket, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(
+    ("status", "code", "expected"),
+    [
+        (403, "QuotaExceeded", TargetFull),  # Ceph
+        (400, "XMinioAdminBucketQuotaExceeded", TargetFull),
+        (403, "AccessDenied", TargetError),
+    ],
+)
+def test_a_full_bucket_is_recognised(bucket: Bucket, status: int, code: str, expected: type[TargetError]) -> None:
+    """The service then deletes expired files. Otherwise the bucket would stay full."""
+    bucket.hook = lambda _request: error(status, code)
+    with pytest.raises(TargetError, match=code) as failed:
+        bucket.target().put(FILE, b"log")
+    assert failed.type is expected
+
+
+def test_a_large_upload_fits_the_part_limit_and_a_slow_link(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Parts in flight share the bandwidth. With the library's default of 12, all of them time out on a slow link."""
+    store, options = tmp_path / "store", {}
+    store.touch()
+    os.truncate(store, 200 << 30)  # sparse
+    monkeypatch.setattr("obstore.put", lambda *_arguments, **named: options.update(named))
+    bucket.target().put(FILE, store)
+    assert options["chunk_size"] * 10_000 >= 200 << 30
+    assert options["max_concurrency"] <= 2
+
+
+def test_a_wrong_address_is_not_retried(bucket: Bucket, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(TargetError, match="Connection refused"):
         bucket.target(AWS_ENDPOINT_URL=f"http://127.0.0.1:{free_port()}").names()
     with pytest.raises(TargetError, match="does not speak TLS"):

@@ -1,4 +1,4 @@
-"""The parts of an import in this process, so that something can happen at a certain moment."""
+"""An import in this process, so that a test can interfere at an exact point."""
 
 from __future__ import annotations
 
@@ -27,24 +27,18 @@ from raftkv.tools.migrate.writer import Changes, Writer
 from tests.e2e.migrate.support import content
 from tests.support.processes import RAFTKV, Server
 
-
-class Silent:
-    interval_s = 1.0
-
-    def show(self, progress: Progress) -> None: ...
-
-    def say(self, text: str) -> None: ...
-
-    def close(self) -> None: ...
+SYNC = Options(until_synced=True)
 
 
-def run(source: Client, target: Client, options: Options) -> Result:
-    async def work() -> Result:
-        async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
-            sides = Side("source", old, b""), Side("target", new, b"")
-            return await Migration(*sides, options, Progress(), Silent()).run()
+@pytest.fixture(autouse=True)
+def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
+    monkeypatch.setattr(migration_module, "SETTLE_S", 0.1)
 
-    return asyncio.run(work())
+
+async def run(source: Client, target: Client, options: Options = SYNC) -> Result:
+    async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
+        return await Migration(Side("source", old, b""), Side("target", new, b""), options, Progress(), print).run()
 
 
 def after_pages(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[int], None]) -> None:
@@ -66,10 +60,10 @@ def write_ten_pages(source: Client, monkeypatch: pytest.MonkeyPatch) -> None:
         source.put(f"k{number:02}", "old")
 
 
-def test_a_compaction_during_the_copy_loses_no_deletion(
+async def test_a_compaction_during_the_copy_loses_no_deletion(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Keys that were copied change, move and vanish. Then the source forgets when."""
+    """Keys that were copied change, move and vanish. Then the source compacts those changes."""
     write_ten_pages(source, monkeypatch)
 
     def meanwhile(page: int) -> None:
@@ -82,15 +76,15 @@ def test_a_compaction_during_the_copy_loses_no_deletion(
             source.compact(source.put("k99", f"new {page}").revision)
 
     after_pages(monkeypatch, meanwhile)
-    result = run(source, target, Options(until_synced=True))
+    result = await run(source, target)
     assert content(target) == content(source)
     assert result.keys == len(content(source)) == 93
 
 
-def test_a_compaction_during_the_comparison_hides_no_difference(
+async def test_a_compaction_during_the_comparison_hides_no_difference(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A key differs that was compared already when the source forgets the revision of the comparison."""
+    """The source compacts the comparison's revision after the differing key was compared."""
     write_ten_pages(source, monkeypatch)
 
     def meanwhile(page: int) -> None:
@@ -114,15 +108,16 @@ def test_a_compaction_during_the_comparison_hides_no_difference(
                     await asyncio.to_thread(lambda: source.compact(source.put("k99", "2").revision))
             yield page
 
-    monkeypatch.setattr(migration_module, "SETTLE_S", 0.1)
     monkeypatch.setattr(Comparison, "_pairs", begins)
     monkeypatch.setattr(Side, "pages", compacts)
     with pytest.raises(BaseExceptionGroup) as failed:
-        run(source, target, Options(until_synced=True))
+        await run(source, target)
     assert "k05: different value" in str(first_of(failed.value))
 
 
-def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_replace_repairs_any_number_of_keys(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another program has written them to the target since the import began."""
     source.put("a", "1")
 
@@ -133,13 +128,12 @@ def test_replace_repairs_any_number_of_keys(source: Client, target: Client, monk
             target.put("a", "2")
 
     after_pages(monkeypatch, meanwhile)
-    monkeypatch.setattr(migration_module, "SETTLE_S", 0.1)
     monkeypatch.setattr(migration_module, "MAX_DIFFERENCES", 3)
-    run(source, target, Options(until_synced=True, replaces=True))
+    await run(source, target, Options(until_synced=True, replaces=True))
     assert content(target) == content(source) == {b"a": (b"1", 0)}
 
 
-def test_users_are_complete_after_an_interruption(
+async def test_users_are_complete_after_an_interruption(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("first", "second"):
@@ -161,20 +155,19 @@ def test_users_are_complete_after_an_interruption(
 
         return counted
 
-    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     for each in ("add_role", "grant_permission", "add_user", "grant_role"):
         monkeypatch.setattr(AsyncAuth, each, interrupts(getattr(AsyncAuth, each)))
     result = None
     while result is None:
         with suppress(BaseExceptionGroup):
-            result = run(source, target, options)
+            result = await run(source, target, options)
     assert result.new_users == ("first", "second")
     assert target.auth.permissions_of("first") == source.auth.permissions_of("first")
     assert target.auth.permissions_of("second") == ()
     assert [target.auth.roles_of(name) for name in ("first", "second")] == [("first",), ("second",)]
 
 
-def test_a_client_that_writes_while_users_are_created_is_noticed(
+async def test_a_client_that_writes_while_users_are_created_is_noticed(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Many users take minutes, because their passwords are hashed."""
@@ -186,15 +179,14 @@ def test_a_client_that_writes_while_users_are_created_is_noticed(
         if source.get("late") is None:
             source.put("late", "1")
 
-    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     monkeypatch.setattr(users, "carry", writes)
     options = Options(until_synced=True, copies_users=True)
-    assert run(source, target, options).late_keys == 1
-    assert run(source, target, options).late_keys == 0
+    assert (await run(source, target, options)).late_keys == 1
+    assert (await run(source, target, options)).late_keys == 0
     assert content(target) == content(source)
 
 
-def test_leases_live_on_while_users_are_created(
+async def test_leases_live_on_while_users_are_created(
     source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client in the source renews its lease all the while."""
@@ -204,17 +196,18 @@ def test_leases_live_on_while_users_are_created(
         await carry(*arguments)
         await asyncio.sleep(3.5)
 
-    monkeypatch.setattr(migration_module, "QUIET_S", 0.1)
     monkeypatch.setattr(users, "carry", takes_long)
     options = Options(until_synced=True, copies_users=True)
     with source.lease(2) as lease:
         source.put("a", "1", lease=lease)
-        assert run(source, target, options).late_keys == 0
+        assert (await run(source, target, options)).late_keys == 0
         assert content(target) == content(source)
 
 
-def test_a_client_that_only_deletes_is_noticed(source: Client, target: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such as one that takes jobs from a queue. What ends with a lease is no sign of a client."""
+async def test_a_client_that_only_deletes_is_noticed(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such as one that takes jobs from a queue. The deletion of a leased key may be an expiry, so it does not count."""
     lease = source.leases.grant(3600)
     source.put("job", "1")
     source.put("of a client that was stopped", "1", lease=lease.id)
@@ -227,42 +220,39 @@ def test_a_client_that_only_deletes_is_noticed(source: Client, target: Client, m
 
     monkeypatch.setattr(Migration, "_follow_for", deletes)
     options = Options(until_synced=True, replaces=True)
-    assert [run(source, target, options).late_keys for _ in range(3)] == [0, 1, 0]
+    assert [(await run(source, target, options)).late_keys for _ in range(3)] == [0, 1, 0]
     assert content(target) == content(source) == {}
 
 
-def test_a_large_value_goes_alone(source: Client, target: Client) -> None:
+async def test_a_value_that_fills_a_request_is_copied(source: Client, target: Client) -> None:
     largest = (3 << 19) - 40
     source.put("large", b"x" * largest)
     source.put("small", "1")
-    run(source, target, Options(until_synced=True))
+    await run(source, target)
     assert content(target) == content(source)
 
 
-def test_a_large_value_does_not_replace_what_another_import_wrote(source: Client, target: Client) -> None:
-    """It has taken over, and was faster."""
+async def test_a_large_value_does_not_replace_what_another_import_wrote(source: Client, target: Client) -> None:
+    """The other import has taken over and written a newer value."""
     value = b"x" * ((3 << 19) - 40)
     source.put("large", value)
 
-    async def work() -> None:
-        async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
-            sides = Side("source", old, b""), Side("target", new, b"")
-            journal, state = Journal(sides[1]), State(1, b"", 1, b"")
-            await journal.begin(state)
-            writer = Writer(*sides, journal, Leases(*sides))
-            changes = {b"large": kv_pb2.KeyValue(key=b"large", value=value)}
-            await writer.write(changes, state)
-            await Journal(sides[1]).begin(state)
-            await new.put("large", "newer")
-            for write in (writer.write(changes, state), writer.write_concurrently(changes)):
-                with pytest.raises((ImportFailed, BaseExceptionGroup)):
-                    await write
-
-    asyncio.run(work())
+    async with AsyncClient(source.endpoints, timeout=60) as old, AsyncClient(target.endpoints, timeout=60) as new:
+        sides = Side("source", old, b""), Side("target", new, b"")
+        journal, state = Journal(sides[1]), State(1, b"", 1, b"")
+        await journal.begin(state)
+        writer = Writer(*sides, journal, Leases(*sides))
+        changes = {b"large": kv_pb2.KeyValue(key=b"large", value=value)}
+        await writer.write(changes, state)
+        await Journal(sides[1]).begin(state)
+        await new.put("large", "newer")
+        for write in (writer.write(changes, state), writer.write_concurrently(changes)):
+            with pytest.raises((ImportFailed, BaseExceptionGroup)):
+                await write
     assert content(target)[b"large"] == (b"newer", 0)
 
 
-def test_a_target_may_take_only_small_requests(source: Client, tmp_path: Path) -> None:
+async def test_a_target_with_a_small_request_limit(source: Client, tmp_path: Path) -> None:
     for number in range(300):
         source.put(f"k{number}", f"{number}" * 2000)
     source.put("large", "x" * 99_000)
@@ -270,23 +260,20 @@ def test_a_target_may_take_only_small_requests(source: Client, tmp_path: Path) -
     try:
         server.start()
         with Client(server.endpoint, timeout=60) as target:
-            run(source, target, Options(until_synced=True))
+            await run(source, target)
             assert content(target) == content(source)
     finally:
         server.stop()
 
 
-def test_single_keys_are_read_from_a_member_that_takes_few_operations(tmp_path: Path) -> None:
+async def test_point_reads_adapt_to_a_low_max_txn_ops(tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path, ("--max-txn-ops=10",))
 
-    async def read(keys: list[bytes]) -> set[bytes]:
-        async with AsyncClient(server.endpoint, timeout=60) as client:
-            return set(await Side("target", client, b"").read(keys))
-
     try:
-        server.start()
-        with Client(server.endpoint, timeout=60) as client:
-            keys = [client.put(f"k{number}", "") and f"k{number}".encode() for number in range(100)]
-        assert asyncio.run(read(keys)) == set(keys)
+        async with AsyncClient(server.start().endpoint, timeout=60) as client:
+            keys = [f"k{number}".encode() for number in range(100)]
+            for key in keys:
+                await client.put(key, "")
+            assert set(await Side("target", client, b"").read(keys)) == set(keys)
     finally:
         server.stop()

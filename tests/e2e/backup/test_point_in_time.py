@@ -1,4 +1,4 @@
-"""What a restore gives for a moment that is hard to hit: beside a copy, behind the end, at a missing file."""
+"""Edge cases of point-in-time recovery: next to a base snapshot, after the end of the backup, at a missing file."""
 
 from __future__ import annotations
 
@@ -33,16 +33,14 @@ def _users(snapshot: Path) -> int:
 
 
 @pytest.mark.slow
-def test_a_revision_has_the_same_users_with_and_without_a_copy_of_the_store_there(
-    backup: Backup, client: Client, tmp_path: Path
-) -> None:
+def test_a_revision_has_the_same_users_whichever_base_is_used(backup: Backup, client: Client, tmp_path: Path) -> None:
     target = Path(backup.target)
     backup.start("--base-every=1s")
     revision = client.put("k", "v").revision
     backup.wait_for(revision)
     client.auth.add_user("first", "password")
-    copies = len(list(target.glob("*/base-*.json")))
-    wait_until("there are later copies", lambda: len(list(target.glob("*/base-*.json"))) > copies + 1)
+    count = len(list(target.glob("*/base-*.json")))
+    wait_until("there are later snapshots", lambda: len(list(target.glob("*/base-*.json"))) > count + 1)
     client.auth.add_user("second", "password")
     following = client.put("k", "next").revision
     client.auth.add_user("third", "password")
@@ -50,7 +48,7 @@ def test_a_revision_has_the_same_users_with_and_without_a_copy_of_the_store_ther
     backup.kill()
     expected = hashes_of(client, (revision, following))
     snapshot = tmp_path / "s.db"
-    for _ in ("all copies", "only the first"):
+    for _ in ("all snapshots", "only the first"):
         for each, users in ((revision, 2), (following, 3)):
             assert backup.hash_at(str(each), snapshot) == expected[each]
             assert _users(snapshot) == users
@@ -59,7 +57,7 @@ def test_a_revision_has_the_same_users_with_and_without_a_copy_of_the_store_ther
 
 
 @pytest.mark.slow
-def test_a_restore_never_ends_early_without_saying_so(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_a_restore_never_stops_early_silently(backup: Backup, client: Client, tmp_path: Path) -> None:
     snapshot = tmp_path / "s.db"
     client.put("k", "v")
     backup.start()
@@ -68,8 +66,8 @@ def test_a_restore_never_ends_early_without_saying_so(backup: Backup, client: Cl
         revisions.append(client.put("k", str(number)).revision)
         backup.wait_for(revisions[-1])
     backup.kill()
-    ended_s = time.time()
-    wait_until("there is a moment that the backup does not have", lambda: time.time() > ended_s + 3)
+    stopped_s = time.time()
+    wait_until("there is a time that the backup does not have", lambda: time.time() > stopped_s + 3)
     rejected = backup.run("restore", "--to=1 second ago", f"--snapshot={snapshot}")
     assert rejected.returncode == 1
     assert "the backup ends" in rejected.stderr
@@ -87,9 +85,7 @@ def test_a_restore_never_ends_early_without_saying_so(backup: Backup, client: Cl
 
 
 @pytest.mark.slow
-def test_a_restore_goes_on_when_the_service_joins_files_meanwhile(
-    backup: Backup, client: Client, tmp_path: Path
-) -> None:
+def test_a_restore_continues_when_the_service_merges_files(backup: Backup, client: Client, tmp_path: Path) -> None:
     client.put("k", "v")
     backup.start()
     for number in range(4):
@@ -102,14 +98,14 @@ def test_a_restore_goes_on_when_the_service_joins_files_meanwhile(
     logs = sorted(generation.logs)
     chunks = [chunk for each in logs for chunk in logfile.decode(target.get(each.name), each.name)]
     first, last = (logfile.summary_of(target.get(each.name), each.name) for each in (logs[0], logs[-1]))
-    joined = logfile.encode(first.followed_by(last), chunks)
-    target.put(f"{generation.name}/log-{logs[0].first:020}-{logs[-1].last:020}", joined)
+    merged = logfile.encode(first.followed_by(last), chunks)
+    target.put(f"{generation.name}/log-{logs[0].first:020}-{logs[-1].last:020}", merged)
     target.delete([each.name for each in logs])
     assert make_snapshot(target, listed, RestorePoint(), tmp_path / "s.db").revision == revision
 
 
 def _state_of(data_dir: Path) -> bytes | None:
-    """Members with different ones refuse each other."""
+    """The state hash. Members with different hashes reject each other."""
     backend = Backend.open(data_dir / "member" / "snap")
     try:
         return backend.read().get(Meta.STATE_HASH, None, backend.tables.meta)
@@ -121,7 +117,7 @@ def _state_of(data_dir: Path) -> bytes | None:
 def test_members_that_are_restored_one_by_one_have_the_same_state(
     backup: Backup, client: Client, tmp_path: Path
 ) -> None:
-    """More can come after the newest revision: users, leases and times. So that moment is only given as one file."""
+    """Users, leases and times can still change after the newest revision, so it is restored only as one snapshot."""
     cluster = "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2"
 
     def restore(number: int, *flags: str) -> subprocess.CompletedProcess[str]:
@@ -146,15 +142,17 @@ def test_members_that_are_restored_one_by_one_have_the_same_state(
         first, second = (tmp_path / f"{number}-{to}" for number in (1, 2))
         made = restore(1, f"--data-dir={first}", f"--to={to}")
         assert made.returncode == 0, made.stderr
-        said = re.search(r"Restore the others with (--to=\S+), then", made.stdout)
-        assert said is not None, made.stdout
-        made = restore(2, f"--data-dir={second}", said[1])
+        hint = re.search(r"Restore the others with (--to=\S+), then", made.stdout)
+        assert hint is not None, made.stdout
+        made = restore(2, f"--data-dir={second}", hint[1])
         assert made.returncode == 0, made.stderr
         assert _state_of(first) == _state_of(second)
 
 
 @pytest.mark.slow
-def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_a_restore_to_a_time_ignores_timestamps_that_were_corrected(
+    backup: Backup, client: Client, tmp_path: Path
+) -> None:
     """The clock of the leader was an hour ahead for a while. What was written then counts as written before."""
     backup.start()
     backup.wait_for(client.put("k", "v").revision)
@@ -167,14 +165,14 @@ def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Clie
     last = decode_entries(logfile.decode(target.get(name), name)[-1].entries)[-1]
     now_s = int(time.time()) + 10
 
-    def entry(number: int, time_s: int, *, takes_back: bool = False) -> Entry:
-        mark = peer_pb2.LeaseCheckpoints(term=last.term, time_s=time_s, replaces_later_times=takes_back)
+    def entry(number: int, time_s: int, *, corrects: bool = False) -> Entry:
+        mark = peer_pb2.LeaseCheckpoints(term=last.term, time_s=time_s, replaces_later_times=corrects)
         put = rpc_pb2.PutRequest(key=b"k", value=b"%d" % number)
         requests = [(Kind.LEASE_CHECKPOINT, mark.SerializeToString()), (Kind.PUT, put.SerializeToString())]
         return Entry(last.term, last.index + number, EntryType.NORMAL, encode_batch(0, 0, requests))
 
     wrong = [entry(1, now_s + 3600), entry(2, now_s + 3601)]
-    right = [entry(3, now_s, takes_back=True), entry(4, now_s + 10), entry(5, now_s + 20)]
+    right = [entry(3, now_s, corrects=True), entry(4, now_s + 10), entry(5, now_s + 20)]
     for entries in (wrong, right):
         first, end = entries[0].index, entries[-1].index
         chunk = backup_pb2.LogPiece(index=first - 1, entries=encode_entries(entries), revision=1, time=now_s + 20)
@@ -186,26 +184,26 @@ def test_a_time_that_was_taken_back_ends_no_restore(backup: Backup, client: Clie
 
 
 @pytest.mark.slow
-def test_an_earlier_copy_and_the_log_replace_a_corrupt_copy(backup: Backup, client: Client, tmp_path: Path) -> None:
+def test_an_earlier_base_and_the_log_replace_a_corrupt_base(backup: Backup, client: Client, tmp_path: Path) -> None:
     target, snapshot = Path(backup.target), tmp_path / "s.db"
     backup.start("--base-every=1s")
     backup.wait_for(client.put("k", "v").revision)
-    wait_until("there is a first copy", lambda: list(target.glob("*/base-*.json")))
+    wait_until("there is a first snapshot", lambda: list(target.glob("*/base-*.json")))
     revision = client.put("k", "next").revision
     backup.wait_for(revision)
 
     def revisions() -> list[int]:
         return [json.loads(each.read_bytes())["revision"] for each in sorted(target.glob("*/base-*.json"))]
 
-    wait_until("there is a later copy", lambda: revisions()[-1] == revision)
+    wait_until("there is a later snapshot", lambda: revisions()[-1] == revision)
     backup.kill()
     expected = hashes_of(client, (revision,))[revision]
     later = [each for each in sorted(target.glob("*/base-*.db")) if each.with_suffix(".json").exists()][1:]
-    for copy in later:
-        copy.write_bytes(copy.read_bytes()[:-100])
+    for base in later:
+        base.write_bytes(base.read_bytes()[:-100])
     assert backup.hash_at(str(revision), snapshot) == expected
-    for copy in later:
-        copy.unlink()
+    for base in later:
+        base.unlink()
     assert backup.hash_at(str(revision), snapshot) == expected
     for log in target.glob("*/log-*"):
         log.unlink()
@@ -216,20 +214,20 @@ def test_an_earlier_copy_and_the_log_replace_a_corrupt_copy(backup: Backup, clie
 
 @pytest.mark.slow
 def test_a_revision_that_only_the_log_of_the_old_cluster_has(backup: Backup, client: Client, tmp_path: Path) -> None:
-    """The cluster was made anew, with the same id, from what it had at the first copy."""
+    """The cluster was restored, with the same id, to the state of its first snapshot."""
     client.put("k", "v")
     backup.start()
     backup.wait_for(client.put("k", "v").revision)
     revision = client.put("k", "the last one").revision
     backup.wait_for(revision)
     backup.kill()
-    [copy] = Path(backup.target).glob("*/base-*.json")
+    [base] = Path(backup.target).glob("*/base-*.json")
     later = Path(backup.target) / "29991231T000000Z-00000000"
-    shutil.copytree(copy.parent, later, ignore=shutil.ignore_patterns("log-*", "status.json"))
+    shutil.copytree(base.parent, later, ignore=shutil.ignore_patterns("log-*", "status.json"))
     taken_s = int(time.time()) + 60
-    (later / copy.name).write_text(json.dumps(json.loads(copy.read_bytes()) | {"taken": taken_s}))
+    (later / base.name).write_text(json.dumps(json.loads(base.read_bytes()) | {"taken": taken_s}))
 
     assert backup.hash_at(str(revision), tmp_path / "s.db") == hashes_of(client, (revision,))[revision]
     rejected = backup.run("restore", f"--to={revision + 1}", f"--snapshot={tmp_path / 's.db'}")
-    first = json.loads(copy.read_bytes())["revision"]
+    first = json.loads(base.read_bytes())["revision"]
     assert f"the backup ends at revision {first}" in rejected.stderr
