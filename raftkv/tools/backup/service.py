@@ -106,9 +106,9 @@ class Service:
         self._generation = ""
         """The generation to which new entries are added."""
         self._started_s = 0
-        """When the newest generation read_index."""
+        """When the newest generation started."""
         self._origin = 0
-        """The state hash at which that generation read_index."""
+        """The state hash at which that generation started."""
         self._min_base_index = 0
         """The next base must include this entry."""
         self._position = Position()

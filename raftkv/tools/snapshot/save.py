@@ -1,6 +1,6 @@
 """Saves the snapshot of a stopped member, and shows what a snapshot contains.
 
-The member is opened as its next start would do it, because its store index may be old: after a crash, what came after
+The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
 the last checkpoint is only in the WAL. An existing snapshot file is replaced only when the new one is complete.
 """
 
