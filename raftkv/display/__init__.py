@@ -2,6 +2,7 @@
 
 text      any value as readable lines
 yamltext  a dictionary as YAML
+units     sizes and counts
 escape    makes untrusted text safe for a terminal
 kube      decodes Kubernetes objects, and hides the values of Secrets
 """

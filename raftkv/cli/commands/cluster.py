@@ -29,7 +29,7 @@ from raftkv.tools.devcluster.directory import (
 )
 from raftkv.tools.devcluster.hints import DEFAULT_DIR, on_other_ports, typed, what_next
 from raftkv.tools.devcluster.processes import State
-from raftkv.tools.devcluster.view import look
+from raftkv.tools.devcluster.view import view_of
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
@@ -153,7 +153,7 @@ def status(args: ParsedArgs) -> None:
         else:
             _watch_on_terminal(cluster)
         return
-    view = look(cluster)
+    view = view_of(cluster)
     if as_json:
         sys.stdout.write(table.as_json(view, cluster))
     elif sys.stdout.isatty():
@@ -172,7 +172,7 @@ def _watch_on_terminal(cluster: LocalCluster) -> None:
     changes, console = ChangeLog(), Console()
     with _until_interrupted(), Live(console=console, auto_refresh=False) as live:
         while True:
-            view = look(cluster)
+            view = view_of(cluster)
             changes.record(view, time.strftime("%H:%M:%S"), time.monotonic())
             live.update(table.as_rich(view, console.width, changes.lines), refresh=True)
             time.sleep(WATCH_INTERVAL_S)
@@ -183,7 +183,7 @@ def _watch_plain(cluster: LocalCluster, as_json: bool) -> None:
     changes = ChangeLog()
     with _until_interrupted():
         while True:
-            view = look(cluster)
+            view = view_of(cluster)
             clock = time.strftime("%H:%M:%S")
             events = "".join(f"{line}\n" for line in changes.record(view, clock, time.monotonic()))
             sys.stdout.write(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{events}\n")
@@ -320,7 +320,7 @@ def _named(cluster: LocalCluster, names: Sequence[str]) -> list[LocalMember]:
 
 
 def _leader(cluster: LocalCluster) -> LocalMember:
-    leader = look(cluster).leader
+    leader = view_of(cluster).leader
     member = None if leader is None else cluster.member(leader)
     if member is None:
         raise StartError("the cluster has no leader right now", f"See {typed(cluster.directory, 'status')}")

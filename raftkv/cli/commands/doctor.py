@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.framework.connection import tls_flags_set, tls_for
 from raftkv.cli.framework.program import EXIT_OK
-from raftkv.cli.output import gotext
 from raftkv.cli.output.progress import progress_bar
 from raftkv.config.urls import Url, with_scheme
+from raftkv.display import units
 from raftkv.errors import StartError, UsageError
 from raftkv.system.paths import exists, is_directory
 from raftkv.tools.doctor.latency import Finding, Latencies, milliseconds
@@ -99,9 +99,9 @@ def _reject_full(directory: Path, volume: Volume) -> None:
 
     # Twice as much as needed: a member on this volume needs space meanwhile.
     if volume.free_bytes < 2 * TAKEN_BYTES:
-        free = gotext.size(volume.free_bytes)
+        free = units.size(volume.free_bytes)
         raise StartError(
-            f"not enough space in {directory}: {free} free, {gotext.size(2 * TAKEN_BYTES)} needed",
+            f"not enough space in {directory}: {free} free, {units.size(2 * TAKEN_BYTES)} needed",
             "Free some space, or name a directory on another volume",
         )
 
@@ -110,7 +110,7 @@ def _disk_text(directory: Path, write_bytes: int, volume: Volume, timing: Timing
     rows = {
         "Directory": str(directory.resolve()),
         "Volume": _volume_text(volume),
-        "Space": f"{gotext.size(volume.free_bytes)} free of {gotext.size(volume.size_bytes)}",
+        "Space": f"{units.size(volume.free_bytes)} free of {units.size(volume.size_bytes)}",
         "Measured": f"{timing.fsync.samples:,} writes of {write_bytes:,} bytes with an fsync each, "
         f"in {timing.elapsed_s:.1f} s",
         "fsync": f"{_latency_text(timing.fsync)}, {timing.syncs_per_s:,.0f} per second",

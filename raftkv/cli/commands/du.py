@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
-from raftkv.cli.output.gotext import size
 from raftkv.cli.output.native_json import text
 from raftkv.cli.output.progress import busy, progress_bar
 from raftkv.cli.output.stream import Format
@@ -17,6 +16,7 @@ from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import after_prefix
 from raftkv.client._methods import USAGE
 from raftkv.display.escape import visible
+from raftkv.display.units import size
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:

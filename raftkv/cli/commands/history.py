@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.commands.authors import authors
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
-from raftkv.cli.output.gotext import size
 from raftkv.cli.output.native_json import hex_id, text
 from raftkv.cli.output.progress import busy
 from raftkv.cli.output.stream import Format
@@ -21,6 +20,7 @@ from raftkv.display.escape import visible
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
+from raftkv.display.units import size
 from raftkv.tools.key_history import changes_of, times_of
 
 if TYPE_CHECKING:

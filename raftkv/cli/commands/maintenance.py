@@ -12,7 +12,7 @@ from raftkv.cli.commands.members import member_id
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, exit_code, print_error
 from raftkv.cli.framework.session import call
-from raftkv.cli.output.gotext import duration, quoted, size, yes_or_no
+from raftkv.cli.output.gotext import duration, quoted, yes_or_no
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._methods import (
@@ -26,6 +26,7 @@ from raftkv.client._methods import (
     STATUS,
     Method,
 )
+from raftkv.display.units import size
 from raftkv.pb import rpc_pb2
 from raftkv.tools.remedies import described, remedy
 

@@ -42,14 +42,14 @@ def _peer_url(text: str) -> Url:
 
 
 def _report(rebuilt: Rebuilt) -> str:
-    replay = rebuilt.last.index - rebuilt.copy.index
+    replay = rebuilt.last.index - rebuilt.snapshot.index
     log = "Its log was kept."
     if rebuilt.log_restarted:
-        log = f"Its log starts again after entry {rebuilt.copy.index}."
+        log = f"Its log starts again after entry {rebuilt.snapshot.index}."
     elif replay:
         log = f"Its log was kept; the next start applies {replay} more entr{'y' if replay == 1 else 'ies'} from it."
     return (
-        f"Member {rebuilt.member_id:x} has the store of {rebuilt.peer_name} as of entry {rebuilt.copy.index}, "
+        f"Member {rebuilt.member_id:x} has the store of {rebuilt.peer_name} as of entry {rebuilt.snapshot.index}, "
         f"{rebuilt.size_bytes:,} bytes. {log}\n"
         "Start it now. If the cluster has raised CORRUPT, clear the alarm once it is running: raftkv alarm disarm\n"
     )

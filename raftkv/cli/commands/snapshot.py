@@ -26,9 +26,9 @@ from raftkv.cli.framework.connection import (
 )
 from raftkv.cli.framework.failures import failing_on_closed_output, print_error, translating_storage_errors
 from raftkv.cli.framework.program import program_name
-from raftkv.cli.output import gotext
 from raftkv.cli.output.progress import progress_bar
 from raftkv.config.urls import Url, with_scheme
+from raftkv.display import units
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import HEAD_BYTES, Recipients, is_encrypted
 from raftkv.system.paths import exists, is_directory, is_file
@@ -284,7 +284,7 @@ def status(session: Session) -> None:
         _Column("hash", "Hash", "hash", found.hash, f"{found.hash:x}"),
         _Column("revision", "Revision", "revision", found.revision),
         _Column("totalKey", "Keys", "total keys", found.total_keys),
-        _Column("totalSize", "Size", "total size", found.size_bytes, gotext.size(found.size_bytes)),
+        _Column("totalSize", "Size", "total size", found.size_bytes, units.size(found.size_bytes)),
         _Column("version", "Version", "version", found.version),
     )
 
@@ -330,7 +330,7 @@ def _print_table(status: SnapshotStatus) -> None:
         "REVISION": str(status.revision),
         "COMPACTED": str(status.compacted_revision) if status.compacted_revision >= 0 else "never",
         "TOTAL KEYS": str(status.total_keys),
-        "TOTAL SIZE": gotext.size(status.size_bytes),
+        "TOTAL SIZE": units.size(status.size_bytes),
         "VERSION": status.version,
         "SHA-256": "matches" if status.verified else "none",
     }

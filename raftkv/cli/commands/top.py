@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftkv.cli.framework.failures import EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
 from raftkv.cli.framework.signals import Stopped, stoppable
-from raftkv.cli.output.gotext import size
 from raftkv.cli.output.native_json import text
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
 from raftkv.client._methods import MEMBER_LIST, REQUESTS
 from raftkv.display.escape import visible
+from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described
 

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_VALUE, EXIT_FAILED, CommandError
 from raftkv.cli.framework.session import call
-from raftkv.cli.output.gotext import size
 from raftkv.cli.output.native_json import text
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import MEMBER_LIST, WATCHERS
 from raftkv.display.escape import visible
+from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described, remedy
 

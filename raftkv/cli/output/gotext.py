@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.display.units import size as size
-
 _ESCAPES: Final = {
     "\a": r"\a",
     "\b": r"\b",

@@ -16,7 +16,7 @@ from raftkv.system.launcher.process import tail
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, reject_taken_ports
 from raftkv.tools.devcluster.hints import on_other_ports
 from raftkv.tools.devcluster.processes import State
-from raftkv.tools.devcluster.view import View, look
+from raftkv.tools.devcluster.view import View, view_of
 
 WAIT_S: Final = 60.0
 _POLL_S: Final = 0.1
@@ -48,7 +48,7 @@ def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress
     """
     deadline = time.monotonic() + WAIT_S
     while True:
-        view = look(cluster)
+        view = view_of(cluster)
         for member in started:
             if member.process.state is State.DEAD:
                 raise StartError(

@@ -74,7 +74,7 @@ class View:
         return next(row for row in self.rows if row.name == name)
 
 
-def look(cluster: LocalCluster) -> View:
+def view_of(cluster: LocalCluster) -> View:
     """Blocks for at most TIMEOUT_S, because the members are queried concurrently."""
     return make_view(cluster, collect(_PageSource(cluster), [each.name for each in cluster.members]))
 

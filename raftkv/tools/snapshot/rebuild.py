@@ -50,7 +50,7 @@ class Rebuilt(NamedTuple):
     member_id: int
     peer_name: str
     size_bytes: int
-    copy: LogPosition
+    snapshot: LogPosition
     """The last entry that is applied in the store."""
     last: LogPosition
     """The end of the log. The next start applies the entries in between."""
@@ -92,24 +92,24 @@ def _has_log(wal_dir: Path) -> bool:
         raise StartError(f"{wal_dir} cannot be read: {failure.strerror}", remedy_for(failure)) from failure
 
 
-def must_restart(contents: WalContents, copy: LogPosition) -> bool:
+def must_restart(contents: WalContents, snapshot: LogPosition) -> bool:
     """Whether the log has to restart after the snapshot. Raises StartError if the two are incompatible."""
     base = contents.base
-    if copy.index < base.index:
+    if snapshot.index < base.index:
         raise StartError(
-            f"that member has applied up to entry {copy.index}, but the log here begins after entry {base.index}",
+            f"that member has applied up to entry {snapshot.index}, but the log here begins after entry {base.index}",
             "Nothing was changed. Wait until it has caught up, or use another member",
         )
-    if copy.index > contents.last.index:
+    if snapshot.index > contents.last.index:
         return True
-    term = base.term if copy.index == base.index else contents.entries[copy.index - contents.first_index].term
-    if term == copy.term:
+    term = base.term if snapshot.index == base.index else contents.entries[snapshot.index - contents.first_index].term
+    if term == snapshot.term:
         return False
-    if copy.index <= max(base.index, contents.hard_state.commit):
+    if snapshot.index <= max(base.index, contents.hard_state.commit):
         # Two different committed entries with one index: one of the logs is corrupt or from another cluster.
         raise StartError(
-            f"entry {copy.index} was committed with term {term} here, and with term {copy.term} there: the logs "
-            "contradict each other, which Raft rules out",
+            f"entry {snapshot.index} was committed with term {term} here, and with term {snapshot.term} there: "
+            "the logs contradict each other, which Raft rules out",
             f"Nothing was changed. {_REPLACE}",
         )
     # An entry of another term was committed at this index. So this log's entries from here on were never committed and
@@ -135,13 +135,13 @@ class _Rebuild:
         # First resolve an interrupted installation, or it would replace the new snapshot later.
         resolve_received(self._store_dir, (base.index, base.term))
         received, info = await self._fetch(peer.ID, url, progress)
-        copy = LogPosition(info.applied, info.term)
-        restart = must_restart(self._contents, copy)
+        snapshot = LogPosition(info.applied, info.term)
+        restart = must_restart(self._contents, snapshot)
         if restart:
-            self._restart_log(copy)
+            self._restart_log(snapshot)
         install(self._store_dir, received.path)
-        last = copy if restart else self._contents.last
-        return Rebuilt(self._ids.member_id, peer.name, info.size_bytes, copy, last, restart)
+        last = snapshot if restart else self._contents.last
+        return Rebuilt(self._ids.member_id, peer.name, info.size_bytes, snapshot, last, restart)
 
     async def _fetch_members(self, url: str) -> peer_pb2.MembersResponse:
         try:
@@ -173,11 +173,11 @@ class _Rebuild:
             raise
         return started[0], info
 
-    def _restart_log(self, copy: LogPosition) -> None:
+    def _restart_log(self, snapshot: LogPosition) -> None:
         """Durable when this returns. The term never goes back, and the vote is kept for its term."""
         term, vote, _ = self._contents.hard_state
-        kept = (term, vote) if term >= copy.term else (copy.term, NOBODY)
-        self._wal.stage(HardState(*kept, copy.index), (), copy)
+        kept = (term, vote) if term >= snapshot.term else (snapshot.term, NOBODY)
+        self._wal.stage(HardState(*kept, snapshot.index), (), snapshot)
         self._wal.sync()
 
 

@@ -152,7 +152,10 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
         ((*status, "--identity=missing"), "cannot read 'missing'"),
         ((*run, key.identity), "only for --verify-every"),
         (("backup", "run", ".", key.encrypt_to, "--verify-every=1h"), "needs --identity"),
-        (("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"), "each verification reads --identity"),
+        (
+            ("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"),
+            "each verification reads --identity",
+        ),
         (("backup", "verify", ".", key.identity), "only for --full"),
         (("backup", "restore", ".", key.encrypt_to), "only for --snapshot"),
     ]:

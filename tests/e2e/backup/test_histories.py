@@ -25,8 +25,8 @@ from raftkv.tools.backup.health import Health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.snapshot.save import snapshot_hash
-from tests.support.cli import parse, run_raising
 from tests.e2e.backup.support import Histories, LocalBackup
+from tests.support.cli import parse, run_raising
 from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import Server, clean_environment
 from tests.support.waiting import wait_until

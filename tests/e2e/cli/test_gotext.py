@@ -3,8 +3,9 @@
 import pytest
 
 from raftkv.cli.output.gotable import table_lines
-from raftkv.cli.output.gotext import duration, quoted, size
+from raftkv.cli.output.gotext import duration, quoted
 from raftkv.display.escape import visible
+from raftkv.display.units import size
 
 
 @pytest.mark.parametrize(

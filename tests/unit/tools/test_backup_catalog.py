@@ -15,7 +15,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.cli import run_raising
 from raftkv.errors import StartError
 from raftkv.pb import backup_pb2, peer_pb2
 from raftkv.raft import Entry, EntryType
@@ -29,6 +28,7 @@ from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.replay import RestorePoint, _check_reached, _correction_of, make_snapshot
 from raftkv.tools.backup.targets import open_target
 from raftkv.tools.backup.verify import verify
+from tests.support.cli import run_raising
 from tests.unit.tools.backup_support import (
     DAY_S,
     GENERATION,

@@ -168,7 +168,7 @@ async def test_a_log_that_has_the_last_entry_of_the_snapshot_is_kept(directories
     MemberState(name=OURS, terms=[1] * 7, applied=6, text="wrong", hard_term=3).write(ours)
     MemberState(name=PEER, terms=[1] * 4, applied=5).write(peers)
     rebuilt = await run(ours, peers)
-    assert (rebuilt.copy, rebuilt.last, rebuilt.log_restarted) == (LogPosition(5, 1), LogPosition(8, 1), False)
+    assert (rebuilt.snapshot, rebuilt.last, rebuilt.log_restarted) == (LogPosition(5, 1), LogPosition(8, 1), False)
     assert rebuilt.peer_name == PEER
     with booted_again(ours) as booted:
         assert booted.member_id == rebuilt.member_id
@@ -212,7 +212,7 @@ async def test_a_log_that_ends_before_the_snapshot_restarts_after_it(
     MemberState(name=OURS, terms=[1] * 5, applied=6, text="wrong", hard_term=hard_term).write(ours)
     MemberState(name=PEER, terms=[1, 1, 1, 1, 1, 2, 2, 2], applied=9).write(peers)
     rebuilt = await run(ours, peers)
-    assert (rebuilt.copy, rebuilt.last, rebuilt.log_restarted) == (LogPosition(9, 2), LogPosition(9, 2), True)
+    assert (rebuilt.snapshot, rebuilt.last, rebuilt.log_restarted) == (LogPosition(9, 2), LogPosition(9, 2), True)
     with booted_again(ours) as booted:
         assert value(booted) == b"right 9"
         assert (booted.storage.first_index(), booted.storage.last_index()) == (10, 9)
@@ -239,7 +239,7 @@ def log_with(base: LogPosition, terms: list[int], commit: int) -> WalContents:
 
 
 @pytest.mark.parametrize(
-    ("copy", "restarts"),
+    ("snapshot", "restarts"),
     [
         (LogPosition(10, 2), False),  # where the log begins
         (LogPosition(11, 2), False),
@@ -249,22 +249,22 @@ def log_with(base: LogPosition, terms: list[int], commit: int) -> WalContents:
         (LogPosition(12, 3), True),
     ],
 )
-def test_whether_the_log_restarts(copy: LogPosition, restarts: bool) -> None:
+def test_whether_the_log_restarts(snapshot: LogPosition, restarts: bool) -> None:
     log = log_with(LogPosition(10, 2), [2, 4, 4], commit=11)
-    assert must_restart(log, copy) is restarts
+    assert must_restart(log, snapshot) is restarts
 
 
 @pytest.mark.parametrize(
-    ("copy", "text"),
+    ("snapshot", "text"),
     [
         (LogPosition(9, 2), "has applied up to entry 9, but the log here begins after entry 10"),
         (LogPosition(10, 1), "the logs contradict each other"),
         (LogPosition(11, 3), "entry 11 was committed with term 2 here, and with term 3 there"),
     ],
 )
-def test_a_snapshot_that_contradicts_the_log_is_rejected(copy: LogPosition, text: str) -> None:
+def test_a_snapshot_that_contradicts_the_log_is_rejected(snapshot: LogPosition, text: str) -> None:
     with pytest.raises(StartError, match=text):
-        must_restart(log_with(LogPosition(10, 2), [2, 4, 4], commit=11), copy)
+        must_restart(log_with(LogPosition(10, 2), [2, 4, 4], commit=11), snapshot)
 
 
 # --- rejections -------------------------------------------------------------------------------------------------------
@@ -364,7 +364,9 @@ async def test_a_peer_that_lags_behind_the_beginning_of_the_log_is_rejected(dire
     booted = boot(config(ours, OURS))
     booted.wal.stage(None, (), LogPosition(9, 1))  # earlier entries were compacted
     close(booted)
-    with pytest.raises(StartError, match=r"has applied entry 5, 9 is wanted. Nothing was changed. Wait until"):
+    with pytest.raises(
+        StartError, match=r"has applied entry 5, but entry 9 is required. Nothing was changed. Wait until"
+    ):
         await run(ours, peers)
     with booted_again(ours) as again:
         assert (value(again), again.storage.first_index()) == (b"right 9", 10)
@@ -430,7 +432,7 @@ async def test_crash_with_the_log_kept(where: str, new: bool, directories: tuple
         expected = (b"right 5", 5, 8) if new else (b"wrong 6", 6, 8)
         assert (value(booted), booted.applier.index, booted.storage.last_index()) == expected
     assert leftovers(ours) == []
-    assert (await run(ours, peers)).copy == LogPosition(5, 1)
+    assert (await run(ours, peers)).snapshot == LogPosition(5, 1)
     with booted_again(ours) as booted:
         assert value(booted) == b"right 5"
 
@@ -487,6 +489,6 @@ async def test_an_interrupted_installation_does_not_overwrite_the_next(directori
     booted.applier.apply(log[:2])
     close(booted)
     rebuilt = await run(ours, peers)
-    assert (rebuilt.copy, rebuilt.log_restarted) == (LogPosition(11, 1), False)
+    assert (rebuilt.snapshot, rebuilt.log_restarted) == (LogPosition(11, 1), False)
     with booted_again(ours) as again:
         assert (value(again), again.applier.index, again.storage.last_index()) == (b"right 11", 11, 12)

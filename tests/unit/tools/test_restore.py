@@ -254,7 +254,7 @@ def test_a_failure_leaves_an_existing_wal_dir_as_it_was(
 def test_a_name_that_is_not_in_the_cluster(directory: Path, snapshot: Path) -> None:
     """CT-22, F-65."""
     settings = config(directory / "m1", initial_cluster="other=http://127.0.0.1:8000")
-    with pytest.raises(ConfigError, match="names other, but not this member, 'm1'"):
+    with pytest.raises(ConfigError, match="lists other, but not this member, 'm1'"):
         restore(settings, snapshot)
     settings = config(directory / "m1", initial_cluster="m1=http://127.0.0.1:9999")
     with pytest.raises(ConfigError, match="Use the same URLs in both"):
@@ -359,7 +359,7 @@ def test_a_failure_to_create_the_wal_leaves_nothing(
 
     wal_dir = directory / "wal"
     with monkeypatch.context() as patch:
-        patch.setattr("raftkv.storage.wal.wal.Wal._begin_segment", interrupted)
+        patch.setattr("raftkv.storage.wal.wal.Wal._start_segment", interrupted)
         with pytest.raises(KeyboardInterrupt):
             restore(config(directory / "m1", wal_dir=wal_dir), snapshot)
     assert not (directory / "m1").exists()
@@ -428,7 +428,7 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
         "raftkv.tools.snapshot.restore:_replace_members",
         "raftkv.tools.snapshot.restore:_Directory.make_wal_dir",
         "raftkv.tools.snapshot.restore:Wal.create",
-        "raftkv.storage.wal.wal:Wal._begin_segment",
+        "raftkv.storage.wal.wal:Wal._start_segment",
     ],
 )
 def test_a_crash_leaves_nothing_that_starts(where: str, directory: Path, snapshot: Path) -> None:
