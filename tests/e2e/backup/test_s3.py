@@ -7,9 +7,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from raftkv.system.launcher.ports import free_port
-from raftkv.tools.backup.errors import TargetError, TargetFull
-from raftkv.tools.backup.targets import s3
 from tests.support.backup_service import S3_KEYS, Backup, hashes_of
 from tests.support.processes import Server
 

@@ -107,7 +107,7 @@ def test_a_slow_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Ca
     assert judge(monkeypatch, tmp_path, SLOW) == 1
     _, _, verdict = capsys.readouterr().out.partition("\n\n")
     assert verdict.startswith("PROBLEM: p99 of fsync is 24.0 ms, but should be less than 10.0 ms: every write waits")
-    assert "\n  Use a faster or less busy drive, give the log its own drive (--wal-dir), or raise" in verdict
+    assert "\n  Use a faster or less busy drive, give the WAL its own drive (--wal-dir), or raise" in verdict
 
 
 def test_json(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Capture) -> None:
