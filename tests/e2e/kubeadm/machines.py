@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support.waiting import wait_until
 
-PATIENCE_S = 600
+WAIT_TIMEOUT_S = 600
 """For what takes a minute on a quiet machine."""
 _SCRIPT = Path(__file__).with_name("machine.sh")
 
@@ -25,7 +25,7 @@ class Machine:
         with (self.logs / "commands.log").open("a") as log:
             print(f"$ {script}", file=log, flush=True)
             done = subprocess.run(
-                [*self._exec, script], stdin=stdin, capture_output=True, text=True, timeout=3 * PATIENCE_S
+                [*self._exec, script], stdin=stdin, capture_output=True, text=True, timeout=3 * WAIT_TIMEOUT_S
             )
             print(done.stdout[-5000:], done.stderr[-5000:], f"[exit {done.returncode}]", sep="", file=log)
         return done
@@ -39,7 +39,7 @@ class Machine:
     def wait_for(self, script):
         """Repeats a script until it succeeds."""
         patiently = f"({script}) || {{ sleep 2; exit 1; }}"
-        wait_until(f"on {self.name}: {script}", lambda: self.attempt(patiently).returncode == 0, PATIENCE_S)
+        wait_until(f"on {self.name}: {script}", lambda: self.attempt(patiently).returncode == 0, WAIT_TIMEOUT_S)
 
     def start(self, name, script):
         """Runs a script until the machine ends, with its output in NAME.log."""

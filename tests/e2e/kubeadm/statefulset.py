@@ -33,7 +33,7 @@ def tls(cluster):
     _set_up(cluster)
     directory = cluster.nodes[0].path(_DIRECTORY)
     names = ",".join([*_HOSTS, "raftkv.default.svc"])
-    command = [sys.executable, ROOT / "deploy/certificates.py", directory, f"raftkv={names}"]
+    command = [sys.executable, "-m", "raftkv", "certs", directory, f"raftkv={names}"]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     for made, wanted in (("cert.pem", "tls.crt"), ("key.pem", "tls.key"), ("ca.pem", "ca.crt")):
         shutil.copy(directory / "raftkv" / made, directory / wanted)

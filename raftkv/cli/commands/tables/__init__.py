@@ -27,7 +27,7 @@ RAFTKV: Final = Program(
             cluster.DOWNGRADE,
         ),
         "Back up and migrate": (backups.SNAPSHOT, backups.BACKUP, cluster.IMPORT, cluster.MAKE_MIRROR),
-        "Control access": (users.AUTH, users.USER, users.ROLE),
+        "Control access": (users.AUTH, users.USER, users.ROLE, users.CERTS),
         "Other commands": (local.COMPLETION, local.VERSION, local.HELP),
     },
     unlisted=(keys.KV, local.COMPLETE),

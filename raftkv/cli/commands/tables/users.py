@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.command import WITHOUT_FIELDS, Command, Group
-from raftkv.cli.framework.flags import TEXT, Flag
+from raftkv.cli.framework.flags import NUMBER, TEXT, Flag
 
 _INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)
 _INTERVAL: Final = (
@@ -88,4 +88,24 @@ ROLE: Final = Group(
             takes=("role", "key"),
         ),
     ),
+)
+
+CERTS: Final = Command(
+    "certs",
+    "DIR NAME[=HOST,...]...",
+    "Create a CA and TLS certificates for members and clients",
+    "certs:run",
+    (
+        Flag("force", "replace certificates that are for other hosts or from another CA"),
+        Flag("owner", "numeric user and group id to own the files, except the CA's (needs root)", NUMBER, metavar="ID"),
+    ),
+    """It creates a CA in DIR/ca, and ca.pem, cert.pem and key.pem in DIR/NAME for each NAME. Only their owner can read
+the files. For a member, list every host name and IP address at which clients and peers reach it. A client has no hosts;
+its NAME is its user name under --client-cert-auth.
+
+Certificates are valid for a year, and the CA for ten. Run the command again to add certificates, or to renew those that
+expire within 30 days. Other existing files are kept.""",
+    ("raftkv certs tls db1=db1.example,10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 alice", "raftkv certs tls bob"),
+    takes=("file", ""),
+    is_admin=True,
 )
