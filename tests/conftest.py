@@ -19,13 +19,13 @@ if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
 pytest_plugins = ["tests.support.lmdb_cleanup", "tests.tooling.rules.rule_report", "tests.support.slow_tests"]
 
 
-# A run in the background of a shell, or under nohup: what tests start would inherit that, and could not be interrupted.
+# A background job or nohup ignores these signals. Child processes would inherit that and could not be interrupted.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
-# A busy machine must not decide a test.
+# Machine load must not affect the result of a test.
 settings.register_profile("raftkv", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("raftkv")
 
@@ -38,7 +38,7 @@ def subject_kind() -> str:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The older etcd does not do everything that raftkv does, and compiled modules cannot be changed by a test."""
+    """Skip tests that etcd 3.5.1 cannot pass, and tests that patch modules that are compiled."""
     if IS_COMPILED:
         for item in items:
             if item.get_closest_marker("sources"):
@@ -77,7 +77,7 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
 
 @pytest.fixture(scope="session")
 def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """The first release of raftkv, where the repository's history is at hand."""
+    """The first release of raftkv. Needs the repository's history."""
     from tests.support.old_releases import HistoryMissingError, first_release
 
     if subject_program.kind != "raftkv":
@@ -90,7 +90,7 @@ def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture
 def raftkv_server(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Iterator[Server]":
-    """A new member of the program under test, which already serves."""
+    """A new, running member of the program under test."""
     from tests.support.processes import Server
 
     server = Server(subject_program, tmp_path_factory.mktemp("raftkv"))
@@ -102,7 +102,7 @@ def raftkv_server(subject_program: "Program", tmp_path_factory: pytest.TempPathF
 
 @pytest.fixture
 def etcd_server(etcd_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Iterator[Server]":
-    """A new member of the real etcd, which already serves."""
+    """A new, running member of the real etcd."""
     from tests.support.processes import Server
 
     server = Server(etcd_program, tmp_path_factory.mktemp("etcd"))

@@ -1,14 +1,13 @@
-"""Writers and readers that use all members while a test kills, pauses or changes them, and checks of the result.
+"""Background workloads that use all members while a test injects faults, and checks of their results.
 
-ClusterLoad writes unique keys through all members and knows what was acknowledged. FreshReads reads one register
-through all members and notices every stale answer. Knows nothing of what is done to the members meanwhile.
+ClusterLoad writes unique keys and records which writes were acknowledged. FreshReads writes and reads one register and
+detects stale reads.
 """
 
 from __future__ import annotations
 
 import itertools
 import threading
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,24 +18,22 @@ from tests.support.endpoints import client_of
 from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 _CALL_TIMEOUT_S: Final = 3.0
-"""Shorter than the member's own: a client of a paused member goes on with another one."""
+"""Shorter than the server's request timeout, so that a client of a paused member fails over."""
 _PAUSE_S: Final = 0.01
-"""Between two calls of one thread: many rounds of faults must not make the final checks long."""
+"""The delay between two calls of one thread. It bounds the history that the final checks must read."""
 _REGISTER: Final = b"register"
 
 
 class ClusterLoad:
-    """Threads that put keys of their own through all members, going on with another member after a failure.
+    """Threads that put unique keys through all members and fail over after an error.
 
-    Even threads put each key once; after an error its outcome is unknown. Odd threads write with a transaction that
-    only creates, and retry it on other members until they know: the key is there once, whichever member answered.
+    Even threads put each key once, so after an error its outcome is unknown. Odd threads retry a create-only
+    transaction until they know the outcome, so the key is written exactly once.
     """
 
     def __init__(self, members: Sequence[Member], name: str, threads: int = 4, history: History | None = None) -> None:
-        """name: part of each key; no two loads of one history share it."""
+        """`name` is part of each key, and must be unique among the loads of one history."""
         self.history = history if history is not None else History()
-        self.acknowledged_at: list[float] = []
-        """Monotonic time of each acknowledgement, ascending."""
         self._endpoints = [member.endpoint for member in members]
         self._stopping = threading.Event()
         self._progress = threading.Condition()
@@ -62,7 +59,7 @@ class ClusterLoad:
             thread.join()
 
     def wait_more(self, count: int, timeout_s: float = WAIT_TIMEOUT_S) -> None:
-        """Wait until this many further writes have been acknowledged: the cluster serves. Raises WaitTimeoutError."""
+        """Wait until `count` more writes are acknowledged. Raises WaitTimeoutError."""
         acknowledged = self.history.acknowledged
         with self._progress:
             total = len(acknowledged) + count
@@ -70,47 +67,41 @@ class ClusterLoad:
                 done = len(acknowledged) - total + count
                 raise WaitTimeoutError(f"only {done} of {count} writes were acknowledged in {timeout_s:g} s")
 
-    def longest_gap_s(self, since: float) -> float:
-        """The longest time without any acknowledgement, from a moment of time.monotonic() to the last one."""
-        times = [since, *(each for each in self.acknowledged_at if each > since)]
-        return max((later - earlier for earlier, later in itertools.pairwise(times)), default=0.0)
-
-    def _write_until_stopped(self, turn: int, prefix: bytes, retries: bool) -> None:
-        first = turn % len(self._endpoints)
+    def _write_until_stopped(self, round_number: int, prefix: bytes, retries: bool) -> None:
+        first = round_number % len(self._endpoints)
         with client_of([*self._endpoints[first:], *self._endpoints[:first]], _CALL_TIMEOUT_S) as client:
             for number in itertools.count():
                 key = prefix + b"%06d" % number
                 while not self._stopping.is_set():
                     try:
-                        self._note(key, _create(client, key) if retries else client.put(key, value_of(key)).revision)
+                        self._record(key, _create(client, key) if retries else client.put(key, value_of(key)).revision)
                         break
                     except OutcomeUnknown:
                         self.history.unknown.add(key)
                         if not retries:
                             break
                     except EtcdError:
-                        pass  # it changed nothing
+                        pass  # rejected, so it had no effect
                     self._stopping.wait(_PAUSE_S)
                 if self._stopping.wait(_PAUSE_S):
                     return
 
-    def _note(self, key: bytes, revision: int) -> None:
+    def _record(self, key: bytes, revision: int) -> None:
         with self._progress:
             self.history.acknowledged[key] = revision
             self.history.unknown.discard(key)
-            self.acknowledged_at.append(time.monotonic())
             self._progress.notify_all()
 
 
 def _create(client: Client, key: bytes) -> int:
-    """The revision at which the key was created, now or by an earlier try. Raises EtcdError."""
+    """The key's create revision, whether this attempt or an earlier one created it. Raises EtcdError."""
     response = client.txn().when(Key(key).missing()).then(Op.put(key, value_of(key))).otherwise(Op.get(key)).commit()
     there = response.results[0]
     return there.create_revision if isinstance(there, KeyValue) else response.revision
 
 
 def check_all_members_have(cluster: Cluster, history: History, watches: bool = True) -> None:
-    """Every acknowledged write is on every serving member exactly as acknowledged, and all have one hash."""
+    """Check that every serving member has every acknowledged write, and that all have the same hash."""
     cluster.leader()
     cluster.wait_same_hash()
     for member in cluster.serving():
@@ -121,20 +112,20 @@ def check_all_members_have(cluster: Cluster, history: History, watches: bool = T
 
 
 class FreshReads:
-    """For each member one thread overwrites a register through it, and another one reads it there, linearizably.
+    """For each member, one thread overwrites a register and another one reads it linearizably.
 
-    No read may answer an older revision than one that was acknowledged or read anywhere before it began (RF-36, RF-57),
-    nor another value than the one that was written at that revision. A write whose answer never came may still be
-    applied later; it then has a later revision, so it breaks neither rule.
+    A read must not return a revision older than any that was acknowledged or read before it started (RF-36, RF-57), nor
+    a value other than the one written at that revision. A write that timed out may still be applied later, but it then
+    has a later revision and violates neither rule.
     """
 
     def __init__(self, members: Sequence[Member]) -> None:
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._known: dict[int, bytes] = {0: b""}
-        """Revision of the register -> its value, as far as any answer told. Revision 0: the register is not there."""
+        """Revision of the register -> its value, from all responses so far. Revision 0: the register does not exist."""
         self._floor = 0
-        """The highest revision known: what a read that begins now must at least answer."""
+        """The highest known revision, which is the minimum for a read that starts now."""
         self.reads = 0
         self.wrong: list[str] = []
         self._threads = [
@@ -158,10 +149,10 @@ class FreshReads:
                 thread.join()
 
     def check(self) -> None:
-        """End the reads. Raises AssertionError if one was wrong, or if nothing was checked."""
+        """Stop the threads. Raises AssertionError if a read was wrong or none succeeded."""
         self.stop()
-        assert self.reads > 0, "no read was answered: nothing was checked"
-        assert not self.wrong, f"{len(self.wrong)} answers were wrong, {self.reads} reads in all: {self.wrong[:5]}"
+        assert self.reads > 0, "no read succeeded, so nothing was checked"
+        assert not self.wrong, f"{len(self.wrong)} wrong responses in {self.reads} reads: {self.wrong[:5]}"
 
     def floor(self) -> int:
         with self._lock:
@@ -173,17 +164,17 @@ class FreshReads:
             self._learn(endpoint, revision, value)
 
     def on_read(self, endpoint: str, floor: int, revision: int, value: bytes) -> None:
-        """A read that began when `floor` was known was answered."""
+        """Record a read that started when `floor` was the highest known revision."""
         with self._lock:
             self.reads += 1
             if revision < floor:
-                self.wrong.append(f"{endpoint} answered revision {revision} when {floor} was known")
+                self.wrong.append(f"{endpoint} returned revision {revision} when {floor} was known")
             self._learn(endpoint, revision, value)
 
     def _learn(self, endpoint: str, revision: int, value: bytes) -> None:
         known = self._known.setdefault(revision, value)
         if known != value:
-            self.wrong.append(f"{endpoint} says that revision {revision} is {value!r}, but it was {known!r}")
+            self.wrong.append(f"{endpoint} returned {value!r} for revision {revision} instead of {known!r}")
         self._floor = max(self._floor, revision)
 
     def _write(self, endpoint: str) -> None:

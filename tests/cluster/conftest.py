@@ -1,4 +1,4 @@
-"""Clusters of real members for the tests of this folder; a failed test shows the ends of all their logs."""
+"""Fixtures for clusters of real members. A failed test shows the tail of every member's log."""
 
 import shutil
 from collections.abc import Callable, Generator, Iterator
@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support.cluster import Cluster
+from tests.support.elections import STABLE_LEADER
 from tests.support.processes import Program
 
 NewCluster = Callable[..., Cluster]
@@ -30,10 +31,14 @@ def pytest_runtest_makereport(
 def new_cluster(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[NewCluster]:
-    """`new_cluster(size, "--flag=x")`: members of the test's own, not started; `program=`: not of the subject."""
+    """`new_cluster(size, "--flag=x")` creates a cluster without starting it. `program` replaces the subject.
+
+    The members have a long election timeout, unless `failover=True` asks for the default one.
+    """
     with ExitStack() as stack:
 
-        def make(size: int = 3, *flags: str, program: Program = subject_program) -> Cluster:
+        def make(size: int = 3, *flags: str, program: Program = subject_program, failover: bool = False) -> Cluster:
+            flags = flags if failover else (STABLE_LEADER, *flags)
             cluster = Cluster(program, tmp_path_factory.mktemp("cluster"), size, flags)
             request.node.stash.setdefault(_clusters, []).append(cluster)
             stack.callback(_clean_up, request.node, cluster)
@@ -44,12 +49,18 @@ def new_cluster(
 
 @pytest.fixture
 def cluster(new_cluster: NewCluster) -> Cluster:
-    """Three serving members of the test's own."""
+    """Three running members with a stable leader."""
     return new_cluster().start()
 
 
+@pytest.fixture
+def failover_cluster(new_cluster: NewCluster) -> Cluster:
+    """Three running members that replace a leader quickly. The test must tolerate an election at any time."""
+    return new_cluster(failover=True).start()
+
+
 class _Shared:
-    """The cluster that tests use one after the other, until one of them leaves it in another state."""
+    """Holds the shared cluster until a test fails or leaves a member down."""
 
     def __init__(self) -> None:
         self.cluster: Cluster | None = None
@@ -77,12 +88,12 @@ def shared_cluster(
     subject_program: Program,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Cluster]:
-    """Three serving members that earlier tests have written to, and that this one leaves as three serving members.
+    """Three running members with a stable leader, reused across tests because a start is expensive.
 
-    A start costs as much as many a test; keys and leases of one test must not disturb the next.
+    A test must leave them running, and must tolerate the keys and leases of earlier tests.
     """
     if _shared.cluster is None:
-        _shared.cluster = Cluster(subject_program, tmp_path_factory.mktemp("cluster"))
+        _shared.cluster = Cluster(subject_program, tmp_path_factory.mktemp("cluster"), 3, [STABLE_LEADER])
         _shared.cluster.start()
     request.node.stash.setdefault(_clusters, []).append(_shared.cluster)
     yield _shared.cluster

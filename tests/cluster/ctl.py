@@ -1,7 +1,7 @@
-"""One side of a comparison of two clusters: etcdctl on all members, and what came out in comparable words.
+"""Runs etcdctl against one cluster and records a normalised transcript, for comparison with another cluster.
 
-Members are told apart by the rank of their ids, which is the order of every member list: id, name, address and peer URL
-of the first become <id1>, <name1>, <endpoint1>, <peer1>, and so on. Knows nothing of the other side.
+Members are identified by the rank of their ids, which is the order of every member list. The id, name, endpoint and
+peer URL of the first become <id1>, <name1>, <endpoint1> and <peer1>, and so on.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _SIZE: Final = r"[\d.]+ [kMG]?B"
 _ENDPOINT: Final = r"(?:http://)?<endpoint\d>"
 
 _REWRITES: Final = (
-    # Ids are padded with blanks to sixteen digits.
+    # Ids are padded with spaces to sixteen digits.
     (re.compile(r"^Member +(<id\d> .* cluster) +(<cluster>)$", re.MULTILINE), r"Member \1 \2"),
-    # endpoint status: version, size, term and log positions; the leader and the learners stay.
+    # endpoint status: hide the version, size, term and indexes; keep the leader and learner columns.
     (
         re.compile(rf"^({_ENDPOINT}, <id\d>), \d+\.\d+\.\d+, {_SIZE}, (\w+, \w+), \d+, \d+, \d+,", re.MULTILINE),
         r"\1, <version>, <size>, \2, <n>, <n>, <n>,",
@@ -43,8 +43,8 @@ _ADDED: Final = re.compile(r"^Member +([0-9a-f]+) added to cluster", re.MULTILIN
 _INITIAL_CLUSTER: Final = re.compile(r'ETCD_INITIAL_CLUSTER="([^"]*)"')
 
 
-class ClusterSide:
-    """A cluster, the tool, and the transcript of what was asked and answered."""
+class CtlSession:
+    """A cluster, an etcdctl, and the transcript of its commands and their output."""
 
     def __init__(self, cluster: Cluster, tool: Tool, directory: Path) -> None:
         self.cluster = cluster
@@ -52,7 +52,7 @@ class ClusterSide:
         self._tool = tool
         self._directory = directory
         self.ranked = sorted(cluster.members, key=lambda member: member.id)
-        """By id, ascending: the words of a member keep its place in this list."""
+        """The members by ascending id. Placeholders are numbered by position in this list."""
         cluster_id = cluster.members[0].client.status().header.cluster_id
         self._words = {str(cluster_id): "<cluster>", f"{cluster_id:x}": "<cluster>"}
         self._names: dict[str, str] = {}
@@ -61,29 +61,29 @@ class ClusterSide:
             self._learn_id(rank, member.id)
 
     def announce(self, member: Member) -> None:
-        """A member that will be added takes the next rank, whatever its id; `member add` tells that."""
+        """Give a member that is about to be added the next rank. Its id is parsed from `member add`."""
         self.ranked.append(member)
         self._learn(len(self.ranked), member)
 
     def ctl(self, command: str, members: Iterable[Member] | None = None, ordered: bool = True) -> None:
-        """Run etcdctl on these members (else the first alone, so that it is known who answers) and note what came out.
+        """Run etcdctl against `members` (by default only the first, so the responder is known) and record the output.
 
-        {id1}, {peer2}, ... in the command are the member's. ordered=False: the tool asks the members at the same time,
-        or lists members in the order of ids of which one is new; lines are compared sorted.
+        {id1}, {peer2} and so on are substituted in the command. ordered=False sorts the lines, for commands that query
+        members concurrently or that list a new id.
         """
         done = self._run(command, members)
-        self._note(command, done, ordered)
+        self._record(command, done, ordered)
 
     def ctl_until(self, command: str, unwanted: str, ordered: bool = True) -> None:
-        """As `ctl`, repeated while stderr has the unwanted text; only the last run is noted."""
+        """Like `ctl`, but retries while stderr contains `unwanted`. Only the last run is recorded."""
         outcomes: list[subprocess.CompletedProcess[str]] = []
 
         def wanted() -> bool:
             outcomes.append(self._run(command, None))
             return unwanted not in outcomes[-1].stderr
 
-        wait_until(f"{command} is no longer refused with {unwanted!r}", wanted)
-        self._note(command, outcomes[-1], ordered)
+        wait_until(f"{command} is no longer rejected with {unwanted!r}", wanted)
+        self._record(command, outcomes[-1], ordered)
 
     def _learn(self, rank: int, member: Member) -> None:
         for what, value in (("name", member.name), ("endpoint", member.endpoint), ("peer", member.peer_url)):
@@ -95,8 +95,8 @@ class ClusterSide:
         self._names[f"id{rank}"] = f"{member_id:x}"
 
     def _run(self, command: str, members: Iterable[Member] | None) -> subprocess.CompletedProcess[str]:
-        asked = self.ranked[:1] if members is None else members
-        endpoints = ",".join(member.endpoint for member in asked)
+        queried = self.ranked[:1] if members is None else members
+        endpoints = ",".join(member.endpoint for member in queried)
         return subprocess.run(
             [str(self._tool.path), f"--endpoints={endpoints}", *shlex.split(command.format(**self._names))],
             capture_output=True,
@@ -107,7 +107,7 @@ class ClusterSide:
             check=False,
         )
 
-    def _note(self, command: str, done: subprocess.CompletedProcess[str], ordered: bool) -> None:
+    def _record(self, command: str, done: subprocess.CompletedProcess[str], ordered: bool) -> None:
         added = _ADDED.search(done.stdout)
         if added is not None:
             self._learn_id(len(self.ranked), int(added[1], 16))
@@ -119,11 +119,11 @@ class ClusterSide:
 
     def _comparable(self, text: str) -> str:
         text = Normaliser(self._words).text(text)
-        # In the order of ids, of which one is new.
+        # It is ordered by id, and one id is new.
         text = _INITIAL_CLUSTER.sub(lambda match: ",".join(sorted(match[1].split(","))), text)
         for pattern, replacement in _REWRITES:
             text = pattern.sub(replacement, text)
         return text
 
 
-Scenario = Callable[[ClusterSide], None]
+Scenario = Callable[[CtlSession], None]

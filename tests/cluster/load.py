@@ -1,6 +1,6 @@
-"""Threads that put keys and remember which puts were acknowledged, and checks that none of these is lost.
+"""Threads that put keys into one server, and checks that no acknowledged put is lost.
 
-A put without an answer may have been done or not. If it was, the key has its value and no other.
+A put without a response may or may not have been applied. If it was, the key must have its value.
 """
 
 import itertools
@@ -12,10 +12,11 @@ from typing import Any, Final
 
 import grpc
 
-from raftkv.client import Event, KeyValue
+from raftkv.client import Client, EtcdError, Event, KeyValue
 from raftkv.pb import rpc_pb2
 from tests.support.endpoints import client_of
 from tests.support.grpc_calls import Calls, connect
+from tests.support.waiting import wait_until
 
 _PUT_TIMEOUT_S: Final = 10.0
 _READ_TIMEOUT_S: Final = 30.0
@@ -23,7 +24,7 @@ _LARGEST_VALUE_BYTES: Final = 2048
 
 
 def value_of(key: bytes) -> bytes:
-    """The value of a key, which is always the same. Its size varies from key to key."""
+    """A deterministic value for a key. The size varies between keys."""
     seed = blake2b(key, digest_size=16).digest()
     size_bytes = int.from_bytes(seed[:2], "big") % _LARGEST_VALUE_BYTES + len(seed)
     return (seed * (size_bytes // len(seed) + 1))[:size_bytes]
@@ -31,27 +32,28 @@ def value_of(key: bytes) -> bytes:
 
 @dataclass(slots=True)
 class History:
-    """What the clients know about their puts."""
+    """The outcomes of the clients' puts."""
 
     acknowledged: dict[bytes, int] = field(default_factory=dict)
-    """Key -> revision that the server gave in its answer."""
+    """Key -> the revision in the response."""
     unknown: set[bytes] = field(default_factory=set)
-    """Keys whose put ended without an answer."""
+    """Keys whose put got no response."""
 
 
 class Load:
-    """Threads that each put keys of their own, one at a time, until the server is gone or `stop`.
+    """Threads that put unique keys, one at a time, until the server exits or `stop` is called.
 
-    They use grpcio: raftkv's client would wait for the server to come back."""
+    They use grpcio, because raftkv's client would wait for the server to come back.
+    """
 
     def __init__(self, endpoint: str, name: str, history: History, threads: int = 8) -> None:
-        """name: part of each key; no two loads of one history share it."""
+        """`name` is part of each key, and must be unique among the loads of one history."""
         self._endpoint = endpoint
         self._history = history
         self._stopping = threading.Event()
         self._progress = threading.Condition()
         self._threads = [
-            threading.Thread(target=self._put_until_the_end, args=(f"load/{name}/{number}/".encode(),))
+            threading.Thread(target=self._put_until_stopped, args=(f"load/{name}/{number}/".encode(),))
             for number in range(threads)
         ]
 
@@ -60,20 +62,20 @@ class Load:
             thread.start()
 
     def stop(self) -> None:
-        """End the load; after a kill the threads have ended by themselves."""
+        """Stop the threads. After a kill they have already exited."""
         self._stopping.set()
         for thread in self._threads:
             thread.join()
 
     def wait_acknowledged(self, total: int, timeout_s: float = 30.0) -> None:
-        """Wait until the history has so many acknowledged puts. Raises TimeoutError when none comes for that long."""
+        """Wait for `total` acknowledged puts. Raises TimeoutError after `timeout_s` without progress."""
         acknowledged = self._history.acknowledged
         with self._progress:
             while (count := len(acknowledged)) < total:
                 if not self._progress.wait_for(lambda count=count: len(acknowledged) > count, timeout_s):  # type: ignore[misc]
                     raise TimeoutError(f"only {count} of {total} puts were acknowledged")
 
-    def _put_until_the_end(self, prefix: bytes) -> None:
+    def _put_until_stopped(self, prefix: bytes) -> None:
         history = self._history
         with connect(self._endpoint) as channel:
             put = Calls(channel).KV.Put
@@ -94,13 +96,13 @@ class Load:
 
 
 def _is_gone(error: Any) -> bool:
-    """Whether the server has ended. One that is slow answers with a time-out of its own, or not in time."""
+    """Whether the server has exited, as opposed to a timeout on either side."""
     code, text = error.code(), error.details() or ""
     return code is not grpc.StatusCode.DEADLINE_EXCEEDED and not text.startswith("etcdserver:")
 
 
 def check_nothing_lost(endpoint: str, history: History) -> None:
-    """Every acknowledged put is there as it was acknowledged, and nothing else is (PUT-06, KV-10)."""
+    """Check that the store has every acknowledged put unchanged, and no unexpected key (PUT-06, KV-10)."""
     with client_of([endpoint], _READ_TIMEOUT_S) as client:
         found = client.range(prefix="load/")
     stored = {kv.key: kv for kv in found}
@@ -115,32 +117,40 @@ def check_nothing_lost(endpoint: str, history: History) -> None:
 
 
 def check_watch_replays_history(endpoint: str, history: History) -> None:
-    """A watch from the first revision gives each put once, in revision order (W-54)."""
+    """Check that a watch from the first revision delivers each put once, in revision order (W-54)."""
     seen: set[bytes] = set()
     last_revision = 0
     for event in _events_from_the_start(endpoint):
         key = event.kv.key
         assert event.kv.mod_revision > last_revision, f"{key!r} is out of order"
-        assert key not in seen, f"{key!r} was told twice"
+        assert key not in seen, f"{key!r} was delivered twice"
         _check_kv(event.kv, history)
         last_revision = event.kv.mod_revision
         seen.add(key)
     missing = sorted(history.acknowledged.keys() - seen)
-    assert not missing, f"the watch left out {len(missing)} acknowledged puts: {missing[:5]}"
+    assert not missing, f"the watch missed {len(missing)} acknowledged puts: {missing[:5]}"
 
 
 def _check_kv(kv: KeyValue, history: History) -> None:
     assert kv.key in history.acknowledged or kv.key in history.unknown, f"{kv.key!r} was never put"
-    assert kv.value == value_of(kv.key), f"{kv.key!r} has another value than it was put with"
+    assert kv.value == value_of(kv.key), f"{kv.key!r} has the wrong value"
     assert (kv.version, kv.create_revision) == (1, kv.mod_revision), f"{kv.key!r} was put more than once"
     acknowledged = history.acknowledged.get(kv.key, kv.mod_revision)
     assert kv.mod_revision == acknowledged, f"{kv.key!r} has revision {kv.mod_revision}, not {acknowledged}"
 
 
+def _put_marker(client: Client) -> int:
+    """The marker's revision, or 0 if the put failed, as it may during an election."""
+    try:
+        return client.put("load-ends", "").revision
+    except EtcdError:
+        return 0
+
+
 def _events_from_the_start(endpoint: str) -> Iterator[Event]:
-    """All events under load/ up to a marker that is put now."""
+    """All events under load/, up to a marker that is written now."""
     with client_of([endpoint], _READ_TIMEOUT_S) as client:
-        marker = client.put("load-ends", "").revision
+        marker = wait_until("the marker is written", lambda: _put_marker(client))
         with client.watch(prefix="load", revision=2) as events:
             for event in events:
                 if event.revision >= marker:

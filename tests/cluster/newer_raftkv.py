@@ -1,6 +1,6 @@
-"""raftkv as a release with a newer format of the store: `newer_raftkv.py serve ...`.
+"""raftkv posing as a release with a newer store format: `newer_raftkv.py serve ...`.
 
-It tells other members format 2, or the present one if that is newer, whatever it writes.
+It reports at least format 2 to its peers, whichever format it writes.
 """
 
 import sys
@@ -10,7 +10,7 @@ from raftkv.storage.backend import SCHEMA_VERSION
 
 if __name__ == "__main__":
     for module in (snapshot_server, snapshot_fetch):
-        module.SCHEMA_VERSION = max(SCHEMA_VERSION, 2)  # type: ignore[attr-defined, misc]  # a constant, but for this
+        module.SCHEMA_VERSION = max(SCHEMA_VERSION, 2)  # type: ignore[attr-defined, misc]
     from raftkv.cli.main import run
 
     raise SystemExit(run(sys.argv[1:]))

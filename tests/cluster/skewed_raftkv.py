@@ -1,4 +1,4 @@
-"""raftkv on a machine whose clock is wrong: `skewed_raftkv.py AHEAD_S serve ...`."""
+"""raftkv with a skewed wall clock: `skewed_raftkv.py AHEAD_S serve ...`."""
 
 import sys
 import time
@@ -10,7 +10,7 @@ def _ahead(now: Callable[[], float], by_s: float) -> Callable[[], float]:
 
 
 if __name__ == "__main__":
-    time.time = _ahead(time.time, float(sys.argv[1]))  # before anything of raftkv takes it
+    time.time = _ahead(time.time, float(sys.argv[1]))  # before raftkv imports it
     from raftkv.cli.main import run
 
     raise SystemExit(run(sys.argv[2:]))

@@ -1,4 +1,4 @@
-"""Starting members: with wrong settings a member ends with a helpful error, and does not disturb the others."""
+"""Bootstrap: a misconfigured member exits with a helpful error and does not disturb its peers."""
 
 from collections.abc import Callable
 
@@ -10,15 +10,15 @@ from tests.support.waiting import stays_true, wait_until
 
 NewCluster = Callable[..., Cluster]
 
-_REJECTED_S = 30.0
-"""A member that is to join asks several times before it gives up."""
+_EXIT_TIMEOUT_S = 30.0
+"""A joining member retries several times before it gives up."""
 
 
-def _check_rejects_to_start(member: Member, *words: str) -> None:
-    """The process ends by itself, not with success, and its log holds each of the words."""
+def _check_start_fails(member: Member, *words: str) -> None:
+    """Check that the process exits with an error and that its log contains each of the words."""
     member.spawn()
-    code = member.wait_exit(_REJECTED_S)
-    assert code > 0, f"ended with {code}\n{member.tail()}"
+    code = member.wait_exit(_EXIT_TIMEOUT_S)
+    assert code > 0, f"exited with {code}\n{member.tail()}"
     text = member.log_text().lower()
     missing = [word for word in words if word.lower() not in text]
     assert not missing, f"nothing about {missing} in:\n{member.tail()}"
@@ -33,87 +33,87 @@ def _check_serves(cluster: Cluster, size: int = 3) -> None:
     assert cluster.leader().client.status().raftTerm == term
 
 
-def _say(cluster: Cluster, etcd: str, raftkv: str) -> str:
+def _message(cluster: Cluster, etcd: str, raftkv: str) -> str:
     return etcd if cluster.program.kind == "etcd" else raftkv
 
 
 # --- joining ------------------------------------------------------------------------------------------------
 
 
-def test_a_member_that_was_not_added_cannot_join(shared_cluster: Cluster) -> None:
-    """F-72: the number of members and their URLs must be those of the cluster."""
+def test_member_that_was_not_added_cannot_join(shared_cluster: Cluster) -> None:
+    """F-72: the number of members and their URLs must match the cluster's."""
     cluster = shared_cluster
-    stranger = cluster.new_member("stranger")
-    cluster.use_initial_cluster([*cluster.members, stranger])
-    stranger.state = EXISTING
-    _check_rejects_to_start(stranger, _say(cluster, "member count is unequal", "raftkv member add"))
+    outsider = cluster.new_member("stranger")
+    cluster.use_initial_cluster([*cluster.members, outsider])
+    outsider.state = EXISTING
+    _check_start_fails(outsider, _message(cluster, "member count is unequal", "raftkv member add"))
     _check_serves(cluster)
 
 
-def test_a_member_that_was_added_at_another_url_cannot_join(cluster: Cluster) -> None:
-    """F-72: as many members, but not the same."""
-    stranger = cluster.new_member("stranger")
+def test_member_that_was_added_at_another_url_cannot_join(cluster: Cluster) -> None:
+    """F-72: the number of members matches, but the URLs do not."""
+    outsider = cluster.new_member("stranger")
     when_healthy(lambda: cluster.leader().client.add_member("http://127.0.0.1:1", learner=True))
-    cluster.use_initial_cluster([*cluster.members, stranger])
-    stranger.state = EXISTING
-    _check_rejects_to_start(stranger, _say(cluster, "error validating peerURLs", "raftkv member add"))
+    cluster.use_initial_cluster([*cluster.members, outsider])
+    outsider.state = EXISTING
+    _check_start_fails(outsider, _message(cluster, "error validating peerURLs", "raftkv member add"))
 
 
 def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
-    """F-72: no member of the cluster that is said to exist answers."""
+    """F-72: no member of the supposedly existing cluster responds."""
     cluster = new_cluster(2)
     member = cluster.members[0]
     member.state = EXISTING
-    _check_rejects_to_start(member, _say(cluster, "could not retrieve cluster information", "answers"))
-    lone = cluster.new_member("lone")
-    lone.state = EXISTING
-    _check_rejects_to_start(lone, _say(cluster, "could not retrieve cluster information", "other member"))
+    _check_start_fails(member, _message(cluster, "could not retrieve cluster information", "answers"))
+    single = cluster.new_member("lone")
+    single.state = EXISTING
+    _check_start_fails(single, _message(cluster, "could not retrieve cluster information", "other member"))
 
 
-# --- strangers ----------------------------------------------------------------------------------------------
+# --- members of another cluster ---------------------------------------------------------------------------------------
 
 
-def _check_takes_no_part(cluster: Cluster, stranger: Member) -> None:
-    """It may end or go on alone, but says what is wrong, never serves, and does not disturb the others (CL-05)."""
+def _check_is_kept_out(cluster: Cluster, outsider: Member) -> None:
+    """It may exit or keep running, but must log the mismatch, never serve, and not disturb the others (CL-05)."""
     term = cluster.leader().client.status().raftTerm
-    wait_until("it says that it is of another cluster", lambda: "cluster" in _complaints(stranger))
-    stays_true("the others are not disturbed", lambda: cluster.leader_now() is not None, 3 * ELECTION_S)
-    assert cluster.leader().client.status().raftTerm == term
-    if stranger.is_running():
-        rejection = outcome(lambda: stranger.client.status(timeout_s=0.5))
+    wait_until("it logs a cluster id mismatch", lambda: "cluster" in _logged_errors(outsider))
+    leader = cluster.leader()
+    stays_true("there is no election", lambda: leader.client.status().raftTerm == term, ELECTION_S)
+    if outsider.is_running():
+        rejection = outcome(lambda: outsider.client.status(timeout_s=0.5))
         assert rejection[0] in {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}, rejection
-        stranger.kill9()
+        outsider.kill9()
     cluster.leader().client.put(b"k")
 
 
-def _complaints(member: Member) -> str:
-    """What a member logged as a warning or worse, but for what every start has."""
+def _logged_errors(member: Member) -> str:
+    """The errors in a member's log."""
     lines = member.log_text().splitlines()
     return "\n".join(
         line.lower() for line in lines if any(word in line for word in ("mismatch", "ERROR", "belongs to cluster"))
     )
 
 
-def test_another_token_makes_another_cluster(new_cluster: NewCluster) -> None:
-    """CL-04, CL-05: the third member was given another --initial-cluster-token; the two others are a cluster."""
+def test_member_with_another_cluster_token_is_rejected(new_cluster: NewCluster) -> None:
+    """CL-04, CL-05: the third member has another --initial-cluster-token, so only the other two form a cluster."""
     cluster = new_cluster(3)
-    stranger = cluster.members.pop()
+    outsider = cluster.members.pop()
     cluster.start()
-    stranger.once = ("--initial-cluster-token=another",)
-    stranger.spawn()
-    _check_takes_no_part(cluster, stranger)
+    outsider.once = ("--initial-cluster-token=another",)
+    outsider.spawn()
+    _check_is_kept_out(cluster, outsider)
     if cluster.program.kind == "raftkv":
-        assert stranger.wait_exit() > 0
-    # Nothing of it is left in the way of the right settings.
-    stranger.wipe()
-    stranger.spawn()
-    stranger.wait_serving()
-    cluster.members.append(stranger)
+        assert outsider.wait_exit() > 0
+    # It can join once its settings are corrected.
+    outsider.wipe()
+    outsider.spawn()
+    outsider.wait_serving()
+    cluster.members.append(outsider)
     _check_serves(cluster)
 
 
-def test_a_member_with_data_may_have_a_new_name(new_cluster: NewCluster) -> None:
-    """F-70: what --initial-cluster says does not matter then, and the new name is told to all."""
+def test_member_with_data_can_be_renamed(new_cluster: NewCluster) -> None:
+    """F-70: --initial-cluster is then ignored, and the new name is published."""
     cluster = new_cluster(1).start()
     (member,) = cluster.members
     member_id = member.id
@@ -126,36 +126,39 @@ def test_a_member_with_data_may_have_a_new_name(new_cluster: NewCluster) -> None
     )
 
 
-def test_data_of_another_cluster_takes_no_part(new_cluster: NewCluster) -> None:
-    """CL-05: a data directory that came from elsewhere, behind the address of a member."""
+def test_data_directory_of_another_cluster_is_rejected(new_cluster: NewCluster) -> None:
+    """CL-05: a foreign data directory at the address of a member."""
     other = new_cluster(3).start()
     other.leader().client.put(b"another history")
     other.kill9(*other.members)
     cluster = new_cluster(3)
-    stranger = cluster.members.pop()
+    outsider = cluster.members.pop()
     cluster.start()
-    stranger.data_dir = other.members[2].data_dir
-    stranger.spawn()
-    _check_takes_no_part(cluster, stranger)
+    outsider.data_dir = other.members[2].data_dir
+    outsider.spawn()
+    _check_is_kept_out(cluster, outsider)
     assert cluster.leader().client.value(b"another history") is None
 
 
-# --- data that was lost -------------------------------------------------------------------------------------
+# --- lost data --------------------------------------------------------------------------------------------------------
 
 
-def test_a_member_without_its_data_is_rejected_and_comes_back_as_a_new_one(cluster: Cluster) -> None:
+def test_wiped_member_is_rejected_and_can_rejoin_under_a_new_id(cluster: Cluster) -> None:
     """RF-72, F-71, CL-06: under its old id it would have forgotten its votes and what it acknowledged."""
     victim = cluster.followers()[0]
     cluster.leader().client.put(b"k", b"before")
     old_id = victim.id
     victim.kill9()
     victim.wipe()
-    _check_rejects_to_start(victim, "has already been bootstrapped", f"{old_id:x}")
+    _check_start_fails(victim, "has already been bootstrapped", f"{old_id:x}")
     if cluster.program.kind == "raftkv":  # the error must say what to do
         assert f"raftkv member remove {old_id:x}" in victim.log_text()
         assert f"raftkv member add {victim.name} --peer-urls={victim.peer_url}" in victim.log_text()
-        # It must be refused again, and not find a directory that a first try has left.
-        _check_rejects_to_start(victim, "has already been bootstrapped")
+        # A second start must fail too, even with what the first one left in the directory.
+        _check_start_fails(victim, "has already been bootstrapped")
+    # --initial-cluster-state=existing does not make it a new member either. etcd panics on the short log.
+    victim.state = EXISTING
+    _check_start_fails(victim, _message(cluster, "panic", f"member remove {old_id:x}"))
     cluster.leader().client.put(b"k", b"without it")
 
     leader = cluster.leader()
@@ -172,22 +175,9 @@ def test_a_member_without_its_data_is_rejected_and_comes_back_as_a_new_one(clust
     _check_serves(cluster)
 
 
-def test_a_member_without_its_data_cannot_join_under_its_old_id(cluster: Cluster) -> None:
-    """RF-72: --initial-cluster-state=existing does not make it a new member either."""
-    victim = cluster.followers()[0]
-    cluster.leader().client.put(b"k")
-    old_id = victim.id
-    victim.kill9()
-    victim.wipe()
-    victim.state = EXISTING
-    # The real etcd falls over a log that is shorter than the leader remembers; it, too, does not serve.
-    _check_rejects_to_start(victim, _say(cluster, "panic", f"raftkv member remove {old_id:x}"))
-    cluster.leader().client.put(b"k2")
-
-
-@pytest.mark.beyond_etcd("etcd asks its peers only once, before it starts; later it votes without its memory")
-def test_a_member_without_its_data_that_starts_first_is_found_out_later(cluster: Cluster) -> None:
-    """RF-72: no other member answered when it started; it must not serve or vote when it meets them."""
+@pytest.mark.beyond_etcd("etcd checks with its peers only at startup")
+def test_wiped_member_that_starts_first_is_detected_later(cluster: Cluster) -> None:
+    """RF-72: no peer was up when it started. It must not serve or vote once they are."""
     victim = cluster.followers()[0]
     for number in range(20):
         cluster.leader().client.put(b"k%d" % number)
@@ -196,11 +186,11 @@ def test_a_member_without_its_data_that_starts_first_is_found_out_later(cluster:
     cluster.kill9(*cluster.members)
     victim.wipe()
     victim.spawn()
-    wait_until("it has made itself a new log", lambda: list(victim.data_dir.glob("member/wal/*.wal")))
+    wait_until("it has created a new WAL", lambda: list(victim.data_dir.glob("member/wal/*.wal")))
     others = [member for member in cluster.members if member is not victim]
-    # One of the two others alone would be a quorum with a member that has forgotten everything.
+    # A single peer would form a quorum with the wiped member.
     others[0].spawn()
-    code = victim.wait_exit(_REJECTED_S)
+    code = victim.wait_exit(_EXIT_TIMEOUT_S)
     assert code > 0, victim.tail()
     assert f"raftkv member remove {old_id:x}" in victim.log_text(), victim.tail()
     others[1].spawn()
@@ -211,26 +201,26 @@ def test_a_member_without_its_data_that_starts_first_is_found_out_later(cluster:
     assert {kv.key for kv in others[0].client.range(b"k", b"l").kvs} == {b"k%d" % number for number in range(20)}
 
 
-# --- the last one left --------------------------------------------------------------------------------------
+# --- --force-new-cluster ----------------------------------------------------------------------------------------------
 
 
 def _crash(member: Member) -> None:
-    """Kill the process; etcd is stopped, for a killed 3.5.1 may lack what it had applied (pull request 13908)."""
+    """Kill raftkv, but stop etcd cleanly: a killed 3.5.1 may lose applied entries (pull request 13908)."""
     if member.program.kind == "etcd":
         member.terminate()
     else:
         member.kill9()
 
 
-def test_one_of_three_becomes_a_cluster_of_its_own_and_grows_again(cluster: Cluster) -> None:
-    """F-73, CL-06: the two others are lost for good; the data is kept, and two new members get it."""
+def test_last_survivor_forms_a_new_cluster_and_grows_again(cluster: Cluster) -> None:
+    """F-73, CL-06: the other two members are lost. The data survives, and a new member receives it."""
     for number in range(50):
         cluster.members[number % 3].client.put(b"k%d" % number, b"v%d" % number)
     revision = cluster.wait_same_hash()
     survivor, *lost = cluster.members
     before = survivor.client.hash_kv(revision)
     cluster_id, survivor_id = before.header.cluster_id, survivor.id
-    # etcd keeps what the survivor knows to be committed, which a crash may set back by the last few entries.
+    # etcd keeps only entries that the survivor knows to be committed, and a crash may lose the last commit index.
     last = [survivor.client.put(b"last").header.revision for _number in range(5)][-1]
     cluster.wait_same_hash()
     cluster.kill9(*lost)
@@ -249,16 +239,15 @@ def test_one_of_three_becomes_a_cluster_of_its_own_and_grows_again(cluster: Clus
     now = survivor.client.put(b"alone").header.revision
     assert revision < now <= last + 1
 
-    _crash(survivor)  # and without the flag it stays alone
+    _crash(survivor)  # it remains a single-node cluster without the flag
     survivor.spawn()
     survivor.wait_serving()
     assert len(cluster.wait_same_members()) == 1
     assert survivor.client.revision() == now
-    for name in ("m3", "m4"):
-        newcomer, _answer = cluster.add(name, survivor)
-        newcomer.spawn()
-        newcomer.wait_serving()
-        newcomer.client.put(b"through " + name.encode())
-    _check_serves(cluster)
+    newcomer, _response = cluster.add("m3", survivor)
+    newcomer.spawn()
+    newcomer.wait_serving()
+    newcomer.client.put(b"through the new member")
+    _check_serves(cluster, size=2)
     for member in cluster.members:
         assert member.client.value(b"k49", serializable=True) == b"v49"

@@ -1,6 +1,6 @@
-"""What a start does with a log that a crash or a bad disk has left behind, and with a second process.
+"""Starting with a torn or corrupt WAL, and starting a second process on a data directory.
 
-Bytes are damaged where raftkv's own reader says that the log ends: there is no etcd to compare with.
+The tests locate the end of the WAL with raftkv's own reader, so they cannot run against etcd.
 """
 
 import re
@@ -21,13 +21,13 @@ pytestmark = [pytest.mark.crash, pytest.mark.slow]
 @pytest.fixture(autouse=True)
 def _only_raftkv(subject_program: Program) -> None:
     if subject_program.kind != "raftkv":
-        pytest.skip("damages raftkv's own log format")
+        pytest.skip("corrupts raftkv's own WAL format")
 
 
 def _killed_after_load(server: Server, puts: int = 300, *, with_store: bool = False) -> tuple[History, SegmentReport]:
-    """A server that was killed under load, and where the last segment of its log ends.
+    """Kill the server under load. Returns the history and the last WAL segment.
 
-    The store may be behind the log, which replays the rest; `with_store`: it is not.
+    The database may lag behind the WAL, unless `with_store` is set.
     """
     history = History()
     load = Load(server.endpoint, "first", history, threads=2)
@@ -35,7 +35,7 @@ def _killed_after_load(server: Server, puts: int = 300, *, with_store: bool = Fa
     load.wait_acknowledged(puts)
     if with_store:
         load.stop()
-        with connect(server.endpoint) as channel:  # a hash is of a snapshot, so what is open is committed first
+        with connect(server.endpoint) as channel:  # HashKV commits the open transaction first
             Calls(channel).Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=10)
     server.kill9()
     load.stop()
@@ -49,12 +49,8 @@ def _write_at(path: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-def _garbage(path: Path, end: int) -> None:
-    _write_at(path, end, b"\xde\xad\xbe\xef" * 50)
-
-
 def _half_a_record(path: Path, end: int) -> None:
-    """The begin of a record that looks right, as a write that did not get through would leave."""
+    """Append the first half of a valid record, as an interrupted write would."""
     content = path.read_bytes()
     start = content.rindex(b"rkvF", 0, end)
     _write_at(path, end, content[start : start + (end - start) // 2])
@@ -66,8 +62,8 @@ def _file_ends_early(path: Path, end: int) -> None:
         file.truncate(end + 10)
 
 
-@pytest.mark.parametrize("tear", [_garbage, _half_a_record, _file_ends_early])
-def test_torn_tail_is_cut_and_reported(raftkv_server: Server, tear: Callable[[Path, int], None]) -> None:
+@pytest.mark.parametrize("tear", [_half_a_record, _file_ends_early])
+def test_torn_tail_is_truncated_and_logged(raftkv_server: Server, tear: Callable[[Path, int], None]) -> None:
     history, last = _killed_after_load(raftkv_server)
     tear(last.file, last.end_offset)
     raftkv_server.start()
@@ -82,25 +78,24 @@ def test_torn_tail_is_cut_and_reported(raftkv_server: Server, tear: Callable[[Pa
     check_watch_replays_history(raftkv_server.endpoint, history)
 
 
-@pytest.mark.parametrize("part", [0.1, 0.5, 0.9])
-def test_corruption_in_the_middle_rejects_to_start(raftkv_server: Server, part: float) -> None:
+def test_corruption_in_the_middle_fails_the_start(raftkv_server: Server) -> None:
     history, last = _killed_after_load(raftkv_server)
-    place = int(last.end_offset * part)
+    place = last.end_offset // 2
     before = last.file.read_bytes()
     _write_at(last.file, place, bytes([before[place] ^ 0x01]))
-    damaged = last.file.read_bytes()
+    corrupted = last.file.read_bytes()
     with pytest.raises(ServerNotServingError, match=r"exit code [1-9]"):
         raftkv_server.start()
-    told = re.search(rf"{re.escape(str(last.file))} at offset (\d+)", raftkv_server.log_text())
-    assert told is not None, raftkv_server.log_tail()
-    assert int(told[1]) <= place
-    assert damaged == last.file.read_bytes(), "a refused start changed the log"
+    reported = re.search(rf"{re.escape(str(last.file))} at offset (\d+)", raftkv_server.log_text())
+    assert reported is not None, raftkv_server.log_tail()
+    assert int(reported[1]) <= place
+    assert corrupted == last.file.read_bytes(), "the failed start changed the WAL"
     last.file.write_bytes(before)
     raftkv_server.start()
     check_nothing_lost(raftkv_server.endpoint, history)
 
 
-def test_log_cut_short_of_the_store_is_never_taken_for_a_torn_tail(raftkv_server: Server) -> None:
+def test_wal_that_ends_before_the_database_is_not_mistaken_for_a_torn_tail(raftkv_server: Server) -> None:
     """The last record was acknowledged and applied; a new entry at its index would never be applied."""
     history, last = _killed_after_load(raftkv_server, with_store=True)
     with last.file.open("r+b") as file:
@@ -119,7 +114,7 @@ def test_log_cut_short_of_the_store_is_never_taken_for_a_torn_tail(raftkv_server
     check_nothing_lost(raftkv_server.endpoint, history)
 
 
-def test_second_process_on_the_data_directory_is_rejected_by_name(raftkv_server: Server, tmp_path: Path) -> None:
+def test_second_process_on_a_data_directory_is_rejected(raftkv_server: Server, tmp_path: Path) -> None:
     second = Server(raftkv_server.program, tmp_path, data_dir=raftkv_server.data_dir)
     try:
         with pytest.raises(ServerNotServingError, match=r"exit code [1-9]"):

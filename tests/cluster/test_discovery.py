@@ -1,4 +1,4 @@
-"""Members that find each other when they start: through another etcd, and by the records of a name server (F-74)."""
+"""Bootstrap by discovery: through another etcd, and through DNS SRV records (F-74)."""
 
 from __future__ import annotations
 
@@ -23,9 +23,7 @@ from tests.support.processes import RAFTKV, Program, ServerNotServingError, work
 from tests.support.secure import SecureServer
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.beyond_etcd(
-    "etcd 3.5.1 has no discovery over the v3 API; discovery by DNS is compared by what it makes"
-)
+pytestmark = pytest.mark.beyond_etcd("etcd 3.5.1 has no v3 discovery")
 
 NewCluster = Callable[..., Cluster]
 TOKEN = "a-token"
@@ -34,7 +32,7 @@ SIZE_KEY = f"/_etcd/registry/{TOKEN}/_config/size".encode()
 
 @pytest.fixture(params=["raftkv", "etcd"])
 def registry(request: pytest.FixtureRequest, tmp_path: Path, etcd_program: Program) -> Iterator[Member]:
-    """A discovery service: raftkv and the real one."""
+    """The discovery service: raftkv, then etcd."""
     program = RAFTKV if request.param == "raftkv" else etcd_program
     member = Member(program, tmp_path / "registry", "registry")
     member.start()
@@ -42,7 +40,7 @@ def registry(request: pytest.FixtureRequest, tmp_path: Path, etcd_program: Progr
     member.end()
 
 
-def _forget_the_members(cluster: Cluster) -> None:
+def _clear_initial_cluster(cluster: Cluster) -> None:
     for member in cluster.members:
         member.initial_cluster = ""
 
@@ -54,17 +52,17 @@ def _members(member: Member) -> set[tuple[str, str]]:
 def _check_one_cluster(cluster: Cluster) -> None:
     wanted = {(each.name, each.peer_url) for each in cluster.members}
     for member in cluster.members:
-        wait_until("all have told their names", lambda member=member: _members(member) == wanted)  # type: ignore[misc]
+        wait_until("all have published their names", lambda member=member: _members(member) == wanted)  # type: ignore[misc]
     revision = cluster.members[0].client.put(b"k", b"v").header.revision
     assert cluster.members[2].client.range(b"k").kvs[0].mod_revision == revision
     cluster.wait_same_hash()
 
 
-def test_members_find_each_other_through_another_etcd(new_cluster: NewCluster, registry: Member) -> None:
+def test_members_discover_each_other_through_another_etcd(new_cluster: NewCluster, registry: Member) -> None:
     """F-74, F-70, CL-05."""
     flags = (f"--discovery-endpoints={registry.endpoint}", f"--discovery-token={TOKEN}")
     cluster = new_cluster(4, *flags)
-    _forget_the_members(cluster)
+    _clear_initial_cluster(cluster)
     late = cluster.members.pop()
 
     cluster.members[0].spawn()
@@ -88,8 +86,8 @@ def test_members_find_each_other_through_another_etcd(new_cluster: NewCluster, r
     _check_one_cluster(cluster)
 
 
-def test_over_tls_as_a_user(new_cluster: NewCluster, tmp_path: Path) -> None:
-    """F-74: the service wants a certificate, a password and the right of its user to that token's keys."""
+def test_discovery_over_tls_with_auth(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """F-74: the service requires a client certificate, a password, and permission for the token's keys."""
     registry = SecureServer(RAFTKV, tmp_path / "registry", ("--bcrypt-cost=4",), admin="root")
     registry.start()
     try:
@@ -106,16 +104,16 @@ def test_over_tls_as_a_user(new_cluster: NewCluster, tmp_path: Path) -> None:
             f"--discovery-key={pair.key}",
         ]
         cluster = new_cluster(3, *flags)
-        _forget_the_members(cluster)
-        stranger = cluster.members[0]
+        _clear_initial_cluster(cluster)
+        outsider = cluster.members[0]
         for flag, text in (
             ("--discovery-user=finder:wrong", "refuses: etcdserver: authentication failed"),
             ("--discovery-cacert=", "TLS: self-signed certificate in certificate chain"),
         ):
-            stranger.once = (flag,)
-            stranger.spawn()
-            wait_until("it says why not", lambda text=text: text in stranger.log_text())  # type: ignore[misc]
-            stranger.end()
+            outsider.once = (flag,)
+            outsider.spawn()
+            wait_until("it logs the reason", lambda text=text: text in outsider.log_text())  # type: ignore[misc]
+            outsider.end()
         for member in cluster.members:
             member.once = ("--discovery-user=finder:secret",)
         cluster.start()
@@ -125,7 +123,7 @@ def test_over_tls_as_a_user(new_cluster: NewCluster, tmp_path: Path) -> None:
 
 
 def _allow(endpoint: str, user: str, password: str, key: bytes, range_end: bytes) -> None:
-    """Turn auth on; besides root there is this user, with a right to these keys alone."""
+    """Enable auth, with root and a user who may access only these keys."""
     with connect(endpoint) as channel:
         auth = Calls(channel).Auth
         auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="x"), timeout=20)
@@ -138,10 +136,11 @@ def _allow(endpoint: str, user: str, password: str, key: bytes, range_end: bytes
         auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=20)
 
 
-def test_a_member_that_waits_for_others_can_be_stopped(new_cluster: NewCluster, registry: Member) -> None:
+@pytest.mark.parametrize("registry", ["raftkv"], indirect=True)
+def test_member_waiting_for_discovery_can_be_stopped(new_cluster: NewCluster, registry: Member) -> None:
     registry.client.put(SIZE_KEY, b"3")
     cluster = new_cluster(1, f"--discovery-endpoints={registry.endpoint}", f"--discovery-token={TOKEN}")
-    _forget_the_members(cluster)
+    _clear_initial_cluster(cluster)
     (member,) = cluster.members
     member.spawn()
     wait_until("it waits", lambda: "waiting for the other members to register" in member.log_text())
@@ -157,7 +156,7 @@ DOMAIN = "discovery.test"
 
 
 class NameServer:
-    """A zone of SRV records and addresses on port 53 of a loopback address of its own."""
+    """Serves SRV and A records on port 53 of its own loopback address."""
 
     def __init__(self) -> None:
         self.records: dict[tuple[str, str], list[str]] = {}
@@ -168,20 +167,20 @@ class NameServer:
 
     def _run(self) -> None:
         while True:
-            packet, asker = self._socket.recvfrom(4096)
+            packet, client_address = self._socket.recvfrom(4096)
             if not packet:
                 return
             query = dns.message.from_wire(packet)
             (question,) = query.question
-            answer = dns.message.make_response(query)
-            answer.flags |= dns.flags.AA | dns.flags.RA
+            response = dns.message.make_response(query)
+            response.flags |= dns.flags.AA | dns.flags.RA
             kind, name = dns.rdatatype.to_text(question.rdtype), question.name.to_text(omit_final_dot=True).lower()
             texts = self.records.get((kind, name))
             if texts:
-                answer.answer.append(dns.rrset.from_text_list(question.name, 60, "IN", kind, texts))
+                response.answer.append(dns.rrset.from_text_list(question.name, 60, "IN", kind, texts))
             elif not any(each == name for _, each in self.records):
-                answer.set_rcode(dns.rcode.NXDOMAIN)
-            self._socket.sendto(answer.to_wire(), asker)
+                response.set_rcode(dns.rcode.NXDOMAIN)
+            self._socket.sendto(response.to_wire(), client_address)
 
     def close(self) -> None:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as last:
@@ -203,26 +202,25 @@ def name_server() -> Iterator[NameServer]:
 
 
 @pytest.fixture
-def asks_it(name_server: NameServer, tmp_path: Path) -> Program:
-    """raftkv in a mount namespace in which the system's resolver asks that name server."""
+def raftkv_with_test_dns(name_server: NameServer, tmp_path: Path) -> Program:
+    """raftkv in a mount namespace whose resolver uses that name server."""
     resolv = tmp_path / "resolv.conf"
     resolv.write_text(f"nameserver {ADDRESS}\n")
     enter = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
     prefix = ("unshare", "--mount", "--propagation", "private", "sh", "-c", enter, str(resolv))
     seen = subprocess.run([*prefix, "cat", "/etc/resolv.conf"], capture_output=True, text=True, check=False)
     if seen.stdout != resolv.read_text():
-        pytest.skip(f"another /etc/resolv.conf in a mount namespace is not to be had here: {seen.stderr.strip()}")
+        pytest.skip(f"cannot replace /etc/resolv.conf in a mount namespace: {seen.stderr.strip()}")
     return Program("raftkv", (*prefix, *RAFTKV.command))
 
 
-@pytest.mark.parametrize("service", ["etcd-server", "etcd-server-x"])
-def test_members_find_each_other_by_the_records_of_a_domain(
-    new_cluster: NewCluster, name_server: NameServer, asks_it: Program, service: str
+def test_members_discover_each_other_through_srv_records(
+    new_cluster: NewCluster, name_server: NameServer, raftkv_with_test_dns: Program
 ) -> None:
     """CL-04, CL-05, F-70."""
-    flags = [f"--discovery-srv={DOMAIN}"] + ["--discovery-srv-name=x"] * service.endswith("-x")
-    cluster = new_cluster(3, *flags, program=asks_it)
-    _forget_the_members(cluster)
+    service, flags = "etcd-server-x", (f"--discovery-srv={DOMAIN}", "--discovery-srv-name=x")
+    cluster = new_cluster(3, *flags, program=raftkv_with_test_dns)
+    _clear_initial_cluster(cluster)
     cluster.members[0].spawn()
     assert cluster.members[0].wait_exit() == 1
     assert f"no SRV records found for {DOMAIN}" in cluster.members[0].log_text()

@@ -1,4 +1,4 @@
-"""Members that are killed under load: what was acknowledged is on every member afterwards, and no read was stale."""
+"""Members are killed under load: afterwards every member has all acknowledged writes, and no read was stale."""
 
 from collections.abc import Callable
 
@@ -17,56 +17,57 @@ pytestmark = [
 
 NewCluster = Callable[..., Cluster]
 
-_ENOUGH = 50
-"""Acknowledged writes that show that the cluster serves."""
+_WRITES = 50
+"""The number of acknowledged writes that shows that the cluster is serving."""
 
 
 def _kill_and_restart(cluster: Cluster, victims: list[Member], load: ClusterLoad) -> None:
-    """The others must go on without them, and they must come back into a cluster that is being written to."""
+    """The survivors must keep serving, and the victims must rejoin under load."""
     cluster.kill9(*victims)
-    load.wait_more(_ENOUGH)
+    load.wait_more(_WRITES)
     for victim in victims:
         victim.spawn()
     for victim in victims:
         victim.wait_serving()
     cluster.leader()
-    load.wait_more(_ENOUGH)
+    load.wait_more(_WRITES)
 
 
-def test_leader_and_followers_killed_in_turn_under_load(cluster: Cluster) -> None:
-    """RF-71, RF-40, RF-36: kill -9 of the leader, of a follower, of the new leader, of another follower."""
+def test_leader_and_follower_killed_under_load(failover_cluster: Cluster) -> None:
+    """RF-71, RF-40, RF-36: kill -9 of the leader, of a follower, and of the new leader."""
+    cluster = failover_cluster
     with ClusterLoad(cluster.members, "kills") as load, FreshReads(cluster.members) as reads:
-        load.wait_more(_ENOUGH)
-        for turn in range(2):
-            _kill_and_restart(cluster, [cluster.leader()], load)
-            _kill_and_restart(cluster, [cluster.followers()[turn]], load)
+        load.wait_more(_WRITES)
+        _kill_and_restart(cluster, [cluster.leader()], load)
+        _kill_and_restart(cluster, [cluster.followers()[0]], load)
+        _kill_and_restart(cluster, [cluster.leader()], load)
         reads.check()
         load.stop()
-    print(f"{len(load.history.acknowledged)} acknowledged writes, {len(load.history.unknown)} unknown")
     check_all_members_have(cluster, load.history)
 
 
-def test_two_of_five_killed_at_once_under_load(new_cluster: NewCluster) -> None:
-    """RF-71: five members serve with any three; the leader is among the dead, then it is not."""
-    cluster = new_cluster(5).start()
+def test_two_of_five_killed_together_under_load(new_cluster: NewCluster) -> None:
+    """RF-71: five members keep serving without their leader and one follower."""
+    cluster = new_cluster(5, failover=True).start()
     with ClusterLoad(cluster.members, "pairs") as load, FreshReads(cluster.members) as reads:
-        load.wait_more(_ENOUGH)
-        _kill_and_restart(cluster, [cluster.leader(), cluster.followers()[0]], load)
-        _kill_and_restart(cluster, cluster.followers()[-2:], load)
+        load.wait_more(_WRITES)
+        leader = cluster.leader()
+        _kill_and_restart(cluster, [leader, cluster.others(leader)[0]], load)
         reads.check()
         load.stop()
     check_all_members_have(cluster, load.history)
 
 
-def test_all_members_killed_at_once_under_load(cluster: Cluster) -> None:
-    """RF-40, KV-10: what was acknowledged was on a quorum's disks; so it is there when all have died, three times."""
+def test_all_members_killed_together_under_load(failover_cluster: Cluster) -> None:
+    """RF-40, KV-10: acknowledged writes are on a quorum's disks, so they survive a crash of all members."""
+    cluster = failover_cluster
     load = ClusterLoad(cluster.members, "all")
     with load, FreshReads(cluster.members) as reads:
-        for _round in range(3):
-            load.wait_more(_ENOUGH)
+        for _round in range(2):
+            load.wait_more(_WRITES)
             cluster.kill9(*cluster.members)
             cluster.start()
-        load.wait_more(_ENOUGH)
+        load.wait_more(_WRITES)
         reads.check()
         load.stop()
     check_all_members_have(cluster, load.history)

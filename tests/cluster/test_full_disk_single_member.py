@@ -1,6 +1,6 @@
-"""No room left, by quota or by disk (AL-20 to AL-28).
+"""A single member runs out of quota or disk space (AL-20 to AL-28).
 
-Writes are refused with NOSPACE, reads go on, nothing acknowledged is lost.
+Writes are rejected with NOSPACE, reads keep working, and no acknowledged write is lost.
 """
 
 import subprocess
@@ -33,12 +33,12 @@ _FULL_S: Final = 120
 
 
 def _value(key: bytes) -> bytes:
-    """Always the same for a key, and not to be compressed."""
+    """A deterministic, incompressible value."""
     return Random(key).randbytes(_REPEATS * len(value_of(key)))
 
 
 def _fill(calls: Calls, acknowledged: dict[bytes, int]) -> None:
-    """Put large values until one is refused for want of room. Adds the acknowledged ones: key -> revision."""
+    """Put large values until one is rejected with NOSPACE. Records key -> revision in `acknowledged`."""
     for number in range(len(acknowledged), 100_000):
         key = b"fill/%06d" % number
         try:
@@ -48,7 +48,7 @@ def _fill(calls: Calls, acknowledged: dict[bytes, int]) -> None:
                 raise
             return
         acknowledged[key] = response.header.revision
-    raise AssertionError("the room never ended")
+    raise AssertionError("no write was rejected")
 
 
 def _check_all_there(calls: Calls, acknowledged: dict[bytes, int]) -> None:
@@ -58,10 +58,10 @@ def _check_all_there(calls: Calls, acknowledged: dict[bytes, int]) -> None:
 
 
 def _check_rejects_writes(calls: Calls, acknowledged: dict[bytes, int]) -> None:
-    """Each kind of write is refused, and an alarm says so.
+    """Check that each kind of write is rejected and that the alarm is raised.
 
-    The first refusal comes before the alarm, and a checkpoint may free what the log took. So what is accepted is no
-    fault: the room is filled once more.
+    The first rejection precedes the alarm, and a checkpoint may free WAL space. So an accepted write is not a failure:
+    the space is filled again.
     """
     put = rpc_pb2.PutRequest(key=b"small", value=b"v")
     for call, request in (
@@ -80,15 +80,15 @@ def _wait_rejected(write: Callable[[], object], calls: Calls, acknowledged: dict
         _fill(calls, acknowledged)
         return False
 
-    wait_until("the write is refused", is_rejected, _FULL_S)
+    wait_until("the write is rejected", is_rejected, _FULL_S)
 
 
 def _alarms(calls: Calls) -> list[int]:
     return [each.alarm for each in calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms]
 
 
-def _end_alarm(calls: Calls, program: Program) -> None:
-    """There is room again: the alarm of etcd has to be disarmed, that of raftkv ends by itself."""
+def _clear_alarm(calls: Calls, program: Program) -> None:
+    """Clear the alarm once there is space. etcd's must be disarmed; raftkv's clears automatically."""
     if program.kind == "etcd":
         (alarm,) = calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms
         disarm = rpc_pb2.AlarmRequest(
@@ -96,12 +96,12 @@ def _end_alarm(calls: Calls, program: Program) -> None:
         )
         calls.Maintenance.Alarm(disarm, timeout=_TIMEOUT_S)
     else:
-        wait_until("the alarm ends", lambda: not _alarms(calls))
+        wait_until("the alarm is cleared", lambda: not _alarms(calls))
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of its own with few blocks."""
+    """A small file system."""
     with small_file_system(tmp_path, _DISK_MIB):
         yield tmp_path
 
@@ -131,14 +131,14 @@ def test_full_disk_rejects_writes_and_loses_nothing(
         server.start()
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
-            _end_alarm(calls, subject_program)
+            _clear_alarm(calls, subject_program)
             calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
             _check_all_there(calls, acknowledged)
     finally:
         server.stop()
 
 
-def test_quota_rejects_writes_until_room_is_made(
+def test_quota_rejects_writes_until_space_is_freed(
     subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     flags = (f"--quota-backend-bytes={_QUOTA_BYTES}",)
@@ -157,13 +157,13 @@ def test_quota_rejects_writes_until_room_is_made(
             calls = Calls(channel)
             _check_rejects_writes(calls, acknowledged)
             _check_all_there(calls, acknowledged)
-            # The recipe of AL-27; deletes are allowed all the time (AL-26).
+            # The procedure of AL-27. Deletes are always allowed (AL-26).
             everything = rpc_pb2.DeleteRangeRequest(key=b"fill/", range_end=b"fill0")
             revision = calls.KV.DeleteRange(everything, timeout=_TIMEOUT_S).header.revision
             calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=_TIMEOUT_S)
             if subject_program.kind == "etcd":
                 calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_TIMEOUT_S)
-            _end_alarm(calls, subject_program)
+            _clear_alarm(calls, subject_program)
             calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
     finally:
         server.stop()

@@ -1,4 +1,4 @@
-"""Members on 0.0.0.0, called over both address families, and clusters on a machine that has only IPv6."""
+"""Members that listen on a wildcard address serve both address families, and clusters work without IPv4."""
 
 import json
 import socket
@@ -21,7 +21,7 @@ V6_ONLY_BY_DEFAULT = "echo 1 >/proc/sys/net/ipv6/bindv6only"
 
 
 class Machine:
-    """A network namespace with members in it."""
+    """A network namespace that members run in."""
 
     def __init__(self, names, stack, *setup):
         self.names, self._stack = names, stack
@@ -30,9 +30,9 @@ class Machine:
         command = ("sh", "-c", 'exec unshare --map-root-user --net --mount sh -ec "$0"', script)
         holder = stack.enter_context(subprocess.Popen(command, cwd=names.directory, text=True, **pipes))
         stack.callback(holder.kill)
-        said = holder.stdout.readline().strip()
-        if said != "ready":
-            pytest.skip(f"cannot set up a network namespace: {said}")
+        line = holder.stdout.readline().strip()
+        if line != "ready":
+            pytest.skip(f"cannot set up a network namespace: {line}")
         self._enter = ("nsenter", f"--target={holder.pid}", "--user", "--net", "--mount", "--preserve-credentials")
 
     def start(self, name, *flags):
@@ -48,7 +48,7 @@ class Machine:
         return subprocess.run(command, env=self.names.environment(), capture_output=True, text=True, check=False)
 
     def run(self, *words):
-        """The stdout of the first try that succeeds."""
+        """Retry the command until it succeeds. Returns its stdout."""
 
         def attempt():
             done = self.try_once(*words)
@@ -64,7 +64,7 @@ def new_machine(tmp_path):
         yield lambda *setup: Machine(EtcdNames(tmp_path), stack, *setup)
 
 
-def start_trio(machine, host, listen, scheme="http", flags=()):
+def start_three(machine, host, listen, scheme="http", flags=()):
     cluster = ",".join(f"m{n}={scheme}://{host}:{n}2380" for n in (1, 2, 3))
     for n in (1, 2, 3):
         machine.start(
@@ -79,17 +79,17 @@ def start_trio(machine, host, listen, scheme="http", flags=()):
 
 
 def mutual_tls(directory, address):
-    """Flags for members and for clients. The certificate names only this address, and peers must come from it."""
+    """Flags for members and for clients. The certificate has only this address, and peers must connect from it."""
     authority = Authority(directory / "ca")
     pair = authority.server(names=(address,))
     return [*client_flags(authority, pair), *peer_flags(authority, pair)], ctl_flags(authority, pair)
 
 
 @pytest.mark.parametrize(("scheme", "listen"), [("http", "0.0.0.0"), ("https", "[fd00::1]")])
-def test_a_cluster_works_without_ipv4(new_machine, tmp_path, scheme, listen):
+def test_cluster_works_without_ipv4(new_machine, tmp_path, scheme, listen):
     machine = new_machine(WITHOUT_IPV4, "ip address add fd00::1/64 dev lo nodad")
     flags, tls = mutual_tls(tmp_path, "fd00::1") if scheme == "https" else ((), ())
-    start_trio(machine, "[fd00::1]", listen, scheme, flags)
+    start_three(machine, "[fd00::1]", listen, scheme, flags)
 
     def raftkv(n, *words):
         return machine.run("raftkv", f"--endpoints=[fd00::1]:{n}2379", *tls, *words)
@@ -111,7 +111,7 @@ def test_localhost_is_ipv6_without_ipv4(new_machine):
 def test_certificates_of_ipv4_peers_match_on_a_dual_stack_socket(new_machine, tmp_path):
     machine = new_machine()
     flags, tls = mutual_tls(tmp_path, "127.0.0.1")
-    start_trio(machine, "127.0.0.1", "0.0.0.0", "https", flags)
+    start_three(machine, "127.0.0.1", "0.0.0.0", "https", flags)
     health = machine.run("etcdctl", "--endpoints=127.0.0.1:12379", *tls, "endpoint", "health", "--cluster")
     assert health.count("is healthy") == 3
 
@@ -125,7 +125,7 @@ def test_certificates_of_ipv4_peers_match_on_a_dual_stack_socket(new_machine, tm
         ("[::]", "--rpc-server=grpcio"),
     ],
 )
-def test_a_wildcard_serves_both_families_and_reports_plain_addresses(new_machine, tmp_path, listen, flag):
+def test_wildcard_serves_both_families_and_logs_unmapped_addresses(new_machine, tmp_path, listen, flag):
     machine = new_machine(V6_ONLY_BY_DEFAULT)
     audit = tmp_path / "audit.log"
     urls = (f"--listen-client-urls=http://{listen}:2379", "--advertise-client-urls=http://localhost:2379")

@@ -1,4 +1,4 @@
-"""A member whose state is not that of the others: it notices, stops, tells all, and comes back by one command."""
+"""A member whose state has diverged detects it, stops, raises an alarm, and is repaired with one command."""
 
 import re
 import subprocess
@@ -16,17 +16,15 @@ from tests.support.cluster import Cluster, Member
 from tests.support.processes import clean_environment
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.beyond_etcd(
-    "etcd 3.5.1 neither compares the states of its members as they apply, nor rebuilds one"
-)
+pytestmark = pytest.mark.beyond_etcd("etcd 3.5.1 has neither continuous divergence checks nor a rebuild command")
 
 NewCluster = Callable[..., Cluster]
 
 KEY, VALUE, WRONG = b"balance", b"1000 coins", b"9000 coins"
 
 
-def _corruption(member: Member) -> None:
-    """Change a value in the store of a member that is stopped, as a bad memory module or a bug of ours might."""
+def _corrupt(member: Member) -> None:
+    """Change a value in a stopped member's database, as faulty memory or a bug might."""
     backend = Backend.open(member.data_dir / "member" / "snap")
     try:
         record = backend.read().get(KEY, db=backend.tables.current)
@@ -42,7 +40,7 @@ def _corruption(member: Member) -> None:
 
 
 def _overwrite_if_unchanged(cluster: Cluster) -> bool:
-    """A transaction whose outcome is another one on the damaged member: whether it found the right value."""
+    """Run a transaction that has a different outcome on the corrupt member. Returns whether it succeeded."""
     compare = rpc_pb2.Compare(key=KEY, target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.EQUAL, value=VALUE)
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"seen", value=b"right"))
     return cluster.leader().client.txn(rpc_pb2.TxnRequest(compare=[compare], success=[put])).succeeded
@@ -59,15 +57,15 @@ def _wait_alarm(cluster: Cluster, member_id: int) -> None:
 
 
 def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) -> None:
-    """AL-11, RF-73: acknowledged data stays, the wrong member answers nothing more, and one command brings it back."""
+    """AL-11, RF-73: acknowledged data survives, and the diverged member stops serving until it is rebuilt."""
     cluster.leader().client.put(KEY, VALUE)
     cluster.wait_same_hash()
     victim = cluster.followers()[0]
     victim_id = victim.id
     assert victim.terminate() == 0
-    _corruption(victim)
+    _corrupt(victim)
     cluster.restart(victim)
-    assert victim.client.value(KEY) == WRONG  # it serves what it has: nothing has been compared yet
+    assert victim.client.value(KEY) == WRONG  # no request has exposed the difference yet
 
     index_before = cluster.leader().client.status().raftAppliedIndex
     assert _overwrite_if_unchanged(cluster)
@@ -98,8 +96,8 @@ def test_rebuild_is_rejected_while_the_member_runs(cluster: Cluster) -> None:
     cluster.wait_same_hash()
 
 
-def test_store_lost_while_the_log_is_sound(cluster: Cluster) -> None:
-    """RF-72: what was promised is in the log, so such a member may come back under its id."""
+def test_member_with_an_intact_wal_is_rebuilt_after_losing_its_database(cluster: Cluster) -> None:
+    """RF-72: its votes and acknowledged entries are in the WAL, so it may keep its id."""
     member, other = cluster.followers()
     member_id = member.id
     assert member.terminate() == 0

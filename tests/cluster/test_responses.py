@@ -1,4 +1,4 @@
-"""A request with a huge response costs only the member that serves it, and members of all releases still agree."""
+"""A huge response costs memory only on the member that serves it, and members of different releases still agree."""
 
 from urllib.request import urlopen
 
@@ -20,11 +20,11 @@ def peak_mib(member):
         return next(int(line.split()[1]) for line in status if line.startswith("VmHWM")) // 1024
 
 
-def test_a_huge_response_is_rejected_and_no_member_holds_it_even_in_a_replay(new_cluster):
+def test_huge_response_is_rejected_and_never_built_even_in_a_replay(new_cluster):
     cluster = new_cluster(3, f"--max-list-bytes-in-flight={64 * MIB}").start()
-    asked = cluster.followers()[0]
+    queried = cluster.followers()[0]
     for number in range(4):
-        asked.client.put(b"app/%d" % number, bytes(MIB))
+        queried.client.put(b"app/%d" % number, bytes(MIB))
     lists = [LIST] * 120  # 480 MiB
     for operations, text in (
         (lists, "the response of this txn would exceed"),
@@ -32,20 +32,19 @@ def test_a_huge_response_is_rejected_and_no_member_holds_it_even_in_a_replay(new
         ([*lists, WRITE], "was applied at revision 6, but its response"),
     ):
         with pytest.raises(grpc.RpcError) as error:
-            asked.client.txn(TxnRequest(success=operations))
+            queried.client.txn(TxnRequest(success=operations))
         assert error.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
         assert text in error.value.details()
     cluster.wait_same_hash()
     assert max(map(peak_mib, cluster.members)) < 200
-    for member in cluster.members:
-        member.kill9()
-        cluster.restart(member)
+    cluster.kill9(*cluster.members)
+    for member in cluster.start().members:
         assert member.client.value(b"written") == b"yes"
         assert peak_mib(member) < 200
     cluster.wait_same_hash()
 
 
-def test_members_agree_before_during_and_after_the_upgrade_that_makes_responses_local(new_cluster, tmp_path):
+def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, tmp_path):
     try:
         old = first_release(tmp_path / "old", SECOND_COMMIT)
     except HistoryMissingError as reason:
@@ -53,7 +52,7 @@ def test_members_agree_before_during_and_after_the_upgrade_that_makes_responses_
     cluster = new_cluster(3, program=old).start()
     cluster.leader().client.put(b"app/1", b"value")
 
-    def ask_every_member():
+    def query_every_member():
         for member in cluster.members:
             listed, _ = member.client.txn(TxnRequest(success=[LIST, WRITE])).responses
             assert [kv.value for kv in listed.response_range.kvs] == [b"value"]
@@ -68,13 +67,13 @@ def test_members_agree_before_during_and_after_the_upgrade_that_makes_responses_
         return ranges(member) == before
 
     for member in cluster.members:
-        ask_every_member()
+        query_every_member()
         assert member.terminate() == 0, member.tail()
         member.program = RAFTKV
         cluster.restart(member)
         cluster.let_lead(member)
     wait_until("responses are local", lambda: builds_no_responses_of_others(cluster.leader()))
-    ask_every_member()
+    query_every_member()
     assert {member.client.status().storageVersion for member in cluster.members} == {"3.7.0"}
 
 

@@ -1,4 +1,4 @@
-"""A backup of a cluster under load, and new clusters of real members made from it (CT-21 to CT-23)."""
+"""Snapshots of a cluster under load, and new clusters restored from them (CT-21 to CT-23)."""
 
 import json
 import subprocess
@@ -52,7 +52,7 @@ def _restore(member: Member, path: Path, *flags: str) -> subprocess.CompletedPro
 
 
 def _restore_all(cluster: Cluster, path: Path, *flags: str) -> Cluster:
-    """Serving."""
+    """Restore all members and start them."""
     for member in cluster.members:
         done = _restore(member, path, *flags)
         assert done.returncode == 0, done.stderr
@@ -64,14 +64,14 @@ class _Backup:
     path: Path
     revision: int
     acknowledged: Mapping[bytes, int]
-    """What is surely in it: key -> revision."""
+    """Key -> revision of the writes that the snapshot must contain."""
     unknown: set[bytes]
     short_lease: int
     long_lease: int
 
 
 def _back_up_under_load(cluster: Cluster, path: Path) -> _Backup:
-    """Of a follower, while all members are written to."""
+    """Save a snapshot of a follower while all members receive writes."""
     client = cluster.leader().client
     short, long = client.grant(5), client.grant(3600)
     client.put(b"dies", lease=short)
@@ -80,7 +80,7 @@ def _back_up_under_load(cluster: Cluster, path: Path) -> _Backup:
     with ClusterLoad(cluster.members, "backup", history=history) as load:
         load.wait_more(200)
         follower = cluster.followers()[0]
-        floor = follower.client.revision()  # a linearizable read: it has all that was acknowledged before
+        floor = follower.client.revision()  # linearizable, so it covers all earlier acknowledged writes
         revision = _save(follower, path)
         load.wait_more(50)
     assert revision >= floor > 200
@@ -90,7 +90,7 @@ def _back_up_under_load(cluster: Cluster, path: Path) -> _Backup:
 
 
 def _check_keys(cluster: Cluster, backup: _Backup) -> None:
-    """Each member has what was acknowledged up to the snapshot's revision, and nothing that came later."""
+    """Each member has the writes acknowledged up to the snapshot's revision, and no later ones."""
     for member in cluster.members:
         stored = member.client.range(b"load/", b"load0", serializable=True).kvs
         found = {kv.key: kv.mod_revision for kv in stored if kv.key not in backup.unknown}
@@ -99,8 +99,10 @@ def _check_keys(cluster: Cluster, backup: _Backup) -> None:
         assert member.client.value(b"stays") == b"v"
 
 
-def test_three_new_members_from_a_backup_under_load(cluster: Cluster, new_cluster: NewCluster, tmp_path: Path) -> None:
-    """CT-22, MT-13, MT-21, L-42: the keys with their revisions, one hash, leases that run out, and new identities."""
+def test_three_members_restored_from_a_snapshot_taken_under_load(
+    cluster: Cluster, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """CT-22, MT-13, MT-21, L-42: same keys and revisions, equal hashes, leases that expire, and new ids."""
     backup = _back_up_under_load(cluster, tmp_path / "backup.db")
     old_ids = {member.id for member in cluster.members}
     old_cluster_id = cluster.leader().client.status().header.cluster_id
@@ -108,7 +110,10 @@ def test_three_new_members_from_a_backup_under_load(cluster: Cluster, new_cluste
 
     restored = _restore_all(new_cluster(), backup.path)
     restored.wait_same_hash()
-    assert restored.leader().client.revision() in (backup.revision, backup.revision + 1)  # the short lease may be over
+    assert restored.leader().client.revision() in (
+        backup.revision,
+        backup.revision + 1,
+    )  # +1 if the short lease has expired
     _check_keys(restored, backup)
     members = restored.wait_same_members()
     assert sorted(each.name for each in members) == ["m0", "m1", "m2"]
@@ -116,20 +121,20 @@ def test_three_new_members_from_a_backup_under_load(cluster: Cluster, new_cluste
     assert restored.leader().client.status().header.cluster_id != old_cluster_id
 
     assert restored.leader().client.leases() >= {backup.long_lease}
-    wait_until("the short lease runs out", lambda: restored.leader().client.value(b"dies") is None)
+    wait_until("the short lease expires", lambda: restored.leader().client.value(b"dies") is None)
     assert restored.leader().client.leases() == {backup.long_lease}
-    # The history up to the snapshot is there for those who watch from the past.
+    # The history up to the snapshot can still be watched.
     with WatchStream(restored.followers()[0].client, b"load/", b"load0", start_revision=1) as watch:
         last = max(backup.acknowledged.values())
-        told = [each for each in watch.events_until(last) if each.key not in backup.unknown]
+        reported = [each for each in watch.events_until(last) if each.key not in backup.unknown]
         expected = sorted((rev, key) for key, rev in backup.acknowledged.items() if key not in backup.unknown)
-        assert told == [Event(rev, key, PUT) for rev, key in expected]
+        assert reported == [Event(rev, key, PUT) for rev, key in expected]
 
     again = _restore(restored.members[0], backup.path)
     assert again.returncode == 1
     assert "is not an empty directory, and a restore never overwrites data" in again.stderr
 
-    # It is a cluster like any other: it survives the loss of a member, writes, and a restart of all.
+    # The restored cluster survives a member failure and a restart of all members.
     lost = restored.followers()[0]
     lost.kill9()
     revision = restored.leader().client.put(b"after").header.revision
@@ -140,8 +145,9 @@ def test_three_new_members_from_a_backup_under_load(cluster: Cluster, new_cluste
     restored.wait_same_hash()
 
 
-def test_bumped_and_marked(cluster: Cluster, new_cluster: NewCluster, tmp_path: Path) -> None:
-    """CT-23, W-40: a client with an older revision learns that it was compacted; revisions never go back."""
+def test_restore_with_bump_revision_and_mark_compacted(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """CT-23, W-40: a client with an older revision learns that it was compacted; revisions never decrease."""
+    cluster = new_cluster(1).start()
     client = cluster.leader().client
     for number in range(30):
         client.put(b"k%02d" % (number % 10), b"%d" % number)
@@ -157,7 +163,7 @@ def test_bumped_and_marked(cluster: Cluster, new_cluster: NewCluster, tmp_path: 
         assert member.client.hash_kv().compact_revision == bumped
         for cached in (2, revision, later[-1], bumped - 1):
             with WatchStream(member.client, b"k", b"l", start_revision=cached) as watch:
-                watch.wait("the watch is told of the compaction", watch.compacted)
+                watch.wait("the watch is cancelled as compacted", watch.compacted)
                 assert watch.compacted() == bumped
             with rejected(COMPACTED):
                 member.client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=cached))
@@ -175,8 +181,9 @@ def test_bumped_and_marked(cluster: Cluster, new_cluster: NewCluster, tmp_path: 
     restored.wait_same_hash()
 
 
-def test_one_member_that_others_join(cluster: Cluster, new_cluster: NewCluster, tmp_path: Path) -> None:
-    """CT-22, RF-45: the joining member has nothing, and the log does not reach back to what the backup holds."""
+def test_member_joins_a_restored_single_node_cluster(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """CT-22, RF-45: the Raft log does not contain the restored data, so the new member needs a snapshot."""
+    cluster = new_cluster(1).start()
     keys = [b"k%02d" % number for number in range(20)]
     for key in keys:
         cluster.leader().client.put(key)
@@ -184,35 +191,35 @@ def test_one_member_that_others_join(cluster: Cluster, new_cluster: NewCluster, 
     _save(cluster.leader(), tmp_path / "backup.db")
     cluster.end()
     alone = _restore_all(new_cluster(1), tmp_path / "backup.db")
-    joiner, _answer = alone.add("joiner", alone.leader())
+    joiner, _response = alone.add("joiner", alone.leader())
     joiner.spawn()
     joiner.wait_serving()
     alone.wait_same_hash()
     assert [kv.key for kv in joiner.client.range(b"k", b"l", serializable=True).kvs] == keys
 
 
-def test_members_of_different_backups_do_not_mix(cluster: Cluster, new_cluster: NewCluster, tmp_path: Path) -> None:
-    """RF-73: two backup files were mixed up. Members that differ do not go on together: those of one file stop,
-    with the reason.
+def test_members_restored_from_different_snapshots_stop(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """RF-73: the members restored from one of the two files stop and log the reason.
 
-    Which ones depends on who meets first: a member that no majority clears at that moment stops.
+    Which ones stop depends on which connect first: a member stops unless a majority agrees with it at that time.
     """
+    cluster = new_cluster(1).start()
     cluster.leader().client.put(b"k", b"in both")
     _save(cluster.leader(), tmp_path / "first.db")
     cluster.leader().client.put(b"k", b"in one")
     _save(cluster.leader(), tmp_path / "second.db")
     cluster.end()
-    mixed = new_cluster()
+    mixed = new_cluster(failover=True)
     for member, name in zip(mixed.members, ("first.db", "second.db", "second.db"), strict=True):
         assert _restore(member, tmp_path / name).returncode == 0
     for member in mixed.members:
         member.spawn()
     odd, *even = mixed.members
 
-    def parted() -> bool:
+    def separated() -> bool:
         return not odd.is_running() or not any(member.is_running() for member in even)
 
-    wait_until("no two members run that differ", parted)
+    wait_until("the running members all have the same data", separated)
     stopped = [member for member in mixed.members if not member.is_running()]
     assert all(member.wait_exit() == 1 for member in stopped)
     assert all("diverged from the cluster at entry 1," in member.log_text() for member in stopped)

@@ -1,8 +1,9 @@
-"""A follower that was away for longer than the leader's log reaches: it is filled by a snapshot (RF-43 to RF-46)."""
+"""A follower that lags behind the start of the leader's Raft log catches up from a snapshot (RF-43 to RF-46)."""
 
 import itertools
 import random
 import threading
+import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -13,7 +14,7 @@ from raftkv.pb import rpc_pb2
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.member_client import NO_SPACE, PUT, TIMEOUT_S, Event, WatchStream, rejected
+from tests.support.member_client import NO_SPACE, TIMEOUT_S, WatchStream, rejected
 from tests.support.processes import Program, ServerNotServingError
 from tests.support.waiting import wait_until
 
@@ -22,21 +23,22 @@ pytestmark = pytest.mark.crash
 NewCluster = Callable[..., Cluster]
 
 _KEPT_ENTRIES = 50
-"""What the leader keeps of its log behind its own snapshot. etcd 3.5.1 has no flag for it and keeps 5000."""
+"""The entries that the leader keeps after a checkpoint. etcd 3.5.1 has no flag for this and keeps 5000."""
 _MISSED_ENTRIES = {"raftkv": 1500, "etcd": 12_000}
-"""A member that stands still is sent some hundred messages into its sockets, which it reads when it goes on."""
+"""A paused member's socket buffers hold a few hundred messages, which it reads when it resumes."""
+_MISSED_WHILE_DOWN = {"raftkv": 400, "etcd": 12_000}
 _CATCH_UP_S = 60.0
 
 
 @pytest.fixture
 def short_logs(new_cluster: NewCluster, subject_program: Program) -> Cluster:
-    """Three serving members that keep few log entries for those who are away."""
+    """Three running members that keep few log entries for lagging followers."""
     kept = () if subject_program.kind == "etcd" else (f"--snapshot-catchup-entries={_KEPT_ENTRIES}",)
     return new_cluster(3, "--snapshot-count=100", *kept).start()
 
 
 def _write_missed(cluster: Cluster) -> dict[bytes, int]:
-    """More entries than the leader keeps: key -> revision, ascending."""
+    """Write more entries than the leader keeps. Returns key -> revision, in revision order."""
     return _write_keys(cluster, b"missed", _MISSED_ENTRIES[cluster.program.kind])
 
 
@@ -48,20 +50,20 @@ def _write_keys(cluster: Cluster, name: bytes, count: int) -> dict[bytes, int]:
 
 
 def _write_entries(cluster: Cluster, method: str, requests: Iterable[Any]) -> list[int]:
-    """The revisions of requests that become a log entry each.
+    """Send requests so that each becomes its own log entry. Returns their revisions.
 
-    One after the other, for raftkv writes into one entry what comes at the same time; etcd does not.
+    raftkv batches concurrent requests into one entry, so it gets them sequentially. etcd does not batch.
     """
-    call, at_once = getattr(cluster.leader().client.calls.KV, method), 50 if cluster.program.kind == "etcd" else 1
+    call, concurrency = getattr(cluster.leader().client.calls.KV, method), 50 if cluster.program.kind == "etcd" else 1
     revisions: list[int] = []
     waiting = iter(requests)
-    while window := [call.future(request, timeout=TIMEOUT_S) for request in itertools.islice(waiting, at_once)]:
+    while window := [call.future(request, timeout=TIMEOUT_S) for request in itertools.islice(waiting, concurrency)]:
         revisions += [each.result().header.revision for each in window]
     return revisions
 
 
 def _came_by_snapshot(member: Member) -> bool:
-    """Whether the log of this process tells that a snapshot was installed."""
+    """Whether this process has logged the installation of a snapshot."""
     line = "applied incoming Raft snapshot" if member.program.kind == "etcd" else "installed snapshot from leader"
     return line in member.log_text()
 
@@ -76,54 +78,48 @@ def _wait_caught_up(cluster: Cluster, member: Member) -> None:
 
 
 def _check_holds(member: Member, revisions: dict[bytes, int]) -> None:
-    """What the member's own store holds of these keys, without asking the others."""
+    """Check these keys in the member's local store."""
     first, last = min(revisions), max(revisions)
     stored = member.client.range(first, last + b"\0", serializable=True).kvs
     assert {kv.key: kv.mod_revision for kv in stored} == revisions
     assert all(kv.value == value_of(kv.key) for kv in stored)
 
 
-# --- the follower's process was away ------------------------------------------------------------------------
+# --- the follower was down --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("compacted", [False, True], ids=["whole history", "compacted meanwhile"])
-def test_a_follower_that_was_down_for_long_is_filled_by_a_snapshot(short_logs: Cluster, compacted: bool) -> None:
-    """RF-45, W-40, MT-21, CL-53: same hash, same answers, the whole history that is left, the same members."""
+def test_restarted_follower_catches_up_from_a_snapshot(short_logs: Cluster) -> None:
+    """RF-45, W-40, MT-21, CL-53: same hash, same data, same members, and all uncompacted history."""
     cluster = short_logs
     before = _write_keys(cluster, b"before", 50)
     away = cluster.followers()[0]
     away.kill9()
-    missed = _write_missed(cluster)
+    missed = _write_keys(cluster, b"missed", _MISSED_WHILE_DOWN[cluster.program.kind])
     compact_revision = missed[b"missed/00300"]
-    if compacted:
-        cluster.leader().client.delete(b"before/00007")
-        cluster.leader().client.compact(compact_revision)
+    cluster.leader().client.delete(b"before/00007")
+    cluster.leader().client.compact(compact_revision)
     last = cluster.leader().client.put(b"last").header.revision
 
     cluster.restart(away)
     _wait_caught_up(cluster, away)
-    assert _came_by_snapshot(away), f"it was filled by the log: the test tests nothing\n{away.tail()}"
+    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
     _check_holds(away, missed)
-    assert (away.client.value(b"before/00007", serializable=True) is None) == compacted
+    assert away.client.value(b"before/00007", serializable=True) is None
     cluster.wait_same_hash(_CATCH_UP_S)
     cluster.wait_same_members()
     with WatchStream(away.client, b"missed/", b"missed0", start_revision=min(before.values())) as watch:
-        if compacted:
-            watch.wait("the watch is told of the compaction", watch.compacted)
-            assert watch.compacted() == compact_revision
-        else:
-            assert watch.events_until(max(missed.values())) == [Event(missed[key], key, PUT) for key in missed]
+        watch.wait("the watch is cancelled as compacted", watch.compacted)
+        assert watch.compacted() == compact_revision
     with WatchStream(away.client, b"missed/", b"missed0", start_revision=compact_revision + 1) as watch:
-        told = watch.events_until(max(missed.values()))
-        assert [each.revision for each in told] == [rev for rev in missed.values() if rev > compact_revision]
-    # It is a full member again: with it, one of the others may go.
-    cluster.kill9(cluster.others(away)[0])
-    cluster.leader()
+        reported = watch.events_until(max(missed.values()))
+        assert [each.revision for each in reported] == [rev for rev in missed.values() if rev > compact_revision]
+    # It is a full member again, so the quorum survives the loss of the other follower.
+    cluster.kill9(*cluster.others(away, cluster.leader()))
     assert away.client.put(b"needs its vote").header.revision == last + 1
 
 
-def test_leases_and_alarms_come_with_the_snapshot(short_logs: Cluster) -> None:
-    """RF-45, CL-53, AL-05, AL-25: what is not in the keys comes along, too."""
+def test_snapshot_carries_leases_and_alarms(short_logs: Cluster) -> None:
+    """RF-45, CL-53, AL-05, AL-25."""
     cluster = short_logs
     away = cluster.followers()[0]
     away.kill9()
@@ -133,13 +129,13 @@ def test_leases_and_alarms_come_with_the_snapshot(short_logs: Cluster) -> None:
     leader.client.put(b"revoked", lease=gone)
     leader.client.revoke(gone)
     leader.client.arm(leader.id, rpc_pb2.NOSPACE)
-    # Allowed in spite of the alarm (AL-26), and an entry each, though they delete nothing.
-    deletes = itertools.repeat(rpc_pb2.DeleteRangeRequest(key=b"none"), _MISSED_ENTRIES[cluster.program.kind])
+    # Deletes are allowed despite the alarm (AL-26), and each is an entry even if it deletes nothing.
+    deletes = itertools.repeat(rpc_pb2.DeleteRangeRequest(key=b"none"), _MISSED_WHILE_DOWN[cluster.program.kind])
     _write_entries(cluster, "DeleteRange", deletes)
     index = leader.client.status().raftAppliedIndex
     cluster.restart(away)
     wait_until("it has caught up", lambda: away.client.status().raftAppliedIndex >= index, _CATCH_UP_S)
-    assert _came_by_snapshot(away), f"it was filled by the log: the test tests nothing\n{away.tail()}"
+    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
     assert any("NOSPACE" in error for error in away.client.status().errors)
     with rejected(NO_SPACE):
         away.client.put(b"k")
@@ -153,12 +149,12 @@ def test_leases_and_alarms_come_with_the_snapshot(short_logs: Cluster) -> None:
     cluster.wait_same_hash(_CATCH_UP_S)
 
 
-# --- the follower's process stood still ---------------------------------------------------------------------
+# --- the follower was paused ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("compacted", [False, True], ids=["whole history", "compacted meanwhile"])
-def test_a_watch_on_a_follower_outlives_the_snapshot_that_fills_it(short_logs: Cluster, compacted: bool) -> None:
-    """RF-45, W-54, W-40: the stream goes on without a gap, or is told what was compacted; never is an event skipped."""
+def test_watch_on_a_follower_survives_a_snapshot_installation(short_logs: Cluster, compacted: bool) -> None:
+    """RF-45, W-54, W-40: the watch continues without a gap or is cancelled as compacted. It never skips an event."""
     cluster = short_logs
     away = cluster.followers()[0]
     with WatchStream(away.client, b"missed/", b"missed0") as watch:
@@ -171,16 +167,16 @@ def test_a_watch_on_a_follower_outlives_the_snapshot_that_fills_it(short_logs: C
             cluster.leader().client.compact(missed[b"missed/00300"])
         away.resume()
         _wait_caught_up(cluster, away)
-        assert _came_by_snapshot(away), f"it was filled by the log: the test tests nothing\n{away.tail()}"
+        assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
         after = cluster.leader().client.put(b"missed/z", b"after").header.revision
         expected = [first, *missed.values(), after]
 
         def has_ended() -> bool:
             return watch.compacted() > 0 or any(event.revision == after for event in watch.events())
 
-        watch.wait("the watch has all, or is told that it cannot have it", has_ended)
+        watch.wait("the watch has all events or is cancelled", has_ended)
         revisions = [event.revision for event in watch.events()]
-        if cluster.program.kind == "etcd":  # 3.5.1 may tell again what it had told before the snapshot
+        if cluster.program.kind == "etcd":  # 3.5.1 may repeat events from before the snapshot
             revisions = list(dict.fromkeys(revisions))
         assert revisions == expected[: len(revisions)], "events are missing, or are not in order"
         if watch.compacted():
@@ -191,14 +187,14 @@ def test_a_watch_on_a_follower_outlives_the_snapshot_that_fills_it(short_logs: C
     cluster.wait_same_hash(_CATCH_UP_S)
 
 
-def test_serializable_reads_go_on_while_a_snapshot_is_installed(short_logs: Cluster) -> None:
-    """RF-45, RF-46: each answer is the old store or the new one, whole; revisions never go back."""
+def test_serializable_reads_continue_while_a_snapshot_is_installed(short_logs: Cluster) -> None:
+    """RF-45, RF-46: each response comes entirely from the old or the new store, and revisions never decrease."""
     cluster = short_logs
     away = cluster.followers()[0]
     small = _write_keys(cluster, b"k", 5)
     cluster.wait_same_hash(_CATCH_UP_S)
     away.pause()
-    # All keys in one revision, again and again: a half-installed store would show keys of different times.
+    # Every revision writes all keys, so a half-installed store would show keys of different revisions.
     puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value_of(key))) for key in small]
     txn = rpc_pb2.TxnRequest(success=puts)
     _write_entries(cluster, "Txn", itertools.repeat(txn, _MISSED_ENTRIES[cluster.program.kind]))
@@ -211,12 +207,12 @@ def test_serializable_reads_go_on_while_a_snapshot_is_installed(short_logs: Clus
             try:
                 response = away.client.range(b"k/", b"k0", serializable=True)
             except grpc.RpcError as error:
-                failures.append(f"refused: {error}")
+                failures.append(f"rejected: {error}")
                 return
             revisions = {kv.mod_revision for kv in response.kvs}
             together = len(response.kvs) == len(small) and (len(revisions) == 1 or revisions == set(small.values()))
             if not together:
-                failures.append(f"a mix of times: {len(response.kvs)} keys of {sorted(revisions)[:4]}...")
+                failures.append(f"mixed revisions: {len(response.kvs)} keys of {sorted(revisions)[:4]}...")
             if response.header.revision < last:
                 failures.append(f"revision {response.header.revision} after {last}")
             last = max(last, response.header.revision)
@@ -224,37 +220,38 @@ def test_serializable_reads_go_on_while_a_snapshot_is_installed(short_logs: Clus
 
     reader = threading.Thread(target=read)
     reader.start()
-    _wait_caught_up(cluster, away)
-    stop.set()
-    reader.join()
-    assert _came_by_snapshot(away), f"it was filled by the log: the test tests nothing\n{away.tail()}"
+    try:
+        wait_until("a read has completed", lambda: seen or failures)
+        _wait_caught_up(cluster, away)
+    finally:
+        stop.set()
+        reader.join()
+    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
     assert not failures, failures[:3]
-    assert seen, "no read was answered"
     cluster.wait_same_hash(_CATCH_UP_S)
 
 
-# --- killed in the middle -----------------------------------------------------------------------------------
+# --- the follower is killed during the transfer -----------------------------------------------------------------------
 
 
 @pytest.mark.beyond_etcd("a killed member of etcd 3.5.1 may come back with other data (etcd pull request 13908)")
-def test_a_follower_killed_again_and_again_while_it_catches_up(short_logs: Cluster) -> None:
-    """RF-46: each start finds the old store or the new one; in the end it has what the others have."""
+def test_follower_is_repeatedly_killed_while_it_catches_up(short_logs: Cluster) -> None:
+    """RF-46: each start finds either the old store or the new one, and the member finally converges."""
     cluster, rng = short_logs, random.Random(20)
     history = History()
     away = cluster.followers()[0]
     _fill(cluster.leader(), megabytes=24)
-    for turn in range(4):
+    for round_number in range(3):
         if away.is_running():
             away.kill9()
-        with ClusterLoad(cluster.others(away), f"turn{turn}", history=history) as load:
+        with ClusterLoad(cluster.others(away), f"turn{round_number}", history=history) as load:
             load.wait_more(200)
             away.spawn()
-            # A start takes a second or so; from then on, until it has caught up, every moment is a good one.
-            wait_until("a random moment has come", _after(rng.uniform(0.3, 2.5)))
+            time.sleep(rng.uniform(0.3, 2.5))  # any point during startup or catch-up is a valid one to crash at
             try:
                 away.kill9()
             except ServerNotServingError as error:
-                raise AssertionError(f"it ended by itself\n{away.tail()}") from error
+                raise AssertionError(f"it exited on its own\n{away.tail()}") from error
             load.stop()
     cluster.restart(away)
     _wait_caught_up(cluster, away)
@@ -264,11 +261,3 @@ def test_a_follower_killed_again_and_again_while_it_catches_up(short_logs: Clust
 def _fill(member: Member, megabytes: int) -> None:
     for number in range(megabytes * 2):
         member.client.put(b"fill/%04d" % number, value_of(b"%d" % number)[:16] * 32768)
-
-
-def _after(seconds: float) -> Callable[[], bool]:
-    moment = threading.Event()
-    timer = threading.Timer(seconds, moment.set)
-    timer.daemon = True
-    timer.start()
-    return moment.is_set

@@ -11,7 +11,7 @@ from tests.support.etcd_names import EtcdNames
 pytestmark = pytest.mark.slow
 
 
-def test_current_or_stale_with_a_warning(cluster, tmp_path):
+def test_snapshot_is_current_or_stale_with_a_warning(cluster, tmp_path):
     names = EtcdNames(tmp_path)
     leader = cluster.leader()
     learner, _ = cluster.add("learner", leader, learner=True)

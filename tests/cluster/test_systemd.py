@@ -1,4 +1,4 @@
-"""Members as services of systemd, set up one after the other: each start has to end before the next begins (F-09)."""
+"""systemd starts members one after another, so each must report readiness before its peers exist (F-09)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.support.cluster import Cluster
 
 NewCluster = Callable[..., Cluster]
 
-PATIENCE_S = 30.0
+READY_TIMEOUT_S = 30.0
 
 
 @pytest.mark.beyond_etcd("the real etcd is ready when it has a leader")
-def test_each_start_ends_before_the_next_machine_is_there(
+def test_each_member_is_ready_before_the_next_one_starts(
     new_cluster: NewCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = new_cluster(3)
@@ -26,7 +26,7 @@ def test_each_start_ends_before_the_next_machine_is_there(
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             path = tmp_path / f"{member.name}.notify"
             manager.bind(str(path))
-            manager.settimeout(PATIENCE_S)
+            manager.settimeout(READY_TIMEOUT_S)
             with monkeypatch.context() as patch:
                 settings = {**environment, "NOTIFY_SOCKET": str(path)}
                 patch.setattr(processes, "clean_environment", lambda settings=settings: settings)

@@ -1,6 +1,6 @@
-"""Three real members, used as their users do: with etcdctl, like a Kubernetes API server, and through a crash.
+"""Three real members in typical use: with etcdctl, like a Kubernetes API server, and through a crash.
 
-`make test` runs these, so they stay few and short. The folders contract, etcdctl and cluster go into the details.
+`make test` runs these, so they stay few and short. The other contract and cluster tests cover the details.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from raftkv.pb import rpc_pb2
 from tests.support import etcd_tools
 from tests.support.cluster import Cluster
 from tests.support.ctl_steps import tool_environment
+from tests.support.elections import STABLE_LEADER
 from tests.support.member_client import DELETE, PUT, Event, MemberClient, WatchStream
 from tests.support.processes import Program
 
@@ -45,14 +46,14 @@ class Etcdctl:
         )
 
     def __call__(self, *words: str, stdin: str = "") -> str:
-        """What a command prints that must succeed."""
+        """The stdout of a command that must succeed."""
         done = self.run(*words, stdin=stdin)
         assert done.returncode == 0, f"etcdctl {' '.join(words)}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     @contextmanager
     def started(self, *words: str) -> Iterator[Callable[[], str]]:
-        """Run a command until the end of the block. Gives a function that reads its next line."""
+        """Run a command for the duration of the block. Yields a function that reads its next line."""
         with subprocess.Popen(
             [*self._command, *words],
             stdout=subprocess.PIPE,
@@ -71,7 +72,7 @@ class Etcdctl:
 @pytest.fixture(scope="module")
 def shared_members(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three serving members for the tests that leave all of them running."""
-    cluster = Cluster(subject_program, tmp_path_factory.mktemp("acceptance"))
+    cluster = Cluster(subject_program, tmp_path_factory.mktemp("acceptance"), 3, [STABLE_LEADER])
     try:
         yield cluster.start()
     finally:
@@ -80,8 +81,8 @@ def shared_members(subject_program: Program, tmp_path_factory: pytest.TempPathFa
 
 @pytest.fixture
 def own_members(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three serving members for a test that kills some."""
-    cluster = Cluster(subject_program, tmp_path_factory.mktemp("acceptance"))
+    """Three running members for a test that kills the leader, and so must wait for an election timeout."""
+    cluster = Cluster(subject_program, tmp_path_factory.mktemp("acceptance"), 3, ["--election-timeout=3000"])
     try:
         yield cluster.start()
     finally:
@@ -102,7 +103,7 @@ def _revision(response: str) -> int:
 
 
 def test_etcdctl_reads_and_writes(etcdctl: Etcdctl) -> None:
-    """put, get, txn, compaction and del. CT-05: a refusal gives exit code 1 and a reason."""
+    """put, get, txn, compaction and del. CT-05: a rejected request gives exit code 1 and a reason."""
     assert etcdctl("put", "a/1", "one") == "OK\n"
     revision = _revision(etcdctl("put", "a/2", "two", "-w", "json"))
     assert etcdctl("get", "a/1") == "a/1\none\n"
@@ -111,14 +112,14 @@ def test_etcdctl_reads_and_writes(etcdctl: Etcdctl) -> None:
     assert changed.split() == ["SUCCESS", "OK", "a/2", "two"]
     assert etcdctl("get", "a/1", f"--rev={revision}", "--print-value-only") == "one\n"
     etcdctl("compaction", "--physical", str(revision + 1))
-    refused = etcdctl.run("get", "a/1", f"--rev={revision}")
-    assert refused.returncode == 1
-    assert "etcdserver: mvcc: required revision has been compacted" in refused.stderr
+    failed = etcdctl.run("get", "a/1", f"--rev={revision}")
+    assert failed.returncode == 1
+    assert "etcdserver: mvcc: required revision has been compacted" in failed.stderr
     assert etcdctl("del", "--prefix", "a/") == "2\n"
 
 
 def test_etcdctl_watches(etcdctl: Etcdctl) -> None:
-    """A watch tells the past, then what happens."""
+    """A watch delivers past events, then new ones."""
     revision = _revision(etcdctl("put", "w", "1", "-w", "json"))
     with etcdctl.started("watch", "w", f"--rev={revision}") as read_line:
         assert [read_line() for _ in range(3)] == ["PUT", "w", "1"]

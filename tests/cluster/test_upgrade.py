@@ -1,4 +1,4 @@
-"""From the first release to this one, member by member: nothing acknowledged is lost, and clients go on."""
+"""Rolling upgrades from the first release lose no acknowledged write, and clients keep working."""
 
 import subprocess
 import sys
@@ -23,7 +23,7 @@ NewCluster = Callable[..., Cluster]
 _SHORT_LOGS = "--snapshot-catchup-entries=50"
 _MISSED_ENTRIES = 300
 _WITH_A_NEWER_STORE = Program("raftkv", (sys.executable, str(Path(__file__).with_name("newer_raftkv.py")), "serve"))
-_TOLD = "upgrade this member first"
+_UPGRADE_HINT = "upgrade this member first"
 _CATCH_UP_S = 60.0
 
 
@@ -35,14 +35,14 @@ def _upgrade(cluster: Cluster, member: Member, program: Program = RAFTKV) -> Non
 
 
 def _miss_entries(cluster: Cluster, name: str) -> dict[bytes, int]:
-    """More than a leader with short logs keeps, each with a log entry of its own: key -> revision."""
+    """Write more entries than a leader with a short log keeps. Returns key -> revision."""
     client = cluster.leader().client
     keys = [b"%s/%05d" % (name.encode(), number) for number in range(_MISSED_ENTRIES)]
     return {key: client.put(key, value_of(key)).header.revision for key in keys}
 
 
 def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
-    """In its own store, once it has caught up."""
+    """Check these keys in the member's local store once it has caught up."""
     last = max(revisions.values())
     wait_until(
         f"{member.name} has revision {last}", lambda: member.client.status().header.revision >= last, _CATCH_UP_S
@@ -52,11 +52,11 @@ def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
     assert all(kv.value == value_of(kv.key) for kv in stored)
 
 
-def test_a_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_program: Program) -> None:
-    """Followers first, as docs/operations/upgrading.md says. Between them one member of each release is killed."""
-    cluster, history = new_cluster(3, program=old_program).start(), History()
-    first, second = cluster.followers()
+def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_program: Program) -> None:
+    """Followers first, as in docs/operations/upgrading.md. Midway, one member of each release is killed."""
+    cluster, history = new_cluster(3, program=old_program, failover=True).start(), History()
     last = cluster.leader()
+    first, second = cluster.others(last)
     with ClusterLoad(cluster.members, "upgrade", history=history) as load:
         load.wait_more(100)
         _upgrade(cluster, first)
@@ -74,7 +74,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old
 
 
 def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, old_program: Program) -> None:
-    """An upgrade may stop half-way for days. A member that found another state would end."""
+    """An upgrade may pause halfway for days. A member whose state diverged would exit."""
     cluster, history = new_cluster(3, program=old_program).start(), History()
     new = cluster.followers()[0]
     _upgrade(cluster, new)
@@ -86,16 +86,16 @@ def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewClust
         leader.client.put(b"deleted")
         leader.client.delete(b"deleted")
         leader.client.compact(overwritten)
-        _ask_what_releases_answer_differently(leader)
+        _check_version_dependent_results(leader)
         cluster.wait_same_hash()
     assert len(cluster.serving()) == 3, cluster.logs()
-    assert not _time_of_a_write(new), "times begin when all members store them"
+    assert not _time_of_a_write(new), "write times are recorded only once all members support them"
     for old in cluster.others(new):
         assert _cluster_version(old) == "3.6", "the version is that of the lowest member"
         _upgrade(cluster, old)
     wait_until("the cluster follows 3.7", lambda: {*map(_cluster_version, cluster.members)} == {"3.7"})
-    _ask_what_releases_answer_differently(cluster.leader())
-    wait_until("times have begun", lambda: _time_of_a_write(new))
+    _check_version_dependent_results(cluster.leader())
+    wait_until("write times are recorded", lambda: _time_of_a_write(new))
     cluster.wait_same_hash()
     assert len(cluster.serving()) == 3, cluster.logs()
 
@@ -105,28 +105,28 @@ def _time_of_a_write(member: Member) -> object:
         return client.time_of(client.put("timed", "").revision)
 
 
-def _ask_what_releases_answer_differently(member: Member) -> None:
-    """In entries of the log: members compare the results."""
+def _check_version_dependent_results(member: Member) -> None:
+    """Send requests whose results differ between releases. They go through the log, so members compare them."""
     client = member.client
     client.put(b"leased", lease=client.grant(600))
     write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"written"))
-    look = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"leased", keys_only=True))
+    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"leased", keys_only=True))
     wrong = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"missing", lease=4711, ignore_value=True))
     follows_36 = _cluster_version(member) == "3.6"
-    response = client.txn(rpc_pb2.TxnRequest(success=[write, look]))
+    response = client.txn(rpc_pb2.TxnRequest(success=[write, read]))
     assert bool(response.responses[1].response_range.kvs[0].lease) is follows_36
     with pytest.raises(grpc.RpcError, match="key not found" if follows_36 else "lease not found"):
         client.txn(rpc_pb2.TxnRequest(success=[wrong]))
 
 
 def _cluster_version(member: Member) -> str:
-    """What a member answers that has no downgrade to cancel."""
+    """The cluster version, which a member returns when asked to cancel a downgrade that does not exist."""
     return member.client.calls.Maintenance.Downgrade(
         rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL), timeout=10
     ).version
 
 
-def test_an_upgraded_member_takes_a_copy_from_an_old_leader(new_cluster: NewCluster, old_program: Program) -> None:
+def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: NewCluster, old_program: Program) -> None:
     cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
     away = cluster.followers()[0]
     away.kill9()
@@ -137,8 +137,8 @@ def test_an_upgraded_member_takes_a_copy_from_an_old_leader(new_cluster: NewClus
     cluster.wait_same_hash()
 
 
-def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: NewCluster, old_program: Program) -> None:
-    """It cannot read what it would be given. It goes on with what it has."""
+def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: NewCluster, old_program: Program) -> None:
+    """It could not read the snapshot, so it keeps serving its current data."""
     cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
     away = cluster.followers()[0]
     away.client.put(b"before")
@@ -147,12 +147,12 @@ def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: Ne
         _upgrade(cluster, member, _WITH_A_NEWER_STORE)
     missed = _miss_entries(cluster, "missed")
     away.resume()
-    wait_until("the old member is told", lambda: _TOLD in away.log_text())
+    wait_until("the old member logs why", lambda: _UPGRADE_HINT in away.log_text())
     assert "upgrade it" in cluster.leader().log_text()
 
     missed |= _miss_entries(cluster, "missed more")
     assert away.client.value(b"before", serializable=True) == b"v"
-    assert away.log_text().count(_TOLD) == 1, "once is enough"
+    assert away.log_text().count(_UPGRADE_HINT) == 1, "it must be logged only once"
 
     _upgrade(cluster, away, _WITH_A_NEWER_STORE)
     _check_has(away, missed)
@@ -160,8 +160,8 @@ def test_an_old_member_gets_a_newer_store_only_after_its_upgrade(new_cluster: Ne
     cluster.wait_same_hash()
 
 
-def test_an_upgraded_member_goes_back_without_loss(new_cluster: NewCluster, old_program: Program) -> None:
-    """The way that docs/operations/upgrading.md describes, while a member of the first release still runs."""
+def test_upgraded_member_is_rolled_back_without_loss(new_cluster: NewCluster, old_program: Program) -> None:
+    """The procedure in docs/operations/upgrading.md, while a member of the first release is still running."""
     cluster = new_cluster(3, program=old_program).start()
     member = cluster.followers()[0]
     _upgrade(cluster, member)

@@ -1,4 +1,4 @@
-"""Data and log directories as clouds provide them: they exist, belong to another user, and have a lost+found."""
+"""Data and WAL directories on cloud volumes: they already exist, belong to another user, and have a lost+found."""
 
 from __future__ import annotations
 
@@ -11,19 +11,20 @@ import pytest
 
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
+from tests.support.elections import STABLE_LEADER
 from tests.support.permissions import UNPRIVILEGED
 from tests.support.processes import RAFTKV, Program, clean_environment
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-UNPRIVILEGED = Program("raftkv", (*UNPRIVILEGED, *RAFTKV.command))
+UNPRIVILEGED_RAFTKV = Program("raftkv", (*UNPRIVILEGED, *RAFTKV.command))
 OTHER_USER = 4711
 
 
 def volumes(parent: Path) -> tuple[Path, Path]:
-    """For the data and the log. This user may write to them only through the group, as with Kubernetes' fsGroup, and
-    not at all beside them."""
+    """A data volume and a WAL volume. As with Kubernetes' fsGroup, this user can write to them only through the group,
+    and cannot write to their parent."""
     made = parent / "data", parent / "wal"
     for volume in made:
         (volume / "lost+found").mkdir(mode=0, parents=True)
@@ -36,11 +37,11 @@ def volumes(parent: Path) -> tuple[Path, Path]:
 
 def on_volumes(name: str, directory: Path) -> Member:
     data_dir, wal_dir = volumes(directory / f"{name}-volumes")
-    return Member(UNPRIVILEGED, directory / name, name, [f"--wal-dir={wal_dir}"], data_dir)
+    return Member(UNPRIVILEGED_RAFTKV, directory / name, name, [STABLE_LEADER, f"--wal-dir={wal_dir}"], data_dir)
 
 
 def run_for(member: Member, *words: str | Path) -> None:
-    """A restore by root would give the files to the owner of the volume; other users cannot do that."""
+    """Run a subcommand on the member's volumes. A restore runs without CAP_CHOWN, like one by an ordinary user."""
     directories = f"--data-dir={member.data_dir}", f"--wal-dir={member.data_dir.with_name('wal')}"
     no_chown = ("setpriv", "--bounding-set=-chown") if os.geteuid() == 0 and "restore" in words else ()
     command = [*no_chown, *UNPRIVILEGED, sys.executable, "-m", "raftkv", *words, *directories]
@@ -49,7 +50,7 @@ def run_for(member: Member, *words: str | Path) -> None:
 
 
 def test_serve_rebuild_and_both_restores(tmp_path: Path) -> None:
-    cluster = Cluster(UNPRIVILEGED, tmp_path, size=0)
+    cluster = Cluster(UNPRIVILEGED_RAFTKV, tmp_path, size=0)
     first, second = cluster.members = [on_volumes(name, tmp_path) for name in ("m0", "m1")]
     cluster.use_initial_cluster(cluster.members)
     backup, snapshot = Backup(str(tmp_path / "backup"), first.endpoint, tmp_path), tmp_path / "snapshot.db"
@@ -65,11 +66,11 @@ def test_serve_rebuild_and_both_restores(tmp_path: Path) -> None:
         assert wait_until("it reads", lambda: second.client.value(b"key")) == b"value"
         cluster.end()
         assert backup.run("restore", f"--snapshot={snapshot}").returncode == 0
-        for verb, source in (("snapshot", snapshot), ("backup", backup.target)):
-            member = on_volumes(verb, tmp_path)
+        for subcommand, source in (("snapshot", snapshot), ("backup", backup.target)):
+            member = on_volumes(subcommand, tmp_path)
             cluster.members.append(member)
             identity = f"--initial-cluster={member.initial_cluster}", f"--initial-advertise-peer-urls={member.peer_url}"
-            run_for(member, verb, "restore", source, f"--name={verb}", *identity)
+            run_for(member, subcommand, "restore", source, f"--name={subcommand}", *identity)
             assert sorted(os.listdir(member.data_dir)) == ["lost+found", "member"]
             member.start()
             assert member.client.value(b"key") == b"value"

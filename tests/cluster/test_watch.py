@@ -1,4 +1,4 @@
-"""Watches while leaders die, stop and stand still: every event, once, in order, on every member."""
+"""Watches on every member get every event once and in order while leaders are killed, stopped and paused."""
 
 from __future__ import annotations
 
@@ -23,33 +23,32 @@ from tests.support.waiting import stays_true, wait_until
 pytestmark = pytest.mark.crash
 
 _MARKER = b"load/~"
-"""Put when all is over; its key sorts behind all others of the load."""
-_ENOUGH = 60
-_ROUNDS = 2
+"""Written last. It sorts after all other keys of the load."""
+_WRITES = 60
 
 
-class FollowingWatch:
-    """A client that watches one member and, when its stream ends, watches it again from where it was."""
+class ResumingWatch:
+    """Watches one member, and resumes from the next revision whenever its stream closes."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
         self._streams: list[WatchStream] = []
-        """All that were ever opened; at most the last is open."""
+        """All streams so far. At most the last one is open."""
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._watch_again_and_again)
+        self._thread = threading.Thread(target=self._watch_until_stopped)
 
     def events(self) -> list[Event]:
         return [event for stream in list(self._streams) for event in stream.events()]
 
     def created(self) -> int:
-        """How often the member accepted the watch."""
+        """The number of times the watch was created."""
         return sum(response.created for stream in list(self._streams) for response in stream.responses)
 
     def canceled(self) -> bool:
-        """Whether the member ended a watch for a reason of its own: it must not."""
+        """Whether the member has cancelled the watch, which it must not do."""
         return any(response.canceled for stream in list(self._streams) for response in stream.responses)
 
-    def __enter__(self) -> FollowingWatch:
+    def __enter__(self) -> ResumingWatch:
         self._thread.start()
         return self
 
@@ -57,10 +56,10 @@ class FollowingWatch:
         self._stopping.set()
         self._thread.join()
 
-    def _watch_again_and_again(self) -> None:
+    def _watch_until_stopped(self) -> None:
         while not self._stopping.is_set():
-            told = self.events()
-            next_revision = told[-1].revision + 1 if told else 1
+            reported = self.events()
+            next_revision = reported[-1].revision + 1 if reported else 1
             stream = WatchStream(self.member.client, b"load/", b"load0", next_revision)
             self._streams.append(stream)
             while stream.ended is None and not self._stopping.wait(0.05):
@@ -70,117 +69,117 @@ class FollowingWatch:
 
 def _kill(cluster: Cluster, leader: Member, load: ClusterLoad) -> None:
     leader.kill9()
-    load.wait_more(_ENOUGH)
+    load.wait_more(_WRITES)
     cluster.restart(leader)
 
 
 def _stop(cluster: Cluster, leader: Member, load: ClusterLoad) -> None:
     leader.terminate()
-    load.wait_more(_ENOUGH)
+    load.wait_more(_WRITES)
     cluster.restart(leader)
 
 
 def _pause(cluster: Cluster, leader: Member, load: ClusterLoad) -> None:
     leader.pause()
     cluster.leader()
-    load.wait_more(_ENOUGH)
+    load.wait_more(_WRITES)
     leader.resume()
     cluster.leader()
 
 
-_KILLED = pytest.param(
-    _kill,
-    True,
-    id="killed",
-    marks=pytest.mark.beyond_etcd("a killed member of etcd 3.5.1 may lose what it had applied (pull request 13908)"),
-)
-
-
-@pytest.mark.parametrize(
-    ("hurt", "ends_streams"),
-    [_KILLED, pytest.param(_stop, True, id="stopped"), pytest.param(_pause, False, id="paused")],
-)
-def test_watches_see_every_event_once_through_changes_of_the_leader(
-    cluster: Cluster, hurt: Callable[[Cluster, Member, ClusterLoad], None], ends_streams: bool
-) -> None:
-    """W-54, W-91, G-22, RF-71: a watcher on each member; those whose member lives never lose their stream."""
-    hurt_once: set[Member] = set()
+@pytest.mark.beyond_etcd("a killed etcd 3.5.1 may lose applied entries (pull request 13908)")
+def test_watches_get_every_event_once_across_leader_changes(failover_cluster: Cluster) -> None:
+    """W-54, W-91, G-22, RF-71: one watcher per member. A stream closes only when its member exits."""
+    cluster = failover_cluster
+    restarted: set[Member] = set()
     with ExitStack() as stack:
-        watches = [stack.enter_context(FollowingWatch(member)) for member in cluster.members]
-        wait_until("all members watch", lambda: all(watch.created() for watch in watches))
+        watches = [stack.enter_context(ResumingWatch(member)) for member in cluster.members]
+        wait_until("all watches are created", lambda: all(watch.created() for watch in watches))
         load = stack.enter_context(ClusterLoad(cluster.members, "watched"))
-        load.wait_more(_ENOUGH)
-        for _round in range(_ROUNDS):
+        load.wait_more(_WRITES)
+        for fault in (_pause, _kill, _stop):
             leader = cluster.leader()
-            hurt_once.add(leader)
-            hurt(cluster, leader, load)
-            load.wait_more(_ENOUGH)
+            if fault is not _pause:
+                restarted.add(leader)
+            fault(cluster, leader, load)
+            load.wait_more(_WRITES)
         load.stop()
-        marker = cluster.leader().client.put(_MARKER).header.revision
+        marker = wait_until("the marker is written", lambda: _put_marker(cluster))
         for watch in watches:
-            wait_until("the watch has all", lambda watch=watch: marker in [event.revision for event in watch.events()])  # type: ignore[misc]
+            wait_until(
+                "the watch has all events", lambda watch=watch: marker in [event.revision for event in watch.events()]
+            )  # type: ignore[misc]
         for watch in watches:
             _check_once_and_in_order(watch, load, marker)
-            if not ends_streams or watch.member not in hurt_once:
-                assert watch.created() == 1, f"{watch.member.name} was left alone, and its stream ended"
+            if watch.member not in restarted:
+                assert watch.created() == 1, f"the stream of {watch.member.name} closed although it kept running"
             assert not watch.canceled()
-        assert watches[0].events() == watches[1].events() == watches[2].events(), "the members tell different histories"
-    cluster.leader().client.delete(_MARKER)  # the check knows the keys of the load only
+        assert watches[0].events() == watches[1].events() == watches[2].events(), "the members sent different histories"
+    wait_until("the marker is deleted", lambda: cluster.leader().client.delete(_MARKER))  # it is not in the history
     check_all_members_have(cluster, load.history, watches=False)
 
 
-def _check_once_and_in_order(watch: FollowingWatch, load: ClusterLoad, marker: int) -> None:
+def _put_marker(cluster: Cluster) -> int:
+    """Create the marker unless an earlier attempt did. Returns its revision."""
+    missing = rpc_pb2.Compare(key=_MARKER, target=rpc_pb2.Compare.VERSION, version=0)
+    put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=_MARKER))
+    client = cluster.leader().client
+    client.txn(rpc_pb2.TxnRequest(compare=[missing], success=[put]))
+    return client.range(_MARKER).kvs[0].mod_revision
+
+
+def _check_once_and_in_order(watch: ResumingWatch, load: ClusterLoad, marker: int) -> None:
     all_events = watch.events()
     revisions = [event.revision for event in all_events]
     assert revisions == sorted(set(revisions)), f"{watch.member.name} sent events twice or out of order"
-    keys = [told.key for told in all_events]
+    keys = [reported.key for reported in all_events]
     assert len(keys) == len(set(keys)), f"{watch.member.name} sent a key twice that was put once"
-    told = {each.key: each.revision for each in all_events}
-    missing = {key: rev for key, rev in load.history.acknowledged.items() if told.get(key) != rev}
-    assert not missing, f"{watch.member.name} left out {len(missing)}: {sorted(missing.items())[:3]}"
-    assert told[_MARKER] == marker
+    reported = {each.key: each.revision for each in all_events}
+    missing = {key: rev for key, rev in load.history.acknowledged.items() if reported.get(key) != rev}
+    assert not missing, f"{watch.member.name} missed {len(missing)}: {sorted(missing.items())[:3]}"
+    assert reported[_MARKER] == marker
 
 
-def test_a_watch_tells_only_what_is_committed(cluster: Cluster) -> None:
-    """W-61, RF-70: not what a leader without its quorum was asked to write."""
+def test_watch_delivers_only_committed_writes(cluster: Cluster) -> None:
+    """W-61, RF-70: a write to a leader without a quorum produces no event."""
     leader, others = cluster.leader(), cluster.followers()
     with WatchStream(leader.client, b"k") as watch:
         watch.wait_created()
         for member in others:
             member.pause()
         put = leader.client.calls.KV.Put.future(rpc_pb2.PutRequest(key=b"k"), timeout=60)
-        stays_true("no event comes", lambda: not watch.events(), 2 * ELECTION_S)
+        stays_true("no event arrives", lambda: not watch.events(), 2 * ELECTION_S)
         for member in others:
             member.resume()
         cluster.leader()
-        revision = wait_until("a put is done", lambda: others[0].client.put(b"k")).header.revision
-        # The put that waited may have been done after all. Then its event comes first.
+        revision = wait_until("a put succeeds", lambda: others[0].client.put(b"k")).header.revision
+        # The pending put may have been committed after all, in which case its event comes first.
         assert [event.revision for event in watch.events_until(revision)] == list(range(2, revision + 1))
         put.cancel()
     cluster.wait_same_hash()
 
 
-def test_a_leader_does_not_wait_for_clients_that_watch_it_again_at_once(new_cluster: Callable[..., Cluster]) -> None:
-    """RF-71. The Go client too opens a stream again over the same connection, as long as that is open."""
-    cluster = new_cluster(program=RAFTKV).start()
+def test_shutdown_does_not_wait_for_clients_that_immediately_watch_again(new_cluster: Callable[..., Cluster]) -> None:
+    """RF-71. Like the Go client, this one reopens a stream on the same connection while that is open."""
+    cluster = new_cluster(program=RAFTKV, failover=True).start()
     leader, others = cluster.leader(), cluster.followers()
-    begun = []
+    started = []
 
     async def watch(client: AsyncClient) -> None:
         async with client.watch("k", revision=1) as events:
-            begun.append(await anext(events))
+            started.append(await anext(events))
             await anext(events)
 
     async def time_to_stop_s() -> float:
         async with AsyncClient(leader.endpoint) as client:
             await client.put("k", "v")
             watches = [asyncio.create_task(watch(client)) for _ in range(10)]
-            await until(lambda: len(begun) == len(watches))
+            await until(lambda: len(started) == len(watches))
             for member in others:
-                member.pause()  # so that the leadership cannot be handed over at once
-            began_s = time.monotonic()
+                member.pause()  # so that the leadership transfer delays the shutdown
+            started_s = time.monotonic()
             assert await asyncio.to_thread(leader.terminate) == 0
-            took_s = time.monotonic() - began_s
+            took_s = time.monotonic() - started_s
             for each in watches:
                 each.cancel()
             await asyncio.gather(*watches, return_exceptions=True)

@@ -1,7 +1,7 @@
-"""What the member of a full archive was told, request by request, and how it may go on.
+"""The requests that produced the archives of earlier releases, and a workload that continues from them.
 
-The archives of earlier releases were written by this, and tests play it again beside them: what `write_before_restart`
-and `write_before_kill` write must never change. New content goes into a part of its own.
+Tests replay these requests and compare the result with the archives, so `write_before_restart` and `write_before_kill`
+must never change what they write. New content needs a new function.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.support.cluster import when_healthy
 from tests.support.member_client import MemberClient
 
 LONG: Final = (b"long/" + b"x" * 476, b"long/" + b"x" * 600, b"long/" + b"x" * 600 + b"y", b"long/" + b"z" * 3000)
-"""Keys that do not fit into one key of LMDB; each but the last begins the next."""
+"""Keys that exceed LMDB's key size limit. Each but the last is a prefix of the next."""
 LARGE: Final = (4, 5, 16, 40, 100)
 """Sizes in KB."""
 LEASES: Final = (11, 22)
@@ -46,21 +46,21 @@ def noise(seed: int, size_bytes: int) -> bytes:
 
 
 def write_before_restart(client: MemberClient) -> None:
-    """In the store when the member is stopped cleanly. It ends with a compaction."""
+    """The data that is in the database after a clean stop. Ends with a compaction."""
     for lease in LEASES:
         client.grant(_DECADES_S, lease=lease)
-    for turn in range(8):
-        for number in range(turn, _PODS):
-            client.put(pod(number), text(f"pod {number}, turn {turn}", 20 + number * 30))
+    for round_number in range(8):
+        for number in range(round_number, _PODS):
+            client.put(pod(number), text(f"pod {number}, turn {round_number}", 20 + number * 30))
     for kilobytes in LARGE:
-        for turn in range(2):
-            client.put(b"large/text/%03d" % kilobytes, text(f"large {turn}", kilobytes * 1000))
+        for round_number in range(2):
+            client.put(b"large/text/%03d" % kilobytes, text(f"large {round_number}", kilobytes * 1000))
     client.put(b"large/noise/4", noise(4, 4000))
     client.put(b"large/noise/20", noise(20, 20_000))
     client.put(b"large/noise/4", noise(5, 4000))
-    for turn in range(3):
+    for round_number in range(3):
         for key in LONG:
-            client.put(key, b"long key, turn %d" % turn, lease=LEASES[turn % 2])
+            client.put(key, b"long key, turn %d" % round_number, lease=LEASES[round_number % 2])
     client.delete(LONG[1])
     client.put(b"\0\xff binary", bytes(range(256)))
     client.put(b"empty", b"")
@@ -79,7 +79,7 @@ def write_before_restart(client: MemberClient) -> None:
 
 
 def write_before_kill(client: MemberClient) -> None:
-    """In the log when the member is killed."""
+    """The data that is only in the WAL when the member is killed."""
     for number in range(0, _PODS, 3):
         client.put(pod(number), text(f"pod {number}, after a restart", 200))
     client.put(b"large/text/100", text("large after a restart", 100_000))
@@ -94,7 +94,7 @@ def write_before_kill(client: MemberClient) -> None:
 
 
 def _write_together(client: MemberClient, count: int) -> None:
-    """Many keys in one revision, and a range of tombstones in it."""
+    """Write many keys and delete a range in one revision."""
     puts = [rpc_pb2.PutRequest(key=b"together/%02d" % number, value=b"%d" % count) for number in range(count)]
     delete = rpc_pb2.DeleteRangeRequest(key=b"/registry/pods/ns-1/", range_end=b"/registry/pods/ns-10")
     operations = [rpc_pb2.RequestOp(request_put=put) for put in puts]
@@ -115,23 +115,25 @@ def _add_users(auth: AuthCalls) -> None:
 
 
 def _add_and_remove_a_member(client: MemberClient) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as nobody_answers:
-        url = f"http://127.0.0.1:{nobody_answers.getsockname()[1]}"
+    with socket.create_server(("127.0.0.1", 0)) as unused_listener:
+        url = f"http://127.0.0.1:{unused_listener.getsockname()[1]}"
         learner = when_healthy(lambda: client.add_member(url, learner=True)).member
         when_healthy(lambda: client.remove_member(learner.ID))
 
 
 def continue_workload(client: MemberClient, crash: Callable[[], None]) -> list[Any]:
-    """Whatever touches records that are there already. `crash` is called in the middle: the member has been killed and
-    serves again when it returns. The answers, without what differs from member to member."""
-    answers: list[Any] = []
+    """Modify the existing records in every way. Returns the responses without their headers.
+
+    `crash` is called at several points. It must kill the member and return once it serves again.
+    """
+    responses: list[Any] = []
 
     def do(call: Any, request: Any) -> None:
         response = call(request, timeout=20.0)
         response.ClearField("header")
         for each in getattr(response, "responses", ()):
             getattr(each, each.WhichOneof("response")).ClearField("header")
-        answers.append(response)
+        responses.append(response)
 
     def put(key: bytes, value: bytes = b"", **fields: Any) -> None:
         do(client.calls.KV.Put, rpc_pb2.PutRequest(key=key, value=value, prev_kv=True, **fields))
@@ -151,21 +153,21 @@ def continue_workload(client: MemberClient, crash: Callable[[], None]) -> list[A
     put(LONG[1], b"born again")
     for compare in _comparisons(client):
         do(client.calls.KV.Txn, _when(compare))
-    _put_as_it_dies(client, crash)
+    _crash_during_put(client, crash)
     client.compact(client.revision() - 30, physical=False)
     crash()
     put(b"large/text/005", text("after the compaction", 5000))
-    _defragment_as_it_dies(client, crash)
+    _crash_during_defragment(client, crash)
     client.revoke(LEASES[1])
     delete(b"together/", b"together0")
     for number in range(_PODS):
         put(pod(number), b"the last")
     crash()
-    return answers
+    return responses
 
 
 def _comparisons(client: MemberClient) -> list[rpc_pb2.Compare]:
-    """One of each kind, on records of both ages."""
+    """One comparison of each kind, on old and new records."""
     compare, large = rpc_pb2.Compare, b"large/text/100"
     kv = client.range(large).kvs[0]
     return [
@@ -183,7 +185,7 @@ def _comparisons(client: MemberClient) -> list[rpc_pb2.Compare]:
 
 
 def _when(compare: rpc_pb2.Compare) -> rpc_pb2.TxnRequest:
-    """Either way it reads what was there, and writes."""
+    """A transaction whose branches both read and write."""
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"l", range_end=b"m"))
     puts = [
         rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"compared", value=outcome, prev_kv=True))
@@ -192,25 +194,25 @@ def _when(compare: rpc_pb2.Compare) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(compare=[compare], success=[read, puts[0]], failure=[read, puts[1]])
 
 
-def _defragment_as_it_dies(client: MemberClient, crash: Callable[[], None]) -> None:
-    """And again, to its end."""
+def _crash_during_defragment(client: MemberClient, crash: Callable[[], None]) -> None:
+    """Crash during a defragmentation, and repeat it if it was interrupted."""
     defragment = client.calls.Maintenance.Defragment
-    dying = defragment.future(rpc_pb2.DefragmentRequest(), timeout=20.0)
+    in_flight = defragment.future(rpc_pb2.DefragmentRequest(), timeout=20.0)
     crash()
     try:
-        dying.result()
+        in_flight.result()
     except grpc.RpcError:
         defragment(rpc_pb2.DefragmentRequest(), timeout=20.0)
 
 
-def _put_as_it_dies(client: MemberClient, crash: Callable[[], None]) -> None:
-    """It may have been written or not. If not, it is written now: the history is the same."""
+def _crash_during_put(client: MemberClient, crash: Callable[[], None]) -> None:
+    """Crash during a put, and repeat it if it was lost, so that the history is the same either way."""
     revision = client.revision() + 1
     request = rpc_pb2.PutRequest(key=b"large/text/100", value=text("as it dies", 100_000))
-    dying = client.calls.KV.Put.future(request, timeout=20.0)
+    in_flight = client.calls.KV.Put.future(request, timeout=20.0)
     crash()
     try:
-        dying.result()
+        in_flight.result()
     except grpc.RpcError:
         if client.revision() < revision:
             client.calls.KV.Put(request, timeout=20.0)

@@ -1,7 +1,7 @@
-"""Archives of stored data directories, and the answers that belong to them.
+"""Archives of data directories, with the state that they must contain.
 
-An archive holds the directory `data` of one member and `answers.json`: what the member answered when `ask` of
-`questions.py` had asked it. Later releases may ask more; what is in the file must come back the same.
+An archive holds one member's `data` directory and `dump.json`, the output of `state_dump.dump_state` for it. Later
+releases may dump more, but must reproduce everything in the file.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ from pathlib import Path
 from typing import Any
 
 StateDump = dict[str, Any]
-"""Question -> answer, of what JSON has: lists, numbers, texts. Messages are their bytes in base64."""
+"""Query name -> its result as JSON values. Protobuf messages are base64-encoded."""
 
 
 def unpack(archive: Path, directory: Path) -> StateDump:
-    """Put the stored `data` into `directory`. The answers that belong to it.
+    """Extract an archive into `directory` and return its state dump.
 
-    The store is as long as its map, 64 GiB, and almost all of it is a hole: tarfile leaves the hole.
+    The database file is as long as its 64 GiB map but sparse, and tarfile preserves the hole.
     """
     with tarfile.open(archive) as stored:
         stored.extractall(directory, filter="data")
-    answers: StateDump = json.loads((directory / "answers.json").read_text())
-    return answers
+    dump: StateDump = json.loads((directory / "answers.json").read_text())
+    return dump
 
 
 def tar_of(snapshot: bytes) -> bytes:
-    """An archive with this snapshot alone."""
+    """A tar archive that contains only this snapshot."""
     target = io.BytesIO()
     with tarfile.open(fileobj=target, mode="w") as archive:
         info = tarfile.TarInfo("snapshot.db")
@@ -38,18 +38,18 @@ def tar_of(snapshot: bytes) -> bytes:
 
 
 def differences(expected: StateDump, actual: StateDump) -> list[str]:
-    """What was answered differently, each with the first difference."""
+    """The queries whose results differ, each with its first difference."""
     found = []
-    for question, response in expected.items():
-        now = actual.get(question)
+    for query, response in expected.items():
+        now = actual.get(query)
         if now == response:
             continue
         if isinstance(response, list) and isinstance(now, list):
             pairs = enumerate(zip(response, now, strict=False))
             where = next((f"[{at}]: {_short(a)} became {_short(b)}" for at, (a, b) in pairs if a != b), "")
-            found.append(f"{question}, {len(response)} and {len(now)} items{where}")
+            found.append(f"{query}, {len(response)} and {len(now)} items{where}")
         else:
-            found.append(f"{question}: {_short(response)} became {_short(now)}")
+            found.append(f"{query}: {_short(response)} became {_short(now)}")
     return found
 
 

@@ -1,4 +1,4 @@
-"""`wait_until` for an event loop. It has a module of its own, since `waiting` loads grpcio."""
+"""`wait_until` for an event loop. It is a separate module because `waiting` imports grpcio."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-Answer = TypeVar("Answer")
+T = TypeVar("Answer")
 
 WAIT_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.002
 
 
-async def until(condition: Callable[[], Answer | None], what: str = "", patience_s: float = WAIT_TIMEOUT_S) -> Answer:
-    """The first answer that is true."""
+async def until(condition: Callable[[], T | None], what: str = "", patience_s: float = WAIT_TIMEOUT_S) -> T:
+    """Poll `condition` and return its first truthy result."""
     loop = asyncio.get_running_loop()
-    late_s = loop.time() + patience_s
+    deadline = loop.time() + patience_s
     while not (response := condition()):
-        assert loop.time() < late_s, f"waited in vain: {what or condition}"
+        assert loop.time() < deadline, f"timed out waiting for: {what or condition}"
         await asyncio.sleep(_POLL_S)
     return response

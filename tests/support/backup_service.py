@@ -15,7 +15,7 @@ from raftkv.tools.snapshot.save import snapshot_hash
 from tests.support.processes import clean_environment
 from tests.support.waiting import wait_until
 
-# A library that finds no keys looks for them on the network. So no process here may be without.
+# Without credentials the S3 library would look for them on the network, so every process gets dummy ones.
 S3_KEYS = {"AWS_ACCESS_KEY_ID": "test-key", "AWS_SECRET_ACCESS_KEY": "test-secret-7261", "AWS_REGION": "us-east-1"}
 
 
@@ -28,7 +28,7 @@ class Backup:
         self._endpoints = endpoints
         self._environ = clean_environment() | S3_KEYS | dict(environ or {})
         self.address = f"127.0.0.1:{free_port()}"
-        """Of its metrics."""
+        """The address of its metrics endpoint."""
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, *flags: str) -> None:
@@ -57,12 +57,12 @@ class Backup:
 
         wait_until(f"revision {revision} is in the backup", has_it, timeout_s)
 
-    def run(self, verb: str, *flags: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "raftkv", "backup", verb, self.target, *flags]
+    def run(self, subcommand: str, *flags: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "raftkv", "backup", subcommand, self.target, *flags]
         return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120, env=self._environ)
 
     def hash_at(self, to: str, path: Path) -> list[int]:
-        """[hash, revision] of the snapshot of that moment."""
+        """[hash, revision] of the snapshot restored to that point in time."""
         made = self.run("restore", f"--to={to}", f"--snapshot={path}")
         assert made.returncode == 0, made.stderr
         found = snapshot_hash(path)

@@ -11,7 +11,7 @@ from types import FrameType
 
 
 def calls_during(work: Callable[[], object]) -> int:
-    """How many functions, in Python and in C, `work` calls in this thread."""
+    """The number of Python and C function calls that `work` makes in this thread."""
     calls = 0
 
     def count(_frame: FrameType, event: str, _what: object) -> None:

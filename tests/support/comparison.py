@@ -1,6 +1,6 @@
 """Runs one scenario on the server under test and on the real etcd, and compares the two transcripts.
 
-Both servers begin at the same revision, so revisions can be compared as they are.
+Both servers start at the same revision, so revisions can be compared as they are.
 """
 
 import difflib
@@ -20,7 +20,7 @@ from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import Program, Server
 
 Compare = Callable[[str, Scenario], None]
-"""Plays a scenario with one release of etcdctl on both servers; fails the test with a diff."""
+"""Runs a scenario with one release of etcdctl on both servers, and fails the test with a diff."""
 
 _ALL: Final = b"\0"
 _FILLER: Final = b"same-revision-filler"
@@ -28,7 +28,7 @@ _TIMEOUT_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Party:
+class Target:
     """A running server and the calls on a channel to it."""
 
     server: Server
@@ -44,10 +44,10 @@ class Party:
 class Pair:
     """The server under test and the one it is compared with."""
 
-    subject: Party
-    etcd: Party
+    subject: Target
+    etcd: Target
 
-    def both(self) -> tuple[Party, Party]:
+    def both(self) -> tuple[Target, Target]:
         return self.subject, self.etcd
 
 
@@ -62,16 +62,16 @@ def running_pair(
             stack.callback(server.stop)
             server.spawn()
             servers.append(server)
-        parties = []
+        targets = []
         for server in servers:
             server.wait_serving()
             channel = stack.enter_context(connect(server.endpoint))
-            parties.append(Party(server, Calls(channel)))
-        yield Pair(*parties)
+            targets.append(Target(server, Calls(channel)))
+        yield Pair(*targets)
 
 
 def cases(scenarios: Iterable[Scenario]) -> list[Any]:
-    """Parameters `tool_version, scenario` for a test: every scenario with every release that can play it."""
+    """Parameters `tool_version, scenario` for a test: every scenario with every release that supports it."""
     table = list(scenarios)
     names = [scenario.name for scenario in table]
     assert len(set(names)) == len(names), "two scenarios have one name"
@@ -83,34 +83,34 @@ def cases(scenarios: Iterable[Scenario]) -> list[Any]:
 
 
 def align_revisions(pair: Pair) -> None:
-    """No keys, leases or alarms; the same current revision on both, which is also the compacted one.
+    """Remove all keys, leases and alarms, and compact both servers at the same current revision.
 
-    What one server did differently in an earlier scenario must not show up in the next one.
+    This keeps a difference in one scenario from affecting the next.
     """
-    for party in pair.both():
-        _empty(party.calls)
-    revisions = {party: party.put(_FILLER) for party in pair.both()}
+    for target in pair.both():
+        _empty(target.calls)
+    revisions = {target: target.put(_FILLER) for target in pair.both()}
     highest = max(revisions.values())
-    for party, revision in revisions.items():
+    for target, revision in revisions.items():
         for _ in range(highest - revision):
-            party.put(_FILLER)
-    for party in pair.both():
-        kv = party.calls.KV
+            target.put(_FILLER)
+    for target in pair.both():
+        kv = target.calls.KV
         kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=_FILLER), timeout=_TIMEOUT_S)
         kv.Compact(rpc_pb2.CompactionRequest(revision=highest + 1, physical=True), timeout=_TIMEOUT_S)
 
 
 def compare(pair: Pair, tool: Tool, scenario: Scenario, directory: Path) -> None:
-    """Play the scenario on both and fail the test with a diff if the transcripts differ."""
+    """Run the scenario on both and fail the test with a diff if the transcripts differ."""
     sides = []
-    for name, party in (("subject", pair.subject), ("etcd", pair.etcd)):
+    for name, target in (("subject", pair.subject), ("etcd", pair.etcd)):
         scratch = directory / name
         scratch.mkdir(parents=True)
-        sides.append(Side(party.server.endpoint, party.server.peer_url, party.calls, tool, scratch))
+        sides.append(Side(target.server.endpoint, target.server.peer_url, target.calls, tool, scratch))
     subject, etcd = sides
     with ThreadPoolExecutor(max_workers=2) as pool:
-        for played in [pool.submit(side.play, scenario) for side in sides]:
-            played.result()
+        for running in [pool.submit(side.play, scenario) for side in sides]:
+            running.result()
     assert not etcd.timed_out, f"the scenario does not fit the real etcd: {etcd.timed_out}"
     assert subject.transcript == etcd.transcript, difference(etcd.transcript, subject.transcript)
 
@@ -122,7 +122,7 @@ def difference(expected: list[str], actual: list[str]) -> str:
 
 
 def _empty(calls: Calls) -> None:
-    # Alarms first: they would refuse the rest.
+    # Alarms first: they would cause the other requests to be rejected.
     for alarm in calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms:
         calls.Maintenance.Alarm(
             rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm),

@@ -1,10 +1,9 @@
-"""Scenarios for etcdctl: the steps they are made of, and one server's side on which a scenario is played.
+"""The steps of etcdctl scenarios, and a runner that records a normalised transcript for one server.
 
-Owns running the tool and writing down what came out, as a transcript in which ids are already words. Knows
-nothing of the other side; tests.support.comparison plays two sides and compares.
+`tests.support.comparison` runs a scenario on two servers and compares the transcripts.
 
-Text in commands and stdin may hold {base} (revision at the scenario's start), {+n} / {-n} (relative to it),
-{member} (hex), {endpoint}, {dir} (a scratch directory) and every name saved by an earlier step.
+Commands and stdin may contain {base} (the revision at the start), {+n} and {-n} (relative to it), {member} (hex),
+{endpoint}, {dir} (a scratch directory) and any name saved by an earlier step.
 """
 
 import os
@@ -36,7 +35,7 @@ _PLACEHOLDER: Final = re.compile(r"\{(\w+|[+-]\d+)\}")
 
 @dataclass(frozen=True, slots=True)
 class Ctl:
-    """Run etcdctl to its end. Compared: stdout, stderr, exit code."""
+    """Run etcdctl to completion. Compared: stdout, stderr, exit code."""
 
     command: str
     stdin: bytes = b""
@@ -50,7 +49,7 @@ class Ctl:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start etcdctl in the background as the scenario's job; later steps wait for it and end it."""
+    """Start etcdctl in the background as the scenario's job; later steps wait for it and stop it."""
 
     command: str
     job: str = "job"
@@ -79,21 +78,21 @@ class Interrupt:
 
     job: str = "job"
     keep_lines: int | None = None
-    """For a job that goes on writing by the clock until the signal reaches it."""
+    """For a job that keeps writing periodically until the signal arrives."""
     stdout_only: bool = False
-    """For a job whose goroutines may or may not log that they were cancelled before the process ends."""
+    """For a job whose goroutines may or may not log that they were cancelled before the process exits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ends:
-    """Wait for the job to end by itself and compare all that it wrote, with its exit code."""
+    """Wait for the job to exit, and compare its output and exit code."""
 
     job: str = "job"
 
 
 @dataclass(frozen=True, slots=True)
 class Poll:
-    """Run etcdctl again and again until stdout matches; only that it did is compared."""
+    """Rerun etcdctl until stdout matches. Only the fact that it matched is compared."""
 
     command: str
     pattern: str
@@ -106,7 +105,7 @@ class Rpc:
     method: str
     """Service and method, e.g. "KV.Txn"."""
     request: Message | Callable[["Side"], Message]
-    """The request, or what makes it when it needs an id of this server."""
+    """The request, or a function that builds it from this server's ids."""
 
 
 Step = Ctl | Start | Until | Type | Interrupt | Ends | Poll | Rpc
@@ -114,7 +113,7 @@ Step = Ctl | Start | Until | Type | Interrupt | Ends | Poll | Rpc
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A list of steps with a name. Both servers begin at the same revision with no keys, leases or alarms."""
+    """A list of steps with a name. Both servers start at the same revision with no keys, leases or alarms."""
 
     name: str
     steps: tuple[Step, ...]
@@ -152,7 +151,7 @@ class Job:
         stdin.flush()
 
     def read_until(self, pattern: str, count: int) -> bool:
-        """Whether stdout came to hold `count` matches before the time ran out or the job ended."""
+        """Whether stdout reached `count` matches before the timeout or the job's exit."""
         wanted = re.compile(pattern.encode(), re.MULTILINE)
         deadline = time.monotonic() + _UNTIL_TIMEOUT_S
         while len(wanted.findall(self.stdout)) < count:
@@ -190,7 +189,7 @@ class Job:
         return self._process.stdin
 
     def _read_some(self, deadline: float) -> bool:
-        """Read what comes next. False at the end of both pipes, or when the deadline has passed."""
+        """Read the available output. Returns False once both pipes are closed or the deadline has passed."""
         left_s = deadline - time.monotonic()
         if left_s <= 0 or not self._selector.get_map():
             return False
@@ -208,13 +207,13 @@ def tool_environment() -> dict[str, str]:
 
 
 class Side:
-    """One server on which a scenario is played with one etcdctl."""
+    """Runs a scenario against one server with one etcdctl."""
 
     def __init__(self, endpoint: str, peer_url: str, calls: Calls, tool: Tool, directory: Path) -> None:
         self.calls = calls
         self.transcript: list[str] = []
         self.timed_out: list[str] = []
-        """Waits that ended without what they waited for. On the real etcd this means a wrong scenario."""
+        """The waits that timed out. On the real etcd this means that the scenario is wrong."""
         self._tool = tool
         self._endpoint = endpoint
         self._directory = directory
@@ -238,7 +237,7 @@ class Side:
     def play(self, scenario: Scenario) -> None:
         try:
             for step in scenario.steps:
-                _PLAY[type(step)](self, step)
+                _HANDLERS[type(step)](self, step)
         finally:
             for job in self._jobs.values():
                 job.close()
@@ -259,7 +258,7 @@ class Side:
             stdout = message_text(step.decode.FromString(done.stdout))
         if step.unordered_stderr:
             stderr = "\n".join(sorted(stderr.splitlines()))
-        self._note(f"$ etcdctl {step.command}", stdout, stderr, done.returncode)
+        self._record(f"$ etcdctl {step.command}", stdout, stderr, done.returncode)
 
     def on_start(self, step: Start) -> None:
         self._jobs[step.job] = Job(self._argv(step.command), self._directory)
@@ -278,11 +277,11 @@ class Side:
         code = job.interrupt()
         if step.stdout_only:
             job.stderr.clear()
-        self._note_job("interrupted job", job, code, step.keep_lines)
+        self._record_job("interrupted job", job, code, step.keep_lines)
 
     def on_ends(self, step: Ends) -> None:
         job = self._jobs[step.job]
-        self._note_job("ended job", job, job.wait_end(), None)
+        self._record_job("ended job", job, job.wait_end(), None)
 
     def on_poll(self, step: Poll) -> None:
         wanted = re.compile(self._fill(step.pattern).encode(), re.MULTILINE)
@@ -302,11 +301,11 @@ class Side:
         request = step.request(self) if callable(step.request) else step.request
         try:
             response = getattr(getattr(self.calls, service), method)(request, timeout=10)
-        except grpc.RpcError as refused:
-            error: Any = refused  # grpcio raises one class for both: the error, and the call that it ended
-            self._note(f"> {step.method}", "", f"{error.code()}: {error.details()}", 1)
+        except grpc.RpcError as failure:
+            error: Any = failure  # grpcio's error object is also the call object
+            self._record(f"> {step.method}", "", f"{error.code()}: {error.details()}", 1)
         else:
-            self._note(f"> {step.method}", message_text(response), "", 0)
+            self._record(f"> {step.method}", message_text(response), "", 0)
 
     def _argv(self, command: str) -> list[str]:
         words = [self._fill(word) for word in shlex.split(command)]
@@ -337,26 +336,26 @@ class Side:
     def _fill_bytes(self, data: bytes) -> bytes:
         return self._fill(data.decode("latin-1")).encode("latin-1") if b"{" in data else data
 
-    def _note(self, title: str, stdout: str, stderr: str, code: int) -> None:
+    def _record(self, title: str, stdout: str, stderr: str, code: int) -> None:
         self._normaliser.learn_leases(stdout)
         self.transcript.append(title)
         self.transcript += [f"  {line}" for line in self._normaliser.text(stdout).splitlines()]
         self.transcript += [f"  ! {line}" for line in self._normaliser.text(stderr).splitlines()]
         self.transcript.append(f"  = {code}")
 
-    def _note_job(self, title: str, job: Job, code: int, keep_lines: int | None) -> None:
+    def _record_job(self, title: str, job: Job, code: int, keep_lines: int | None) -> None:
         stdout = job.stdout.decode(errors="backslashreplace")
         if keep_lines is not None:
             stdout = "\n".join(stdout.splitlines()[:keep_lines])
-        self._note(title, stdout, job.stderr.decode(errors="backslashreplace"), code)
+        self._record(title, stdout, job.stderr.decode(errors="backslashreplace"), code)
 
     def _miss(self, what: str, seen: bytes) -> None:
-        text = f"waited in vain for {what}; there was: {seen.decode(errors='backslashreplace')}"
+        text = f"timed out waiting for {what}; output: {seen.decode(errors='backslashreplace')}"
         self.timed_out.append(text)
         self.transcript += self._normaliser.text(text).splitlines()
 
 
-_PLAY: Final[dict[type, Callable[[Side, Any], None]]] = {
+_HANDLERS: Final[dict[type, Callable[[Side, Any], None]]] = {
     Ctl: Side.on_ctl,
     Start: Side.on_start,
     Until: Side.on_until,

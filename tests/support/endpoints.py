@@ -1,6 +1,6 @@
-"""Connects to servers under test: in plain text, or with TLS for those that a test has registered.
+"""Connects to servers under test, with TLS if a test has registered credentials for the endpoint.
 
-So all clients and checks in these helpers also work with TLS.
+This lets all clients and checks in this package work with TLS.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ _files: Final[dict[str, dict[str, str]]] = {}
 
 
 def secure(endpoint: str, credentials: grpc.ChannelCredentials, **files: Path) -> None:
-    """From now on `host:port` is reached over TLS. `files`: the same for raftkv's client, which calls them `ca`, `cert`
-    and `key`."""
+    """Use TLS for `host:port` from now on. `files` are the `ca`, `cert` and `key` for raftkv's client."""
     _credentials[endpoint] = credentials
     _files[endpoint] = {name: str(path) for name, path in files.items()}
 
@@ -34,6 +33,6 @@ def open_channel(endpoint: str, options: Sequence[tuple[str, Any]]) -> grpc.Chan
 
 def client_of(endpoints: Sequence[str], timeout_s: float) -> Client:
     """raftkv's client, for members of one cluster."""
-    from raftkv.client import Client  # not above: `processes` does without the generated messages
+    from raftkv.client import Client  # lazy: `processes` must not load the generated messages
 
     return Client(endpoints, timeout=timeout_s, **_files.get(endpoints[0], {}))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""raftkv under the names of etcd's programs, as the image has it."""
+"""raftkv under the names of etcd's programs, as in the container image."""
 
 import subprocess
 import sysconfig

@@ -11,11 +11,11 @@ import pytest
 
 NAME: Final = "members.test"
 LINK_LOCAL: Final = ("fe80::1", 5, 0, socket.if_nametoindex("lo"))
-"""An address that leads nowhere without its zone."""
+"""An address that is unreachable without its zone."""
 
 
 def resolve_to(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[tuple[Any, ...]]) -> None:
-    """From now on NAME has these addresses in this process. Nothing is looked up."""
+    """Make NAME resolve to these addresses in this process, without a DNS lookup."""
     look_up = socket.getaddrinfo
 
     def found(host: Any, *rest: Any, **options: Any) -> Any:
@@ -28,10 +28,10 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, addresses: Sequence[tuple[Any, .
 
 @contextmanager
 def blackholed_address() -> Iterator[tuple[str, int]]:
-    """One that neither accepts nor refuses a connection, as if its machine was cut off."""
+    """An address that neither accepts nor refuses connections, like that of a partitioned machine."""
     with ExitStack() as sockets:
         server = sockets.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
-        for _ in range(4):  # they fill the queue of the server, and the kernel then drops what comes
+        for _ in range(4):  # fill the accept queue, so that the kernel drops further SYNs
             waiting = sockets.enter_context(socket.socket())
             waiting.setblocking(False)
             waiting.connect_ex(server.getsockname())

@@ -1,7 +1,4 @@
-"""Go programs for the tests, built where Go and their modules are.
-
-Owns the build and the reasons to skip. Knows no program: the tests of a program keep its go.mod and go.sum.
-"""
+"""Builds Go programs for the tests, or skips them if Go or the modules are unavailable."""
 
 from __future__ import annotations
 
@@ -15,17 +12,15 @@ from typing import Final
 import pytest
 
 _BUILD_LIMIT_S: Final = 280
-_OUR_MISTAKES: Final = ("checksum mismatch", "SECURITY ERROR", "missing go.sum", "updates to go.mod")
-"""What `go mod download` says when go.mod or go.sum is wrong: a failure, not a reason to skip."""
+_MODULE_FILE_ERRORS: Final = ("checksum mismatch", "SECURITY ERROR", "missing go.sum", "updates to go.mod")
+"""Errors of `go mod download` that mean that go.mod or go.sum is wrong. They fail the test instead of skipping."""
 
 
 def build(name: str, sources: Path, package: str, program: Path, lock: Path) -> Path:
-    """Writes `program`, built from a package of the module in `sources`, and returns its path.
+    """Build `package` of the module in `sources` into `program`, and return that path.
 
-    name: how the program is called in messages, such as "the Go client".
-    lock: a file that all test processes of one run share. The second one finds Go's cache filled.
-
-    Skips the test in one line where it cannot be built; raises if its source is wrong.
+    `name` is used in messages, such as "the Go client". `lock` is a file shared by all test processes, so that only the
+    first one has to fill Go's cache. Skips the test if the tools are missing, and fails it on a compile error.
     """
     if shutil.which("go") is None:
         pytest.skip(f"{name} needs Go, which is not installed")
@@ -34,8 +29,8 @@ def build(name: str, sources: Path, package: str, program: Path, lock: Path) -> 
         fetched = _go(sources, "mod", "download")
         if fetched.returncode != 0:
             text = fetched.stderr.strip()
-            assert not any(mistake in text for mistake in _OUR_MISTAKES), text
-            pytest.skip(f"the modules of {name} cannot be had (module proxy or cache): {text.splitlines()[-1]}")
+            assert not any(error in text for error in _MODULE_FILE_ERRORS), text
+            pytest.skip(f"the modules of {name} are unavailable (module proxy or cache): {text.splitlines()[-1]}")
         built = _go(sources, "build", "-o", str(program), package)
     assert built.returncode == 0, f"{name} does not build\n{built.stderr}"
     return program
@@ -45,7 +40,7 @@ def _go(sources: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     environment = {
         **os.environ,
         "GOFLAGS": "-mod=readonly -buildvcs=false",
-        "GOTOOLCHAIN": "local",  # another Go is not ours to fetch
+        "GOTOOLCHAIN": "local",  # never download another toolchain
         "GOWORK": "off",
     }
     return subprocess.run(

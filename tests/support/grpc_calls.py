@@ -1,6 +1,6 @@
-"""Every call of the etcd v3 API on a grpcio channel, built from the services in raftkv's own messages.
+"""Stubs for the whole etcd v3 API on a grpcio channel, built from raftkv's service descriptors.
 
-Owns no request: `Calls(channel).KV.Put(rpc_pb2.PutRequest(...))` is grpcio's callable as it comes.
+`Calls(channel).KV.Put` is grpcio's own callable, without any wrapper.
 """
 
 from typing import Any, Final
@@ -13,7 +13,7 @@ from tests.support.endpoints import open_channel
 
 _FILES: Final = (rpc_pb2, lock_pb2, election_pb2)
 
-# Answers may be large (LIM-04), and a server that was killed is back within a second.
+# Responses may be large (LIM-04), and a killed server is back within a second.
 CHANNEL_OPTIONS: Final = (
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),

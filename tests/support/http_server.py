@@ -1,4 +1,4 @@
-"""HTTP servers that a test makes itself."""
+"""Throwaway HTTP servers for tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 @contextmanager
 def serving(handler: type[BaseHTTPRequestHandler], tls: ssl.SSLContext | None = None) -> Iterator[str]:
-    """The address of a server that answers with this handler, and writes no log."""
+    """Serve with this handler, without access logs. Yields the URL."""
     quiet = type(handler.__name__, (handler,), {"log_message": lambda *_arguments: None})
     with ThreadingHTTPServer(("127.0.0.1", 0), quiet) as server:
         if tls is not None:

@@ -1,7 +1,7 @@
-"""Closes the stores that a test has left open, as a member does that fails.
+"""Closes the LMDB environments that a test leaves open, as a failed member does.
 
-LMDB's lock belongs to the thread that took it. The garbage collector may end an open transaction in any thread. Then
-the next commit to any other store of this process can crash it.
+LMDB's write lock belongs to the thread that took it, but the garbage collector may abort an open transaction in any
+thread. The next commit to any other environment could then crash the process.
 """
 
 import weakref
@@ -13,18 +13,18 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def _left_stores() -> Iterator[None]:
+def _close_lmdb_environments() -> Iterator[None]:
     opened: list[weakref.ref[lmdb.Environment]] = []
     lmdb_open = lmdb.open
 
-    def noted(*arguments: Any, **named: Any) -> lmdb.Environment:
+    def tracked(*arguments: Any, **named: Any) -> lmdb.Environment:
         env = lmdb_open(*arguments, **named)
         opened.append(weakref.ref(env))
         return env
 
-    # Not with the fixture `monkeypatch`: a test's own changes would last until its other fixtures have ended.
+    # Not the `monkeypatch` fixture: a test's own patches would then outlive its other fixtures.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(lmdb, "open", noted)
+        patch.setattr(lmdb, "open", tracked)
         yield
     for each in opened:
         env = each()

@@ -1,6 +1,6 @@
-"""A gRPC client of one member: a method for each call, and streams that can be waited for.
+"""A gRPC client of one member, with a method for each call and streams that can be waited on.
 
-No call is repeated here. What an answer has to be is up to the tests.
+The only retry is that of a read which failed with "leader changed", as in etcd's own client.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 TIMEOUT_S: Final = 20.0
 HAS_LEADER: Final = (("hasleader", "true"),)
-"""Metadata of G-20."""
+"""Metadata that makes a call require a leader (G-20)."""
 
 Code = grpc.StatusCode
 Rejection = tuple[grpc.StatusCode, str]
@@ -58,21 +58,21 @@ FUTURE: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a fu
 
 
 def rejection_of(error: grpc.RpcError) -> Rejection:
-    """Code and text; grpcio raises one class for both the error and the call that it ended."""
+    """The status code and message. grpcio's error object is also the call object."""
     call: Any = error
     return call.code(), call.details()
 
 
 @contextmanager
 def rejected(*expected: Rejection) -> Iterator[None]:
-    """The call inside is refused with exactly this code and text, or one of these (ER-01)."""
+    """Assert that the block fails with exactly one of these codes and messages (ER-01)."""
     with pytest.raises(grpc.RpcError) as raised:
         yield
     assert rejection_of(raised.value) in expected
 
 
 def outcome(call: Callable[[], Any]) -> Any:
-    """What the call returns; for a gRPC error its code and text."""
+    """The call's result, or the code and message of its gRPC error."""
     try:
         return call()
     except grpc.RpcError as error:
@@ -89,7 +89,7 @@ class Event(NamedTuple):
 
 
 class MemberClient:
-    """One channel to one member. Every method answers with the whole response message."""
+    """One channel to one member. Most methods return the whole response message."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -103,107 +103,109 @@ class MemberClient:
 
     def put(self, key: bytes, value: bytes = b"v", timeout_s: float = TIMEOUT_S, lease: int = 0) -> rpc_pb2.PutResponse:
         request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
-        return _is(rpc_pb2.PutResponse, self.calls.KV.Put, request, timeout_s)
+        return _call(rpc_pb2.PutResponse, self.calls.KV.Put, request, timeout_s)
 
     def range(
         self, key: bytes, range_end: bytes = b"", timeout_s: float = TIMEOUT_S, **fields: Any
     ) -> rpc_pb2.RangeResponse:
         request = rpc_pb2.RangeRequest(key=key, range_end=range_end, **fields)
-        return _is(rpc_pb2.RangeResponse, self.calls.KV.Range, request, timeout_s)
+        return _read(rpc_pb2.RangeResponse, self.calls.KV.Range, request, timeout_s)
 
     def value(self, key: bytes, timeout_s: float = TIMEOUT_S, **fields: Any) -> bytes | None:
-        """The value of one key, None if there is none."""
+        """The value of one key, or None if it does not exist."""
         kvs = self.range(key, timeout_s=timeout_s, **fields).kvs
         return kvs[0].value if kvs else None
 
     def delete(self, key: bytes, range_end: bytes = b"", timeout_s: float = TIMEOUT_S) -> rpc_pb2.DeleteRangeResponse:
         request = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
-        return _is(rpc_pb2.DeleteRangeResponse, self.calls.KV.DeleteRange, request, timeout_s)
+        return _call(rpc_pb2.DeleteRangeResponse, self.calls.KV.DeleteRange, request, timeout_s)
 
     def txn(self, request: rpc_pb2.TxnRequest, timeout_s: float = TIMEOUT_S) -> rpc_pb2.TxnResponse:
-        return _is(rpc_pb2.TxnResponse, self.calls.KV.Txn, request, timeout_s)
+        return _call(rpc_pb2.TxnResponse, self.calls.KV.Txn, request, timeout_s)
 
     def compact(self, revision: int, timeout_s: float = TIMEOUT_S, physical: bool = True) -> rpc_pb2.CompactionResponse:
         request = rpc_pb2.CompactionRequest(revision=revision, physical=physical)
-        return _is(rpc_pb2.CompactionResponse, self.calls.KV.Compact, request, timeout_s)
+        return _call(rpc_pb2.CompactionResponse, self.calls.KV.Compact, request, timeout_s)
 
     def revision(self, timeout_s: float = TIMEOUT_S, serializable: bool = False) -> int:
-        """The current revision, of the cluster or of this member's store."""
+        """The cluster's current revision, or this member's if `serializable`."""
         return self.range(b"\x00", timeout_s=timeout_s, serializable=serializable).header.revision
 
     # leases
 
     def grant(self, ttl: int, timeout_s: float = TIMEOUT_S, lease: int = 0) -> int:
-        """The id of a new lease; `lease`: the one that it shall have."""
+        """Grant a lease and return its id. `lease` requests a specific id."""
         request = rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease)
-        return _is(rpc_pb2.LeaseGrantResponse, self.calls.Lease.LeaseGrant, request, timeout_s).ID
+        return _call(rpc_pb2.LeaseGrantResponse, self.calls.Lease.LeaseGrant, request, timeout_s).ID
 
     def revoke(self, lease: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.LeaseRevokeResponse:
         request = rpc_pb2.LeaseRevokeRequest(ID=lease)
-        return _is(rpc_pb2.LeaseRevokeResponse, self.calls.Lease.LeaseRevoke, request, timeout_s)
+        return _call(rpc_pb2.LeaseRevokeResponse, self.calls.Lease.LeaseRevoke, request, timeout_s)
 
     def time_to_live(
         self, lease: int, keys: bool = False, timeout_s: float = TIMEOUT_S
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys)
-        return _is(rpc_pb2.LeaseTimeToLiveResponse, self.calls.Lease.LeaseTimeToLive, request, timeout_s)
+        return _call(rpc_pb2.LeaseTimeToLiveResponse, self.calls.Lease.LeaseTimeToLive, request, timeout_s)
 
     def leases(self, timeout_s: float = TIMEOUT_S) -> set[int]:
-        answer = _is(rpc_pb2.LeaseLeasesResponse, self.calls.Lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest(), timeout_s)
-        return {each.ID for each in answer.leases}
+        response = _call(
+            rpc_pb2.LeaseLeasesResponse, self.calls.Lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest(), timeout_s
+        )
+        return {each.ID for each in response.leases}
 
     def keep_alive(self, lease: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.LeaseKeepAliveResponse:
-        """One renewal on a stream of its own."""
+        """Renew a lease once, on a new stream."""
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease)
         responses = self.calls.Lease.LeaseKeepAlive(iter([request]), timeout=timeout_s)
         for response in responses:
             assert isinstance(response, rpc_pb2.LeaseKeepAliveResponse)
             return response
-        raise AssertionError("the stream ended without an answer (L-20)")
+        raise AssertionError("the stream closed without a response (L-20)")
 
     # cluster
 
     def members(self, linearizable: bool = True, timeout_s: float = TIMEOUT_S) -> rpc_pb2.MemberListResponse:
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
-        return _is(rpc_pb2.MemberListResponse, self.calls.Cluster.MemberList, request, timeout_s)
+        return _read(rpc_pb2.MemberListResponse, self.calls.Cluster.MemberList, request, timeout_s)
 
     def add_member(
         self, *peer_urls: str, learner: bool = False, timeout_s: float = TIMEOUT_S
     ) -> rpc_pb2.MemberAddResponse:
         request = rpc_pb2.MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
-        return _is(rpc_pb2.MemberAddResponse, self.calls.Cluster.MemberAdd, request, timeout_s)
+        return _call(rpc_pb2.MemberAddResponse, self.calls.Cluster.MemberAdd, request, timeout_s)
 
     def remove_member(self, member_id: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.MemberRemoveResponse:
         request = rpc_pb2.MemberRemoveRequest(ID=member_id)
-        return _is(rpc_pb2.MemberRemoveResponse, self.calls.Cluster.MemberRemove, request, timeout_s)
+        return _call(rpc_pb2.MemberRemoveResponse, self.calls.Cluster.MemberRemove, request, timeout_s)
 
     def promote_member(self, member_id: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.MemberPromoteResponse:
         request = rpc_pb2.MemberPromoteRequest(ID=member_id)
-        return _is(rpc_pb2.MemberPromoteResponse, self.calls.Cluster.MemberPromote, request, timeout_s)
+        return _call(rpc_pb2.MemberPromoteResponse, self.calls.Cluster.MemberPromote, request, timeout_s)
 
     def update_member(
         self, member_id: int, *peer_urls: str, timeout_s: float = TIMEOUT_S
     ) -> rpc_pb2.MemberUpdateResponse:
         request = rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
-        return _is(rpc_pb2.MemberUpdateResponse, self.calls.Cluster.MemberUpdate, request, timeout_s)
+        return _call(rpc_pb2.MemberUpdateResponse, self.calls.Cluster.MemberUpdate, request, timeout_s)
 
     # maintenance
 
     def status(self, timeout_s: float = TIMEOUT_S) -> rpc_pb2.StatusResponse:
-        return _is(rpc_pb2.StatusResponse, self.calls.Maintenance.Status, rpc_pb2.StatusRequest(), timeout_s)
+        return _call(rpc_pb2.StatusResponse, self.calls.Maintenance.Status, rpc_pb2.StatusRequest(), timeout_s)
 
     def hash_kv(self, revision: int = 0, timeout_s: float = TIMEOUT_S) -> rpc_pb2.HashKVResponse:
         request = rpc_pb2.HashKVRequest(revision=revision)
-        return _is(rpc_pb2.HashKVResponse, self.calls.Maintenance.HashKV, request, timeout_s)
+        return _call(rpc_pb2.HashKVResponse, self.calls.Maintenance.HashKV, request, timeout_s)
 
     def move_leader(self, target: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.MoveLeaderResponse:
         request = rpc_pb2.MoveLeaderRequest(targetID=target)
-        return _is(rpc_pb2.MoveLeaderResponse, self.calls.Maintenance.MoveLeader, request, timeout_s)
+        return _call(rpc_pb2.MoveLeaderResponse, self.calls.Maintenance.MoveLeader, request, timeout_s)
 
     def alarms(self, timeout_s: float = TIMEOUT_S) -> set[tuple[int, int]]:
         """(member id, alarm type) of all active alarms."""
-        answer = _is(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, rpc_pb2.AlarmRequest(), timeout_s)
-        return {(each.memberID, each.alarm) for each in answer.alarms}
+        response = _call(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, rpc_pb2.AlarmRequest(), timeout_s)
+        return {(each.memberID, each.alarm) for each in response.alarms}
 
     def arm(self, member_id: int, alarm: int, timeout_s: float = TIMEOUT_S) -> rpc_pb2.AlarmResponse:
         return self._change_alarm(
@@ -219,25 +221,34 @@ class MemberClient:
         self, request: rpc_pb2.AlarmRequest, member_id: int, alarm: int, timeout_s: float
     ) -> rpc_pb2.AlarmResponse:
         request.memberID, request.alarm = member_id, alarm  # type: ignore[assignment]  # a plain enum number
-        return _is(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, request, timeout_s)
+        return _call(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, request, timeout_s)
 
 
-def _is(kind: type[Message], call: Callable[..., Any], request: Any, timeout_s: float) -> Message:
-    answer = call(request, timeout=timeout_s)
-    assert isinstance(answer, kind)
-    return answer
+def _read(kind: type[Message], call: Callable[..., Any], request: Any, timeout_s: float) -> Message:
+    while True:
+        try:
+            return _call(kind, call, request, timeout_s)
+        except grpc.RpcError as error:
+            if rejection_of(error) != LEADER_CHANGED:
+                raise
+
+
+def _call(kind: type[Message], call: Callable[..., Any], request: Any, timeout_s: float) -> Message:
+    response = call(request, timeout=timeout_s)
+    assert isinstance(response, kind)
+    return response
 
 
 class Stream:
-    """A bidirectional call whose responses a thread collects, so that waiting for one has a bound.
+    """A bidirectional call whose responses are collected by a thread, so that waits can time out.
 
-    A context manager, so that no call outlives its test.
+    Use it as a context manager, so that no call outlives its test.
     """
 
     def __init__(self, call: Callable[..., Any], metadata: Metadata = (), timeout_s: float = 240.0) -> None:
         self.responses: list[Any] = []
         self.ended: Rejection | None = None
-        """Why the stream ended; None while it is open. An end without error is (OK, "")."""
+        """The final status, or None while the stream is open. A clean close is (OK, "")."""
         self._changed = threading.Condition()
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._call = call(iter(self._requests.get, None), timeout=timeout_s, metadata=metadata)
@@ -247,16 +258,16 @@ class Stream:
     def send(self, request: Any) -> None:
         self._requests.put(request)
 
-    def wait(self, what: str, look: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
-        """The first answer of `look` that is true; asked after each response. Raises WaitTimeoutError."""
+    def wait(self, what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
+        """Evaluate `condition` after each response, and return its first truthy result. Raises WaitTimeoutError."""
         with self._changed:
-            answer = self._changed.wait_for(look, timeout_s)
-        if not answer:
+            response = self._changed.wait_for(condition, timeout_s)
+        if not response:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; the stream: {self}")
-        return answer
+        return response
 
     def wait_end(self, timeout_s: float = WAIT_TIMEOUT_S) -> Rejection:
-        return self.wait("the stream ends", lambda: self.ended, timeout_s)
+        return self.wait("the stream closes", lambda: self.ended, timeout_s)
 
     def close(self) -> None:
         self._requests.put(None)
@@ -288,7 +299,7 @@ class Stream:
 
 
 class WatchStream(Stream):
-    """One watch on one interval, on a stream of its own."""
+    """One watch on one key range, on its own stream."""
 
     def __init__(
         self,
@@ -328,10 +339,10 @@ class WatchStream(Stream):
     def events_until(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> list[Event]:
         """Wait for an event of this revision or a later one. Returns all events so far."""
 
-        def there() -> bool:
+        def has_event() -> bool:
             return any(event.kv.mod_revision >= revision for each in self.responses for event in each.events)
 
-        self.wait(f"an event of revision {revision} comes", there, timeout_s)
+        self.wait(f"an event of revision {revision} arrives", has_event, timeout_s)
         return self.events()
 
 

@@ -1,8 +1,8 @@
-"""Takes out of an etcdctl output what may differ between two servers with the same history, and nothing more.
+"""Masks the parts of etcdctl's output that may differ between two servers with the same history, and nothing else.
 
-Taken out: member, cluster and lease ids, ports and scratch paths, Raft terms and indexes, file sizes, version
-numbers, clock times and durations, the padding of tables that follows from them, and double spaces in alarms.
-Kept: every key, value, revision, version, count, hash, error text, exit code and the order of all lines.
+Masked: member, cluster and lease ids, ports and scratch paths, Raft terms and indexes, file sizes, version numbers,
+times and durations, the table padding that depends on them, and double spaces in alarms. Kept: every key, value,
+revision, version, count, hash, error text and exit code, and the order of all lines.
 """
 
 import re
@@ -120,15 +120,15 @@ _REWRITES: Final[tuple[_Rewrite, ...]] = (
 
 
 class Normaliser:
-    """What is known of one server's ids. Text of two servers is comparable after `text` of each one's own."""
+    """Replaces one server's ids with placeholders, so that the outputs of two servers can be compared."""
 
     def __init__(self, known: dict[str, str]) -> None:
-        """known: literal text of this server (ids, address, scratch path) -> the word that stands for it."""
+        """`known` maps this server's literal text (ids, address, scratch path) to placeholders."""
         self._words = dict(known)
         self._lease_count = 0
 
     def learn_leases(self, output: str) -> None:
-        """Note lease ids in the order of their grants; call with every raw output, oldest first."""
+        """Record lease ids in the order of their grants; call with every raw output, oldest first."""
         found = sorted(
             (match.start(), int(match[1], base))
             for pattern, base in _LEASE_GRANTS

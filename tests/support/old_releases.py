@@ -1,4 +1,4 @@
-"""Earlier releases, out of the repository's own history."""
+"""Earlier releases, extracted from the repository's history."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _ROOT: Final = Path(__file__).parents[2]
 
 
 class HistoryMissingError(Exception):
-    """A shallow clone, an archive, or no git. The text says which command failed, and why."""
+    """The checkout is shallow or an archive, or git is missing. The message has the failed command and its error."""
 
 
 def first_release(directory: Path, commit: str = COMMIT) -> Program:
-    """Its sources in `directory`, run by this interpreter. Raises HistoryMissingError."""
+    """Extract a release into `directory`, to be run by this interpreter. Raises HistoryMissingError."""
     command = ["git", "-C", str(_ROOT), "archive", commit, "raftkv"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
@@ -37,7 +37,7 @@ def first_release(directory: Path, commit: str = COMMIT) -> Program:
         sources.extractall(directory, filter="data")
     # PYTHONSAFEPATH: in the directory of the repository, `python -m raftkv` would run the sources there.
     python = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={directory}", sys.executable)
-    look = [*python, "-c", "import raftkv; print(raftkv.__path__[0])"]
-    found = subprocess.run(look, capture_output=True, check=True, text=True, cwd=directory).stdout.strip()
-    assert os.path.samefile(found, directory / "raftkv"), f"{found} would be run in its place"
+    locate = [*python, "-c", "import raftkv; print(raftkv.__path__[0])"]
+    found = subprocess.run(locate, capture_output=True, check=True, text=True, cwd=directory).stdout.strip()
+    assert os.path.samefile(found, directory / "raftkv"), f"{found} would be run instead"
     return Program("raftkv", (*python, "-m", "raftkv", "serve"))

@@ -1,4 +1,4 @@
-"""Commands that may not read everything, though root runs the tests."""
+"""Runs commands with file permissions enforced, even if root runs the tests."""
 
 from __future__ import annotations
 
@@ -9,4 +9,4 @@ _FILES_OF_OTHERS: Final = "-dac_override,-dac_read_search"
 UNPRIVILEGED: Final = (
     ("setpriv", f"--bounding-set={_FILES_OF_OTHERS}", f"--inh-caps={_FILES_OF_OTHERS}") if os.geteuid() == 0 else ()
 )
-"""Before a command of root's: without the right to files whose mode forbids it. Other users have none anyway."""
+"""A command prefix that drops root's capabilities to bypass file modes. Empty for other users."""

@@ -1,4 +1,4 @@
-"""A file system of its own with few blocks, for tests of full disks."""
+"""A small file system, for tests of full disks."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ import pytest
 
 @contextmanager
 def small_file_system(directory: Path, size_mib: int) -> Iterator[Path]:
-    """A tmpfs mounted on `directory`. Skips the test, and says why, where mounting is not allowed."""
+    """Mount a tmpfs on `directory`. Skips the test if mounting is not allowed."""
     if os.geteuid() != 0:
         pytest.skip("mounting a small tmpfs needs root")
     mounted = subprocess.run(

@@ -1,4 +1,4 @@
-"""The questions to a member that show all it has stored."""
+"""Dumps a member's whole state through its API."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _REVISIONS_BACK: Final = (1, 5, 20, 41, 60, 90)
 
 
 def dump_state(client: MemberClient) -> StateDump:
-    """Everything that a member can be asked of what it stores."""
+    """Keys, history, hashes, members, alarms, leases and auth state."""
     now = client.range(_ALL, _ALL)
     revision = now.header.revision
     newest = client.hash_kv(revision)
-    answers: StateDump = {
+    dump: StateDump = {
         "all": _range(now),
         "revision": revision,
         "hash": [newest.hash, newest.compact_revision],
-        "compacted": _answer_or_text(lambda: client.range(b"a", revision=2) and "served"),
+        "compacted": _result_or_error(lambda: client.range(b"a", revision=2) and "served"),
         "events": _events(client, newest.compact_revision + 1, revision),
         "members": [[each.name, each.isLearner, f"{each.ID:x}"] for each in client.members().members],
         "alarms": [[f"{member:x}", alarm] for member, alarm in sorted(client.alarms())],
@@ -34,15 +34,15 @@ def dump_state(client: MemberClient) -> StateDump:
     }
     for back in _REVISIONS_BACK:
         past = revision - back
-        answers[f"rev-{back}"] = _answer_or_text(lambda past=past: _range(client.range(_ALL, _ALL, revision=past)))
-        answers[f"hash-{back}"] = _answer_or_text(lambda past=past: client.hash_kv(past).hash)
+        dump[f"rev-{back}"] = _result_or_error(lambda past=past: _range(client.range(_ALL, _ALL, revision=past)))
+        dump[f"hash-{back}"] = _result_or_error(lambda past=past: client.hash_kv(past).hash)
     for lease in client.leases():
         left = client.time_to_live(lease, keys=True)
-        answers[f"lease-{lease}"] = [left.grantedTTL, sorted(_text(key) for key in left.keys)]
-    return answers | _ask_auth(AuthCalls(client.calls))
+        dump[f"lease-{lease}"] = [left.grantedTTL, sorted(_text(key) for key in left.keys)]
+    return dump | _dump_auth(AuthCalls(client.calls))
 
 
-def _ask_auth(auth: AuthCalls) -> StateDump:
+def _dump_auth(auth: AuthCalls) -> StateDump:
     return {
         "auth": [auth.status().enabled, auth.revision()],
         "users": [[name, list(auth.user(name).roles)] for name in auth.users()],
@@ -54,7 +54,7 @@ def _ask_auth(auth: AuthCalls) -> StateDump:
 
 
 def _events(client: MemberClient, first: int, last: int) -> list[Any]:
-    """The whole history that is left, each event with what was there before."""
+    """All uncompacted events, with their previous values."""
     with WatchStream(client, _ALL, _ALL, start_revision=first, prev_kv=True) as watch:
         watch.events_until(last)
         events: list[kv_pb2.Event] = [event for response in watch.responses for event in response.events]
@@ -65,10 +65,10 @@ def _range(response: Any) -> list[Any]:
     return [_text(kv.SerializeToString()) for kv in response.kvs] + [response.count, response.more]
 
 
-def _answer_or_text(question: Callable[[], Any]) -> Any:
-    """The text of a refusal is an answer, too."""
+def _result_or_error(query: Callable[[], Any]) -> Any:
+    """The result of a query, or its error message."""
     try:
-        return question()
+        return query()
     except grpc.RpcError as rejection:
         return rejection_of(rejection)[1]
 

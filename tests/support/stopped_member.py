@@ -1,4 +1,4 @@
-"""The log and the store of a member, opened as its next start opens them, without a node."""
+"""Opens a stopped member's WAL and database as its next start would, but without a node."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""A self-check of the store: every invariant between its tables, from the bytes up.
+"""Checks every invariant between the store's tables, starting from their raw bytes.
 
-For tests, and for whoever suspects a damaged file: it reads everything and costs accordingly. It shares no
-code with the paths it checks where that would make both blind to the same mistake: keys of `current_ext` are
-put together here anew, and counters are counted one by one.
+It reads the whole store. It avoids sharing code with what it checks, so that one bug cannot affect both: it reassembles
+the keys of `current_ext` itself, and recounts all counters.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 
 
 def check(txn: ReadTxn, store: Store) -> list[str]:
-    """What is wrong, one sentence each; empty when all is well. `txn` sees the newest write of `store`."""
+    """One message per violation. `txn` must see the latest write of `store`."""
     try:
         records = dict(_user_keys(txn, store.tables))
         history = _history(txn, store.tables)
@@ -53,8 +52,7 @@ def check(txn: ReadTxn, store: Store) -> list[str]:
 
 
 def _user_keys(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
-    """(user key, record) in the order of the tables. Reads the trie level by level, with a stack for its
-    depth."""
+    """Yield (user key, record) in table order, walking the trie of long keys with an explicit stack."""
     for key, value in txn.cursor(tables.current):
         if len(key) != LONGER_KEY_BYTES:
             yield key, value
@@ -96,8 +94,7 @@ def _check_order(records: dict[bytes, bytes]) -> Iterator[str]:
 
 
 def _check_long_keys(txn: ReadTxn, tables: Tables) -> Iterator[str]:
-    """Every node of `current_ext` hangs below exactly one branch, and every branch leads to a node with
-    entries."""
+    """Every node of `current_ext` has exactly one parent branch, and every branch leads to a non-empty node."""
     nodes = {entry[:NODE_ID_BYTES] for entry, _ in txn.cursor(tables.current_ext)}
     branches = [value for key, value in txn.cursor(tables.current) if len(key) == LONGER_KEY_BYTES]
     branches += [value for entry, value in txn.cursor(tables.current_ext) if unpack_node_key(entry)[2]]
@@ -105,7 +102,7 @@ def _check_long_keys(txn: ReadTxn, tables: Tables) -> Iterator[str]:
         yield "current_ext: branches and nodes do not match one to one"
     raw_next = txn.get(Meta.NEXT_NODE_ID, None, tables.meta)
     if nodes and (raw_next is None or max(nodes) >= raw_next):
-        yield "current_ext: a node id is not below the next one to be given out"
+        yield "current_ext: a node id is not below the next id to allocate"
 
 
 def _check_events(
@@ -128,11 +125,11 @@ def _check_events(
             yield f"events: {state.key[:40]!r} is not in current"
         elif record.startswith(revision):
             numbers = unpack_current(record)
-            told = (state.create, state.mod, state.version, state.lease)
-            if told != (numbers.create, numbers.mod_main, numbers.version, numbers.lease) and numbers.live:
+            in_event = (state.create, state.mod, state.version, state.lease)
+            if in_event != (numbers.create, numbers.mod_main, numbers.version, numbers.lease) and numbers.live:
                 yield f"events: the newest event of {state.key[:40]!r} differs from its record"
             if numbers.live == (event[0] == DELETE_TYPE):
-                yield f"events: the newest event of {state.key[:40]!r} is a delete, or its record says so"
+                yield f"events: the newest event of {state.key[:40]!r} and its record disagree on whether it is deleted"
     for short, revision in sorted(unseen):
         yield f"events: revision {unpack_revision(revision)[0]} of {short[:40]!r} is missing"
 
@@ -162,7 +159,7 @@ def _check_blocks(txn: ReadTxn, store: Store, records: dict[bytes, bytes]) -> It
         entries[at] += 1
         live[at] += unpack_current(record).live
     if (live, entries) != (blocks.live, blocks.entries):
-        yield "blocks: the counters in memory are not what current holds"
+        yield "blocks: the counters in memory differ from current"
     stored = {start: COUNTERS.unpack(raw) for start, raw in txn.cursor(store.tables.blocks)}
     expected = dict(zip(blocks.starts, zip(live, entries, strict=True), strict=True))
     if stored != expected and stored | {FIRST_KEY: (0, 0)} != expected:
@@ -175,9 +172,9 @@ def _check_numbers(
     compaction = store.compaction
     newest = max((unpack_revision(revision)[0] for revision, _ in txn.cursor(store.tables.events)), default=0)
     if store.current_revision < max(1, newest, store.compacted_revision):
-        yield f"current revision {store.current_revision} is below what the tables hold"
+        yield f"current revision {store.current_revision} is below the newest one in the tables"
     if compaction.finished > store.compacted_revision:
-        yield "compaction has finished what was not scheduled"
+        yield "the finished compaction is ahead of the scheduled one"
     scheduled = txn.get(Meta.COMPACT_SCHEDULED, None, store.tables.meta)
     if scheduled is not None and unpack_u64(scheduled) != store.compacted_revision:
         yield "the compact revision in memory is not the stored one"

@@ -1,4 +1,4 @@
-"""Runs a command on a terminal of its own, as a person would."""
+"""Runs a command on a pseudo-terminal, as an interactive user would."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from typing import NamedTuple
 
 class Seen(NamedTuple):
     text: str
-    """With the escape sequences."""
+    """Includes escape sequences."""
     code: int
 
 
 def on_terminal(
     argv: Sequence[str], typed: str = "", *, columns: int = 80, environ: Mapping[str, str], timeout_s: float = 60
 ) -> Seen:
-    """`typed` is sent at once: the terminal keeps it until the command reads."""
+    """`typed` is sent immediately: the terminal buffers it until the command reads."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
     environment = {**environ, "TERM": "xterm-256color"}
-    environment.pop("COLUMNS", None)  # of the terminal of pytest
+    environment.pop("COLUMNS", None)  # it describes pytest's terminal
     with subprocess.Popen(argv, stdin=theirs, stdout=theirs, stderr=theirs, env=environment) as process:
         os.close(theirs)
         try:
@@ -39,12 +39,12 @@ def on_terminal(
 
 
 def _read(terminal: int, deadline: float) -> bytes:
-    """Until the command has closed its side."""
+    """Read until the command closes the terminal."""
     seen = b""
     while select.select([terminal], [], [], max(deadline - time.monotonic(), 0))[0]:
         try:
             part = os.read(terminal, 65536)
-        except OSError:  # how Linux says that the other side is closed
+        except OSError:  # EIO: the other side is closed
             break
         if not part:
             break

@@ -1,4 +1,4 @@
-"""Waiting for a condition, in place of a sleep. A wait that times out says what it saw last."""
+"""Polling for a condition instead of sleeping. A timeout reports the last observed value."""
 
 import time
 from collections.abc import Callable
@@ -9,7 +9,7 @@ import grpc
 T = TypeVar("T")
 
 WAIT_TIMEOUT_S: Final = 30.0
-"""For what takes a second on a quiet machine. Tests often run on a busy one."""
+"""For things that take a second on an idle machine. Tests often run on a busy one."""
 _POLL_S: Final = 0.05
 
 
@@ -17,8 +17,8 @@ class WaitTimeoutError(AssertionError):
     """A condition did not become true in time."""
 
 
-def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
-    """Call `look` until it returns something true, and return that. `what` names the condition in the error.
+def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
+    """Call `condition` until it returns a truthy value, and return that. `what` describes the condition.
 
     A gRPC error counts as false. Raises WaitTimeoutError.
     """
@@ -26,7 +26,7 @@ def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = WAIT_
     seen: object = None
     while True:
         try:
-            response = look()
+            response = condition()
         except grpc.RpcError as rejection:
             seen = rejection
         else:
@@ -38,14 +38,14 @@ def wait_until(what: str, look: Callable[[], T | None], timeout_s: float = WAIT_
         time.sleep(_POLL_S)
 
 
-def stays_true(what: str, look: Callable[[], object], duration_s: float) -> None:
-    """Call `look` again and again for this long, and once after it: a busy machine may have time for no other look.
+def stays_true(what: str, condition: Callable[[], object], duration_s: float) -> None:
+    """Poll `condition` for this long, and once more at the end, since a busy machine may allow no other check.
 
-    Raises AssertionError as soon as it returns something false.
+    Raises AssertionError as soon as it returns a falsy value.
     """
     deadline = time.monotonic() + duration_s
     is_over = False
     while not is_over:
         time.sleep(_POLL_S)
         is_over = time.monotonic() >= deadline
-        assert look(), f"not for {duration_s:g} s: {what}"
+        assert condition(), f"did not hold for {duration_s:g} s: {what}"

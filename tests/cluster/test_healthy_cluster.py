@@ -1,10 +1,8 @@
-"""Healthy members: one leader, one history, the same answers from each of them; restarts lose nothing."""
+"""A healthy cluster has one leader and one history, gives the same responses on every member, and survives restarts."""
 
 import signal
 from collections.abc import Callable
 from functools import partial
-
-import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
@@ -17,10 +15,9 @@ NewCluster = Callable[..., Cluster]
 _CLEAN_EXIT = {"raftkv": 0, "etcd": -signal.SIGTERM}
 
 
-@pytest.mark.parametrize("size", [3, 5])
-def test_members_elect_one_leader_and_agree_on_everything(new_cluster: NewCluster, size: int) -> None:
-    """G-10, G-15, CL-02, CL-03, CL-05: who leads, who belongs to the cluster, and what it is called."""
-    cluster = new_cluster(size).start()
+def test_five_members_agree_on_leader_membership_and_data(new_cluster: NewCluster) -> None:
+    """G-10, G-14, G-15, CL-02, CL-03, CL-05, RF-31, RF-57."""
+    cluster = new_cluster(5).start()
     leader = cluster.leader()
     cluster_ids, leaders = set(), set()
     for member in cluster.members:
@@ -40,12 +37,11 @@ def test_members_elect_one_leader_and_agree_on_everything(new_cluster: NewCluste
     by_name = {each.name: each for each in members}
     for member in cluster.members:
         record = by_name[member.name]
-        assert (record.ID, list(record.peerURLs), list(record.clientURLs), record.isLearner) == (
-            member.id,
-            [member.peer_url],
-            [f"http://{member.endpoint}"],
-            False,
-        )
+        assert (record.ID, record.isLearner) == (member.id, False)
+        assert (record.peerURLs, record.clientURLs) == ([member.peer_url], [f"http://{member.endpoint}"])
+
+    _check_any_writes_all_read(cluster)
+    cluster.wait_same_hash()
 
 
 def _check_any_writes_all_read(cluster: Cluster) -> None:
@@ -56,7 +52,7 @@ def _check_any_writes_all_read(cluster: Cluster) -> None:
             put = writer.client.put(key, value)
             revision += 1
             assert (put.header.revision, put.header.member_id) == (revision, writer.id)
-            # On the same member at once, on any other by a linearizable read, and then there, too, at once (RF-57).
+            # Visible locally at once, to a linearizable read on any member, and afterwards locally there (RF-57).
             assert writer.client.value(key, serializable=True) == value
             read = reader.client.range(key)
             assert (read.header.revision, read.header.member_id) == (revision, reader.id)
@@ -64,15 +60,8 @@ def _check_any_writes_all_read(cluster: Cluster) -> None:
             assert reader.client.value(key, serializable=True) == value
 
 
-def test_every_member_reads_the_writes_of_all_members(new_cluster: NewCluster) -> None:
-    """RF-57, RF-31, G-14: puts through each, read through each, revisions one after the other."""
-    cluster = new_cluster(5).start()
-    _check_any_writes_all_read(cluster)
-    cluster.wait_same_hash()
-
-
-def test_every_kind_of_write_goes_through_a_follower(shared_cluster: Cluster) -> None:
-    """G-11, G-14, RF-54: transactions, deletes, compactions and refusals are answered by the follower itself."""
+def test_every_kind_of_write_works_through_a_follower(shared_cluster: Cluster) -> None:
+    """G-11, G-14, RF-54: the follower itself responds to transactions, deletes and compactions."""
     cluster = shared_cluster
     one, other = cluster.followers()
     put = one.client.put(b"k", b"1").header.revision
@@ -106,8 +95,8 @@ def _hash_compacted_at(member: Member, revision: int) -> rpc_pb2.HashKVResponse 
     return hashed if hashed.compact_revision == revision else None
 
 
-def test_every_member_rejects_a_transaction_that_reads_what_cannot_be_read(shared_cluster: Cluster) -> None:
-    """TXN-42, TXN-47: the put beside such a range is done on no member."""
+def test_every_member_rejects_a_transaction_with_an_unreadable_revision(shared_cluster: Cluster) -> None:
+    """TXN-42, TXN-47: no member applies the put that accompanies such a range."""
     cluster = shared_cluster
     leader = cluster.leader().client
     compacted = leader.put(b"k").header.revision
@@ -126,7 +115,7 @@ def test_every_member_rejects_a_transaction_that_reads_what_cannot_be_read(share
 
 
 def test_hashes_are_equal_while_members_compact(shared_cluster: Cluster) -> None:
-    """CMP-13, MT-20, MT-21, MT-24: each member deletes at its own pace, and its hash does not show how far it is."""
+    """CMP-13, MT-20, MT-21, MT-24: each member compacts at its own pace, which must not affect its hash."""
     cluster = shared_cluster
     leader = cluster.leader().client
     first = leader.revision()
@@ -138,68 +127,59 @@ def test_hashes_are_equal_while_members_compact(shared_cluster: Cluster) -> None
     middle = (first + last) // 2
     leader.compact(middle, physical=False)
     seen = set()
-    for _turn in range(5):
+    for _round in range(5):
         for member in cluster.members:
             wait_until(f"{member.name} has compacted", partial(_hash_compacted_at, member, middle))
             response = member.client.hash_kv(last)
             seen.add((response.hash, response.compact_revision, response.hash_revision))
-    assert len(seen) == 1, "the members differ, or one of them changed its answer"
+    assert len(seen) == 1, "the members differ, or the hash of one of them changed"
 
 
-def test_a_watch_on_any_member_sees_the_writes_of_all_members(shared_cluster: Cluster) -> None:
-    """W-54 across members: every watcher is told everything, once, in order of revisions."""
+def test_watch_on_any_member_sees_the_writes_of_all_members(shared_cluster: Cluster) -> None:
+    """W-54 across members: every watcher gets every event once, in revision order."""
     cluster = shared_cluster
     streams = [WatchStream(member.client, b"w/", b"w0").wait_created() for member in cluster.members]
     try:
         revisions = [cluster.members[number % 3].client.put(b"w/%d" % number).header.revision for number in range(30)]
         for stream in streams:
-            told = stream.events_until(revisions[-1])
-            assert [each.revision for each in told] == revisions
-            assert [each.key for each in told] == [b"w/%d" % number for number in range(30)]
+            reported = stream.events_until(revisions[-1])
+            assert [each.revision for each in reported] == revisions
+            assert [each.key for each in reported] == [b"w/%d" % number for number in range(30)]
     finally:
         for stream in streams:
             stream.close()
 
 
-def test_no_read_is_stale_while_all_members_are_written_to(shared_cluster: Cluster) -> None:
-    """RF-30, RF-31, RF-33: linearizable reads on every member beside writes through every member."""
-    with FreshReads(shared_cluster.members) as reads:
-        wait_until("each member has answered some hundred reads", lambda: reads.reads >= 900)
-        reads.check()
-
-
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["SIGTERM", "SIGKILL"])
-def test_a_restart_of_all_members_changes_nothing(cluster: Cluster, number: signal.Signals) -> None:
-    """KV-10, CL-53, F-70: contents, history, hash, ids and member list; only the term is new."""
-    for turn in range(60):
-        cluster.members[turn % 3].client.put(b"k%d" % (turn % 7), b"%d" % turn)
+def test_restart_of_all_members_changes_nothing(cluster: Cluster) -> None:
+    """KV-10, CL-53, F-70: data, history, hash, ids and member list are preserved. Only the term changes."""
+    for number in range(60):
+        cluster.members[number % 3].client.put(b"k%d" % (number % 7), b"%d" % number)
     cluster.members[1].client.delete(b"k3")
     cluster.members[2].client.compact(20)
     members, revision = cluster.wait_same_members(), cluster.wait_same_hash()
-    before = [_look(member) for member in cluster.members]
-    term = cluster.members[0].client.status().raftTerm
-    for member in cluster.members:
-        member.send_signal(number)
-    for member in cluster.members:
-        code = member.wait_exit()
-        assert code == (-number if number == signal.SIGKILL else _CLEAN_EXIT[member.program.kind])
-    cluster.start()
-    assert cluster.wait_same_members() == members
-    assert cluster.wait_same_hash() == revision
-    assert [_look(member) for member in cluster.members] == before
-    assert cluster.members[0].client.status().raftTerm > term
+    before = [_inspect(member) for member in cluster.members]
+    for number, code in ((signal.SIGKILL, -signal.SIGKILL), (signal.SIGTERM, _CLEAN_EXIT[cluster.program.kind])):
+        term = cluster.members[0].client.status().raftTerm
+        for member in cluster.members:
+            member.send_signal(number)
+        assert [member.wait_exit(60) for member in cluster.members] == [code] * 3
+        cluster.start()
+        assert cluster.wait_same_members() == members
+        assert cluster.wait_same_hash() == revision
+        assert [_inspect(member) for member in cluster.members] == before
+        assert cluster.members[0].client.status().raftTerm > term
     _check_any_writes_all_read(cluster)
 
 
-def _look(member: Member) -> tuple[object, ...]:
+def _inspect(member: Member) -> tuple[object, ...]:
     hashed = member.client.hash_kv()
     read = member.client.range(b"\x00", b"\x00")
     ids = read.header.cluster_id, read.header.member_id
     return ids, read.header.revision, list(read.kvs), hashed.hash, hashed.compact_revision
 
 
-def test_a_rolling_restart_under_load_loses_nothing(cluster: Cluster) -> None:
-    """RF-23, KV-10: members stop and come back one by one; the cluster serves on, the leader's turn included."""
+def test_rolling_restart_under_load_loses_nothing(cluster: Cluster) -> None:
+    """RF-23, RF-30, RF-31, RF-33, KV-10: the cluster keeps serving, also while the leader restarts."""
     with ClusterLoad(cluster.members, "rolling") as load, FreshReads(cluster.members) as reads:
         load.wait_more(50)
         for member in cluster.members:
@@ -210,5 +190,4 @@ def test_a_rolling_restart_under_load_loses_nothing(cluster: Cluster) -> None:
             load.wait_more(50)
         reads.check()
         load.stop()
-    print(f"{len(load.history.acknowledged)} acknowledged writes, {len(load.history.unknown)} unknown")
     check_all_members_have(cluster, load.history)

@@ -1,4 +1,4 @@
-"""When revisions were written: all members say the same, whatever their own clocks say."""
+"""All members report the same write time for a revision, whatever their own clocks show."""
 
 import sys
 import time
@@ -21,20 +21,21 @@ def _times(member: Member, revisions: list[int]) -> list[int]:
     return [0 if each is None else int(each.timestamp()) for each in found]
 
 
-def test_a_leader_with_a_wrong_clock_writes_the_right_times(new_cluster: NewCluster) -> None:
+def test_leader_with_a_skewed_clock_records_correct_times(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3)
     wrong = cluster.members[0]
     wrong.program = _SKEWED
     cluster.start()
     wait_until(
-        "times have begun", lambda: _times(cluster.members[1], [cluster.leader().client.put(b"k").header.revision])[0]
+        "write times are recorded",
+        lambda: _times(cluster.members[1], [cluster.leader().client.put(b"k").header.revision])[0],
     )
     revisions = []
     for leader in (wrong, *cluster.others(wrong)):
         cluster.let_lead(leader)
         revisions += [member.client.put(b"k").header.revision for member in cluster.members]
-    told = [_times(member, revisions) for member in cluster.members]
-    assert told[0] == told[1] == told[2]
-    assert told[0] == sorted(told[0])
-    assert abs(told[0][0] - time.time()) < 300
-    assert abs(told[0][-1] - time.time()) < 300
+    reported = [_times(member, revisions) for member in cluster.members]
+    assert reported[0] == reported[1] == reported[2]
+    assert reported[0] == sorted(reported[0])
+    assert abs(reported[0][0] - time.time()) < 300
+    assert abs(reported[0][-1] - time.time()) < 300
