@@ -1,14 +1,14 @@
-"""raftkv with a planted fault, to see that the differential tester finds it: `faulty_raftkv.py FAULT serve ...`."""
+"""raftkv with a planted bug that the differential tester must find: `faulty_raftkv.py FAULT serve ...`."""
 
 import sys
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.api import errors  # before all that takes names from it
+from raftkv.api import errors  # before any module that imports names from it
 
 
 def _value() -> None:
-    """Empty values are not kept as they are."""
+    """Empty values are stored incorrectly."""
     from raftkv.state.mvcc.writer import Writer
 
     put: Callable[..., Any] = Writer.put
@@ -20,7 +20,7 @@ def _value() -> None:
 
 
 def _text() -> None:
-    """One refusal has another text."""
+    """One error has the wrong message."""
     reject: Callable[..., Any] = errors.reject
 
     def faulty(call: Any, status: errors.Status) -> Any:
@@ -30,7 +30,7 @@ def _text() -> None:
 
 
 def _event() -> None:
-    """Events are told twice."""
+    """Events are delivered twice."""
     from raftkv.api.grpc.watch import WatchStream
 
     deliver: Callable[..., Any] = WatchStream.deliver

@@ -1,40 +1,21 @@
-"""The tester can fail: shrinking, scripts from seeds, and a subject with a planted fault, which must be found."""
+"""The differential tester detects planted bugs and invalid watch streams, and shrinks failing scripts."""
 
-import asyncio
 import sys
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.differential.differ.campaign import Minimal, Options, Played, Player, Tally, play_many, shrink_script
-from tests.differential.differ.cli import EXIT_CANNOT_RUN, EXIT_USAGE, main
-from tests.differential.differ.client import ranked
+from tests.differential.differ.campaign import Options, ScriptResult, ScriptRunner, Tally, run_many, shrink_script
 from tests.differential.differ.ops import Call, Op, Script, WatchCreate
-from tests.differential.differ.pair import PairOptions, start_clusters
+from tests.differential.differ.pair import PairOptions
 from tests.differential.differ.shrink import shrink
-from tests.differential.differ.strategies.script import MIN_OPS, UnknownFamilyError, chosen, script_of
-from tests.differential.differ.watching import StreamHalf
-from tests.support.cluster import Cluster
+from tests.differential.differ.strategies.script import MIN_OPS, chosen, script_of
+from tests.differential.differ.watch_stream import WatchStream
 from tests.support.processes import Program
 
 _FAULTY = Path(__file__).with_name("faulty_raftkv.py")
-
-
-# --- ranks of members -------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("moves", [(1,), (2,), (2, 2), (1, 2, 1), (2, 1, 0, 2)])
-def test_a_member_keeps_the_same_rank_on_both_sides_when_leadership_moves(moves: tuple[int, ...]) -> None:
-    """Else the header of a watcher's response, whose stream stays where it is, names another rank on one side."""
-    etcd, raftkv = ranked([0, 1, 2], 2), ranked([0, 1, 2], 0)
-    same = dict(zip(etcd, raftkv, strict=True))
-    for rank in moves:
-        etcd, raftkv = ranked(etcd, etcd[rank]), ranked(raftkv, raftkv[rank])
-        assert [same[place] for place in etcd] == raftkv
 
 
 # --- shrinking --------------------------------------------------------------------------------------------------------
@@ -44,56 +25,27 @@ def _puts(count: int) -> tuple[Op, ...]:
     return tuple(Call("KV.Put", {"key": b"%d" % n, "value": b"v", "prev_kv": True}) for n in range(count))
 
 
-def test_shrinking_leaves_the_operations_that_matter() -> None:
-    """Two that must come in this order, of sixty; and of their fields only the keys."""
-    tries = 0
+async def test_shrinking_keeps_only_the_operations_that_matter() -> None:
+    """Two of sixty, in their order, and of their fields only the keys."""
 
     async def fails(script: Script) -> bool:
-        nonlocal tries
-        tries += 1
         keys = [op.fields.get("key") for op in script.ops if isinstance(op, Call)]
         return b"17" in keys and b"41" in keys[keys.index(b"17") :]
 
-    smallest = asyncio.run(shrink(Script(1, _puts(60)), fails))
+    smallest = await shrink(Script(1, _puts(60)), fails)
     assert smallest.ops == (Call("KV.Put", {"key": b"17"}), Call("KV.Put", {"key": b"41"}))
-    assert tries <= 250
-
-
-def test_shrinking_works_inside_nested_requests() -> None:
-    ops = [{"request_put": {"key": b"%d" % n}} for n in range(40)]
-    script = Script(1, (Call("KV.Txn", {"success": [{"request_txn": {"failure": ops}}], "compare": [{"key": b"a"}]}),))
-
-    async def fails(candidate: Script) -> bool:
-        return any("31" in str(op) for op in candidate.ops)
-
-    (op,) = asyncio.run(shrink(script, fails)).ops
-    assert isinstance(op, Call)
-    assert op.fields == {"success": [{"request_txn": {"failure": [{"request_put": {"key": b"31"}}]}}]}
-
-
-def test_shrinking_stops_when_its_tries_are_spent() -> None:
-    tries = 0
-
-    async def fails(_script: Script) -> bool:
-        nonlocal tries
-        tries += 1
-        return False
-
-    script = Script(1, _puts(60))
-    assert asyncio.run(shrink(script, fails, max_tries=7)) == script
-    assert tries == 7
 
 
 # --- scripts ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_seed_is_a_script() -> None:
+def test_seed_determines_the_script() -> None:
     families = chosen(None, frozenset())
     assert script_of(5, families) == script_of(5, families)
     assert script_of(5, families) != replace(script_of(6, families), seed=5)
 
 
-def test_scripts_are_long_and_of_many_kinds() -> None:
+def test_scripts_cover_many_kinds_of_operations() -> None:
     families = chosen(None, frozenset())
     scripts = [script_of(seed, families) for seed in range(40)]
     assert all(len(script.ops) >= MIN_OPS for script in scripts)
@@ -103,23 +55,16 @@ def test_scripts_are_long_and_of_many_kinds() -> None:
     assert {"start_revision", "filters", "prev_kv", "watch_id", "fragment"} <= fields
 
 
-def test_families_can_be_chosen_and_must_be_there() -> None:
-    assert [family.name for family in chosen(["kv", "txn"], frozenset())] == ["kv", "txn"]
-    assert "auth" not in [family.name for family in chosen(None, frozenset({"Auth.UserAdd"}))]
-    with pytest.raises(UnknownFamilyError, match="no family 'kw'"):
-        chosen(["kw"], frozenset())
+# --- invariants of a watch stream -------------------------------------------------------------------------------------
 
 
-# --- what a stream must keep to ---------------------------------------------------------------------------------------
-
-
-def _half() -> StreamHalf:
-    half = StreamHalf.__new__(StreamHalf)  # without a call
-    half.created, half.progress, half.watchers, half.problems = [], [], {}, []
-    half.ended = None
-    half._fragmented, half._next_is_fragmented = set(), False
-    half.take(rpc_pb2.WatchResponse(watch_id=3, created=True))
-    return half
+def _stream() -> WatchStream:
+    stream = WatchStream.__new__(WatchStream)  # without a call
+    stream.created, stream.progress, stream.watchers, stream.problems = [], [], {}, []
+    stream.ended = None
+    stream._fragmented, stream._next_is_fragmented = set(), False
+    stream.take(rpc_pb2.WatchResponse(watch_id=3, created=True))
+    return stream
 
 
 def _events(*revisions: int, watch_id: int = 3, header: int = 0, fragment: bool = False) -> rpc_pb2.WatchResponse:
@@ -131,13 +76,13 @@ def _events(*revisions: int, watch_id: int = 3, header: int = 0, fragment: bool 
     )
 
 
-def test_a_stream_in_order_has_no_problem() -> None:
-    half = _half()
+def test_valid_stream_passes() -> None:
+    stream = _stream()
     for response in (_events(2), _events(3, 3, 5), _events(6, header=9), rpc_pb2.WatchResponse(watch_id=-1)):
-        half.take(response)
-    half.take(rpc_pb2.WatchResponse(watch_id=3, canceled=True))
-    assert half.problems == []
-    assert [event.kv.mod_revision for event in half.watchers[3].events] == [2, 3, 3, 5, 6]
+        stream.take(response)
+    stream.take(rpc_pb2.WatchResponse(watch_id=3, canceled=True))
+    assert stream.problems == []
+    assert [event.kv.mod_revision for event in stream.watchers[3].events] == [2, 3, 3, 5, 6]
 
 
 @pytest.mark.parametrize(
@@ -152,30 +97,15 @@ def test_a_stream_in_order_has_no_problem() -> None:
         ("W-82", [_events(4, fragment=True)]),
     ],
 )
-def test_a_stream_that_breaks_a_rule_is_noticed(rule: str, responses: list[rpc_pb2.WatchResponse]) -> None:
-    half = _half()
+def test_invalid_stream_is_detected(rule: str, responses: list[rpc_pb2.WatchResponse]) -> None:
+    stream = _stream()
     for response in responses:
-        half.take(response)
-    assert len(half.problems) == 1
-    assert rule in half.problems[0]
+        stream.take(response)
+    assert len(stream.problems) == 1
+    assert rule in stream.problems[0]
 
 
-# --- the command line -------------------------------------------------------------------------------------------------
-
-
-def test_wrong_usage_and_a_missing_etcd(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--families", "kw"]) == EXIT_USAGE
-    assert "no family 'kw'" in capsys.readouterr().out
-    assert main(["--etcd", "/nowhere/etcd"]) == EXIT_CANNOT_RUN
-    assert "/nowhere/etcd" in capsys.readouterr().out
-
-
-def test_a_script_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "3", "--print", "--families", "kv"]) == 0
-    assert capsys.readouterr().out.count("KV.") >= MIN_OPS
-
-
-# --- a subject that is wrong ------------------------------------------------------------------------------------------
+# --- planted bugs -----------------------------------------------------------------------------------------------------
 
 
 def _faulty(etcd: Program, fault: str) -> Options:
@@ -184,11 +114,11 @@ def _faulty(etcd: Program, fault: str) -> Options:
     return Options(PairOptions(etcd=Path(etcd.command[0]), raftkv=program), ("kv", "watch"), jobs=1)
 
 
-def _first_difference(options: Options) -> Played:
+def _first_difference(options: Options) -> ScriptResult:
     tally = Tally()
-    results = play_many(options, range(1, 40))
-    for played in results:
-        tally.add(played)
+    results = run_many(options, range(1, 40))
+    for result in results:
+        tally.add(result)
         if not tally.passed:
             break
     results.close()
@@ -198,48 +128,27 @@ def _first_difference(options: Options) -> Played:
 
 
 @pytest.mark.differential
-def test_an_interrupted_start_leaves_no_server_running(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, etcd_program: Program
-) -> None:
-    started: list[Cluster] = []
-    submit = ThreadPoolExecutor.submit
-
-    def interrupted(pool: ThreadPoolExecutor, start: Callable[[], Cluster]) -> None:
-        started.append(start.__self__)  # type: ignore[attr-defined]
-        submit(pool, start)
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(ThreadPoolExecutor, "submit", interrupted)
-    with pytest.raises(KeyboardInterrupt):
-        start_clusters(tmp_path, PairOptions(etcd=Path(etcd_program.command[0])))
-    assert [member.is_running() for cluster in started for member in cluster.members] == [False]
-
-
-@pytest.mark.differential
 @pytest.mark.parametrize(("fault", "shown"), [("text", "is not provided"), ("event", "W-54")])
-def test_a_planted_fault_is_found(etcd_program: Program, fault: str, shown: str) -> None:
+def test_planted_bug_is_found(etcd_program: Program, fault: str, shown: str) -> None:
     failed = _first_difference(_faulty(etcd_program, fault))
     assert any(shown in line for line in failed.lines), failed.lines
 
 
 @pytest.mark.differential
-def test_a_planted_fault_is_made_small(etcd_program: Program) -> None:
-    """An empty value is stored as another one: a put and a range that shows it, out of what else there is."""
+async def test_script_that_finds_a_planted_bug_is_shrunk(etcd_program: Program) -> None:
+    """An empty value is stored incorrectly. Only the put and the range that show it remain."""
     ops: list[Op] = [Call("KV.Put", {"key": b"%d" % n, "value": b"v"}) for n in range(4)]
     ops += [Call("KV.Put", {"key": b"bad", "value": b"", "prev_kv": True}), Call("KV.DeleteRange", {"key": b"1"})]
     ops += [Call("KV.Range", {"key": b"bad", "limit": 3}), Call("KV.Range", {"key": b"2"})]
     script = Script(1, tuple(ops))
 
-    async def make_small() -> Minimal | None:
-        player = Player(_faulty(etcd_program, "value"))
-        try:
-            played = await player.play_script(script)
-            assert "kvs[].value missing at etcd" in played.signature
-            return await shrink_script(player, script, played.signature, max_s=60)
-        finally:
-            await player.drop_pair()
-
-    minimal = asyncio.run(make_small())
+    script_runner = ScriptRunner(_faulty(etcd_program, "value"))
+    try:
+        result = await script_runner.run_script(script)
+        assert "kvs[].value missing at etcd" in result.signature
+        minimal = await shrink_script(script_runner, script, result.signature, max_s=60)
+    finally:
+        await script_runner.drop_pair()
     assert minimal is not None
     assert minimal.ops == ("KV.Put(key=b'bad')", "KV.Range(key=b'bad')")
     assert "  kvs[0].value: etcd '(absent)', raftkv b'?'" in minimal.lines

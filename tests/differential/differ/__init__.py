@@ -1,7 +1,7 @@
-"""The differential tester: one script of operations on raftkv and on the real etcd, every answer compared.
+"""The differential tester: runs one script of operations on raftkv and on etcd, and compares every response.
 
-Reads from the bottom: `ops` (what a script is), `client` (how it is said to a server), `normalise` and `compare` (what
-may differ), `known` (what does, on purpose), `watching`, `watchplay`, `streams`, `checks` and `runner` (playing a
-script on both), `pair` (the servers), `strategies` (where scripts come from), `shrink`, `campaign` and `cli` (many
-scripts, and what to print).
+From the bottom up: `ops` (scripts), `client` (sending them to a server), `normalise` and `compare` (finding
+differences), `known` (the expected ones), `watch_stream`, `watch_driver`, `streams`, `checks` and `runner` (running a
+script on both servers), `pair` (the processes), `strategies` (generating scripts), and `shrink`, `campaign` and `cli`
+(many scripts, and the report).
 """

@@ -1,7 +1,6 @@
-"""Many scripts, several pairs of servers at once, one process for each pair.
+"""Runs many scripts in parallel, with one worker process for each pair of servers.
 
-Owns the processes, which seed goes where, and what is collected. A pair that has shown a difference is replaced,
-because its two stores may not be the same any more. Prints nothing.
+A pair is replaced after a difference, because its two stores may have diverged.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from tests.differential.differ.shrink import MAX_S, shrink
 from tests.differential.differ.strategies.script import Family, chosen, script_of
 
 SCRIPTS_PER_PAIR: Final = 400
-"""Then fresh servers: some things are only so on an empty store, and memory is not for ever."""
+"""A pair is replaced after this many scripts, to test empty stores again and to bound memory."""
 _HISTORY: Final = 12
 _POLL_S: Final = 0.5
 
@@ -37,8 +36,8 @@ class Options:
 
 
 @dataclass(frozen=True, slots=True)
-class Played:
-    """One script's result, as it comes from a worker. `signature` is empty if nothing unexplained was found."""
+class ScriptResult:
+    """The result of one script. `signature` is empty unless an unexplained difference was found."""
 
     seed: int
     ops: int
@@ -46,42 +45,42 @@ class Played:
     signature: str = ""
     lines: tuple[str, ...] = ()
     history: tuple[int, ...] = ()
-    """Seeds that the pair had played before, the last of them."""
+    """The most recent seeds that the pair ran before this one."""
     recent: tuple[str, ...] = ()
     """The calls just before the difference."""
     broken: str = ""
-    """The tester itself failed: a traceback."""
+    """The traceback, if the tester itself failed."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """What a campaign came to."""
+    """The totals of a campaign."""
 
     scripts: int = 0
     ops: int = 0
     known: Counter[str] = field(default_factory=Counter)
-    first: dict[str, Played] = field(default_factory=dict)
+    first: dict[str, ScriptResult] = field(default_factory=dict)
     """Signature -> the first script that showed it."""
     times: Counter[str] = field(default_factory=Counter)
-    broken: list[Played] = field(default_factory=list)
+    broken: list[ScriptResult] = field(default_factory=list)
 
-    def add(self, played: Played) -> None:
+    def add(self, result: ScriptResult) -> None:
         self.scripts += 1
-        self.ops += played.ops
-        self.known.update(played.known)
-        if played.signature:
-            self.first.setdefault(played.signature, played)
-            self.times[played.signature] += 1
-        if played.broken:
-            self.broken.append(played)
+        self.ops += result.ops
+        self.known.update(result.known)
+        if result.signature:
+            self.first.setdefault(result.signature, result)
+            self.times[result.signature] += 1
+        if result.broken:
+            self.broken.append(result)
 
     @property
     def passed(self) -> bool:
         return not self.first and not self.broken
 
 
-def play_many(options: Options, seeds: Iterable[int]) -> Iterator[Played]:
-    """Results as they come, in no order. Closing the iterator ends all servers."""
+def run_many(options: Options, seeds: Iterable[int]) -> Iterator[ScriptResult]:
+    """Yield results in order of completion. Closing the iterator stops all servers."""
     context = multiprocessing.get_context("spawn")
     tasks: Any = context.Queue()
     results: Any = context.Queue()
@@ -97,14 +96,14 @@ def play_many(options: Options, seeds: Iterable[int]) -> Iterator[Played]:
     try:
         while expected:
             try:
-                played = results.get(timeout=_POLL_S)
+                result = results.get(timeout=_POLL_S)
             except queue.Empty:
                 if not any(worker.is_alive() for worker in workers):
-                    yield Played(0, 0, {}, broken="all workers ended before the last script")
+                    yield ScriptResult(0, 0, {}, broken="all workers exited before the last script")
                     return
             else:
                 expected -= 1
-                yield played
+                yield result
     finally:
         for worker in workers:
             if expected and worker.is_alive():
@@ -114,16 +113,16 @@ def play_many(options: Options, seeds: Iterable[int]) -> Iterator[Played]:
 
 
 def _work(options: Options, tasks: Any, results: Any) -> None:
-    """A worker process: scripts until there are no more."""
+    """A worker process: runs scripts until none is left."""
     interrupt_on_sigterm()
     try:
-        uvloop.run(_work_off(options, tasks, results))
+        uvloop.run(_run_tasks(options, tasks, results))
     except KeyboardInterrupt:
         results.cancel_join_thread()
 
 
 def interrupt_on_sigterm() -> None:
-    """SIGTERM ends the servers too, as Ctrl-C does."""
+    """Make SIGTERM stop the servers too, as Ctrl-C does."""
 
     def interrupt(_number: int, _frame: object) -> None:
         raise KeyboardInterrupt
@@ -131,22 +130,22 @@ def interrupt_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, interrupt)
 
 
-async def _work_off(options: Options, tasks: Any, results: Any) -> None:
-    player = Player(options)
+async def _run_tasks(options: Options, tasks: Any, results: Any) -> None:
+    script_runner = ScriptRunner(options)
     try:
         parent = os.getppid()
         while (seed := tasks.get()) is not None and os.getppid() == parent:
             try:
-                results.put(await player.play(seed))
-            except Exception:  # one script must not end the campaign
-                await player.drop_pair()
-                results.put(Played(seed, 0, {}, broken=traceback.format_exc()))
+                results.put(await script_runner.run_seed(seed))
+            except Exception:  # one script must not abort the campaign
+                await script_runner.drop_pair()
+                results.put(ScriptResult(seed, 0, {}, broken=traceback.format_exc()))
     finally:
-        await player.drop_pair()
+        await script_runner.drop_pair()
 
 
-class Player:
-    """Plays scripts on a pair, and has another one when the pair is spent."""
+class ScriptRunner:
+    """Runs scripts on a pair of servers, and replaces the pair when necessary."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -168,68 +167,72 @@ class Player:
         await self._ready()
         return script_of(seed, self._families)
 
-    async def play(self, seed: int) -> Played:
-        return await self.play_script(await self.script(seed))
+    async def run_seed(self, seed: int) -> ScriptResult:
+        return await self.run_script(await self.script(seed))
 
-    async def play_script(self, script: Script) -> Played:
+    async def run_script(self, script: Script) -> ScriptResult:
         pair = await self._ready()
-        history = tuple(pair.played[-_HISTORY:])
-        outcome = await pair.play(script)
-        if not outcome.pair_is_usable or len(pair.played) >= SCRIPTS_PER_PAIR:
+        history = tuple(pair.seeds[-_HISTORY:])
+        outcome = await pair.run(script)
+        if not outcome.pair_is_usable or len(pair.seeds) >= SCRIPTS_PER_PAIR:
             await self.drop_pair()
         if outcome.finding is None:
-            return Played(script.seed, outcome.played, outcome.known)
+            return ScriptResult(script.seed, outcome.executed, outcome.known)
         finding = outcome.finding
         lines = tuple(finding.lines())
-        return Played(
-            script.seed, outcome.played, outcome.known, finding.signature, lines, history, tuple(finding.recent)
+        return ScriptResult(
+            script.seed, outcome.executed, outcome.known, finding.signature, lines, history, tuple(finding.recent)
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Minimal:
-    """A difference as small as it could be made."""
+    """A shrunk script and the difference that it shows."""
 
     ops: tuple[str, ...]
     lines: tuple[str, ...]
     note: str = ""
 
 
-async def minimise(options: Options, failed: Played, max_s: float = MAX_S) -> Minimal:
-    """Play the script again on fresh servers and shrink it, for so long."""
-    player = Player(options)
+async def minimise(options: Options, failed: ScriptResult, max_s: float = MAX_S) -> Minimal:
+    """Rerun the script on fresh servers and shrink it for at most `max_s`."""
+    script_runner = ScriptRunner(options)
     try:
-        script = await player.script(failed.seed)
-        return await shrink_script(player, script, failed.signature, max_s) or await _with_history(player, failed)
+        script = await script_runner.script(failed.seed)
+        return await shrink_script(script_runner, script, failed.signature, max_s) or await _with_history(
+            script_runner, failed
+        )
     finally:
-        await player.drop_pair()
+        await script_runner.drop_pair()
 
 
-async def shrink_script(player: Player, script: Script, signature: str, max_s: float = MAX_S) -> Minimal | None:
-    """The script made small; None if it does not fail in this way."""
-    latest: list[Played] = []
+async def shrink_script(
+    script_runner: ScriptRunner, script: Script, signature: str, max_s: float = MAX_S
+) -> Minimal | None:
+    """The shrunk script, or None if the script does not fail with this signature."""
+    latest: list[ScriptResult] = []
 
     async def fails(candidate: Script) -> bool:
-        played = await player.play_script(candidate)
-        if played.signature == signature:
-            latest.append(played)
-        return played.signature == signature
+        result = await script_runner.run_script(candidate)
+        if result.signature == signature:
+            latest.append(result)
+        return result.signature == signature
 
     if not await fails(script):
         return None
     smallest = await shrink(script, fails, max_s=max_s)
-    await player.drop_pair()
+    await script_runner.drop_pair()
     certain = await fails(smallest)
-    note = "" if certain else "this small, it fails only on servers that have played other scripts before"
+    note = "" if certain else "the shrunk script fails only after other scripts have run"
     return Minimal(tuple(describe(op) for op in smallest.ops), latest[-1].lines, note)
 
 
-async def _with_history(player: Player, failed: Played) -> Minimal:
-    """Not on fresh servers: perhaps after the scripts that the servers had played before."""
-    await player.drop_pair()
+async def _with_history(script_runner: ScriptRunner, failed: ScriptResult) -> Minimal:
+    """The failure did not reproduce on fresh servers, so replay the preceding scripts first."""
+    await script_runner.drop_pair()
     for seed in failed.history:
-        await player.play(seed)
-    if (await player.play(failed.seed)).signature == failed.signature:
+        await script_runner.run_seed(seed)
+    if (await script_runner.run_seed(failed.seed)).signature == failed.signature:
         seeds = ",".join(str(seed) for seed in (*failed.history, failed.seed))
         return Minimal((), failed.lines, f"fails only after other scripts: --seed {seeds}")
-    return Minimal((), failed.lines, "did not happen again: a matter of time, or of many scripts before")
+    return Minimal((), failed.lines, "not reproduced: it depends on timing or on a longer history")

@@ -1,6 +1,6 @@
-"""One server (or cluster) as the tester sees it: grpcio channels, requests built from a script, answers as they come.
+"""A client for one of the two servers or clusters under comparison.
 
-Owns the calls, the ids that belong to this side, and what stand-ins mean here. Compares nothing.
+It builds requests from a script, resolves placeholders to this server's ids, and returns the raw responses.
 """
 
 from __future__ import annotations
@@ -66,22 +66,22 @@ def _methods() -> dict[str, Method]:
 METHODS: Final = _methods()
 
 
-class Answer(NamedTuple):
-    """What a call came to. `message` is None unless `code` is 0."""
+class Reply(NamedTuple):
+    """The result of a call. `message` is None unless `code` is 0."""
 
     code: int
     text: str
     message: Any
 
 
-class Moment:
-    """Where the script is: what both sides agree on. Revisions of requests are made from it."""
+class ScriptState:
+    """The state that both targets share at this point of the script. Revisions in requests are relative to it."""
 
     __slots__ = ("alarmed", "auth_on", "compacted", "leading", "now", "start")
 
     def __init__(self) -> None:
         self.leading: dict[tuple[bytes, Any], int] = {}
-        """(name, lease) of won campaigns -> the revision that makes them what they are (EL-04)."""
+        """(name, lease) of each won campaign -> the create revision that identifies it (EL-04)."""
         self.auth_on = False
         self.alarmed = False
         """An alarm was raised in this script."""
@@ -93,8 +93,8 @@ class Moment:
         return {"now": self.now, "compacted": self.compacted, "start": self.start}[ref.base] + ref.offset
 
 
-class Side:
-    """One of the two. Members are in the order of their ranks: 0 leads."""
+class Target:
+    """etcd or raftkv. Members are addressed by rank, and rank 0 is the leader."""
 
     def __init__(self, name: str, endpoints: list[str], peer_urls: list[str]) -> None:
         self.name = name
@@ -109,11 +109,11 @@ class Side:
         self.version = ""
         self.cluster_version = (0, 0)
         self.leases: dict[int, int] = {}
-        """Ids that the server chose -> their number."""
+        """Server-chosen lease ids -> their sequence number."""
         self.tokens: dict[str, str] = {}
-        self._began = time.monotonic()
+        self._started = time.monotonic()
         self.added: dict[int, int] = {}
-        """Ids of members that the script added -> their number."""
+        """The ids of members that the script added -> their sequence number."""
 
     @staticmethod
     def _stubs_of(channel: Any) -> dict[str, Any]:
@@ -126,16 +126,16 @@ class Side:
     def size(self) -> int:
         return len(self._endpoints)
 
-    async def meet(self, metadata: tuple[tuple[str, str], ...] = ()) -> None:
-        """Learn ids, version and who leads; ranks follow from that and from those before. `metadata`: of the calls.
+    async def discover(self, metadata: tuple[tuple[str, str], ...] = ()) -> None:
+        """Fetch the ids, the version and the leader, and update the ranks.
 
-        Raises grpc.RpcError, LookupError (no leader).
+        Raises grpc.RpcError, or LookupError if the members do not agree on a leader.
         """
         statuses = [await self._status(place, metadata) for place in range(self.size)]
         leaders = {status.leader for status in statuses}
         ids = [status.header.member_id for status in statuses]
         if len(leaders) != 1 or not leaders <= set(ids):
-            raise LookupError(f"{self.name}: the members name these leaders: {leaders}")
+            raise LookupError(f"{self.name}: the members disagree on the leader: {leaders}")
         leading = ids.index(leaders.pop())
         self._order = ranked(self._order, leading)
         self.member_ids = [ids[place] for place in self._order]
@@ -151,15 +151,15 @@ class Side:
         body = await self._stubs[place]["Maintenance.Status"](b"", timeout=TIMEOUT_S, metadata=metadata)
         return rpc_pb2.StatusResponse.FromString(body)
 
-    def begin_script(self) -> None:
+    def start_script(self) -> None:
         self.leases.clear()
         self.tokens.clear()
         self.added.clear()
-        self._began = time.monotonic()
+        self._started = time.monotonic()
 
     def seconds_of_script(self) -> float:
-        """How long the script has been played."""
-        return time.monotonic() - self._began
+        """The time since the script started."""
+        return time.monotonic() - self._started
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
@@ -167,7 +167,7 @@ class Side:
         return self._stubs[self._order[member % self.size]][method]
 
     def metadata(self, user: str) -> tuple[tuple[str, str], ...]:
-        """Of a call by this user. One who never logged in sends a token that no server gave out."""
+        """The metadata for a call by this user. A user who never logged in sends an invalid token."""
         return (("token", self.tokens.get(user, f"{user}.1")),) if user else ()
 
     async def unary(
@@ -177,65 +177,65 @@ class Side:
         member: int = 0,
         metadata: tuple[tuple[str, str], ...] = (),
         timeout_s: float = TIMEOUT_S,
-    ) -> Answer:
+    ) -> Reply:
         try:
             body = await self.stub(method, member)(request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
-            return Answer(error.code().value[0], error.details() or "", None)
-        return Answer(OK, "", METHODS[method].response.FromString(body))
+            return Reply(error.code().value[0], error.details() or "", None)
+        return Reply(OK, "", METHODS[method].response.FromString(body))
 
     async def has(self, method: str) -> bool:
-        """Whether the server knows this call at all. Asked with a message that nothing can be made of."""
+        """Whether the server implements this call. Probes with an unparsable message."""
         kind = METHODS[method]
         if kind.arity != "unary_unary":
             return True
         return (await self.unary(method, b"\xff\xff\xff")).code != _UNIMPLEMENTED
 
-    def learn_reply(self, method: str, fields: Fields, answer: Answer) -> None:
-        """Note what later requests refer to: ids of leases, tokens."""
-        if answer.message is None:
+    def learn_reply(self, method: str, fields: Fields, reply: Reply) -> None:
+        """Remember the lease ids, member ids and tokens that later requests refer to."""
+        if reply.message is None:
             return
         if method == "Lease.LeaseGrant" and not fields.get("ID"):
-            self.leases.setdefault(answer.message.ID, len(self.leases))
+            self.leases.setdefault(reply.message.ID, len(self.leases))
         elif method in ("Lock.Lock", "Election.Campaign") and not fields.get("lease"):
-            self.leases.setdefault(_lease_of(method, answer.message), len(self.leases))
+            self.leases.setdefault(_lease_of(method, reply.message), len(self.leases))
         elif method == "Auth.Authenticate":
-            self.tokens[str(fields.get("name", ""))] = answer.message.token
+            self.tokens[str(fields.get("name", ""))] = reply.message.token
         elif method == "Cluster.MemberAdd":
-            self.added.setdefault(answer.message.member.ID, len(self.added))
+            self.added.setdefault(reply.message.member.ID, len(self.added))
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    def encode(self, method: str, fields: Fields, moment: Moment) -> bytes:
-        request = METHODS[method].request(**{name: self.resolve(value, moment) for name, value in fields.items()})
+    def encode(self, method: str, fields: Fields, state: ScriptState) -> bytes:
+        request = METHODS[method].request(**{name: self.resolve(value, state) for name, value in fields.items()})
         encoded: bytes = request.SerializeToString()
         return encoded
 
-    def resolve(self, value: Any, moment: Moment) -> Any:
-        """The value with every stand-in replaced by what it means on this side."""
+    def resolve(self, value: Any, state: ScriptState) -> Any:
+        """The value with every placeholder resolved for this target."""
         kind = type(value)
         if kind is dict:
-            return {name: self.resolve(each, moment) for name, each in value.items()}
+            return {name: self.resolve(each, state) for name, each in value.items()}
         if kind is list:
-            return [self.resolve(each, moment) for each in value]
-        meaning = _MEANINGS.get(kind)
-        return value if meaning is None else meaning(self, value, moment)
+            return [self.resolve(each, state) for each in value]
+        resolver = _RESOLVERS.get(kind)
+        return value if resolver is None else resolver(self, value, state)
 
-    def _lease_id(self, ref: GrantedLease, _moment: Moment) -> int:
+    def _lease_id(self, ref: GrantedLease, _state: ScriptState) -> int:
         ids = [lease for lease, number in self.leases.items() if number == ref.number]
         return ids[0] if ids else NO_SUCH_LEASE
 
-    def _lease_key(self, ref: LeaseKey, moment: Moment) -> bytes:
-        return ref.name + b"/%x" % self.resolve(ref.lease, moment)  # -5 is "-5", as Go prints it
+    def _lease_key(self, ref: LeaseKey, state: ScriptState) -> bytes:
+        return ref.name + b"/%x" % self.resolve(ref.lease, state)  # -5 is "-5", as Go prints it
 
-    def _member_id(self, ref: MemberId, _moment: Moment) -> int:
+    def _member_id(self, ref: MemberId, _state: ScriptState) -> int:
         return self.member_ids[ref.rank] if ref.rank < self.size else NO_SUCH_MEMBER
 
-    def _added_member(self, ref: AddedMember, _moment: Moment) -> int:
+    def _added_member(self, ref: AddedMember, _state: ScriptState) -> int:
         ids = [member for member, number in self.added.items() if number == ref.number]
         return ids[0] if ids else NO_SUCH_MEMBER
 
-    def _peer_url(self, ref: PeerUrl, _moment: Moment) -> str:
+    def _peer_url(self, ref: PeerUrl, _state: ScriptState) -> str:
         return self.peer_url(ref.rank % self.size)
 
     def peer_url(self, rank: int) -> str:
@@ -244,35 +244,35 @@ class Side:
     def endpoint(self, rank: int) -> str:
         return self._endpoints[self._order[rank]]
 
-    def _version(self, ref: ClusterVersion, _moment: Moment) -> str:
+    def _version(self, ref: ClusterVersion, _state: ScriptState) -> str:
         major, minor = self.cluster_version
         return f"{major}.{minor + ref.minor}.0"
 
 
 def ranked(order: list[int], leading: int) -> list[int]:
-    """Places of members by rank, once the one at this place leads.
+    """Member indexes by rank, after the member at index `leading` has become the leader.
 
-    The others keep their order among themselves, so that a stream that was opened before leadership moved is with a
-    member of the same rank on both sides.
+    The others keep their relative order, so that a stream opened before a leadership transfer is on a member of the
+    same rank on both targets.
     """
     return [leading, *(place for place in order if place != leading)]
 
 
 def _lease_of(method: str, message: Any) -> int:
-    """The lease that the server granted for a claim (LK-02)."""
+    """The lease that the server granted for a Lock or Campaign (LK-02)."""
     if method == "Election.Campaign":
         return int(message.leader.lease)
     return int(message.key.rpartition(b"/")[2], 16)
 
 
-_MEANINGS: Final[dict[type, Any]] = {
-    Rev: lambda _side, ref, moment: moment.revision(ref),
-    GrantedLease: Side._lease_id,
-    LeaseKey: Side._lease_key,
-    LeaderRev: lambda _side, ref, moment: moment.leading.get((ref.name, ref.lease), 0),
-    MemberId: Side._member_id,
-    AddedMember: Side._added_member,
-    PeerUrl: Side._peer_url,
-    ClusterVersion: Side._version,
-    Blob: lambda _side, blob, _moment: blob.letter * blob.size,
+_RESOLVERS: Final[dict[type, Any]] = {
+    Rev: lambda _target, ref, state: state.revision(ref),
+    GrantedLease: Target._lease_id,
+    LeaseKey: Target._lease_key,
+    LeaderRev: lambda _target, ref, state: state.leading.get((ref.name, ref.lease), 0),
+    MemberId: Target._member_id,
+    AddedMember: Target._added_member,
+    PeerUrl: Target._peer_url,
+    ClusterVersion: Target._version,
+    Blob: lambda _target, blob, _state: blob.letter * blob.size,
 }

@@ -1,7 +1,4 @@
-"""Puts two answers side by side: the differences, path by path.
-
-Owns what a difference is. Knows neither which are expected (`known`) nor where answers come from.
-"""
+"""Compares two responses field by field. `known` decides which differences are expected."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from tests.differential.differ import normalise
-from tests.differential.differ.client import OK, Answer, Side
+from tests.differential.differ.client import OK, Reply, Target
 from tests.differential.differ.normalise import Flat
 from tests.differential.differ.ops import Op, describe
 
@@ -19,7 +16,7 @@ _MAX_SHOWN: Final = 400
 
 
 class Difference(NamedTuple):
-    """One leaf that the two have not in common. `path` is "code", "text", or that of a field."""
+    """One field in which the two differ. `path` is "code", "text", or a field path."""
 
     path: str
     etcd: Any
@@ -31,7 +28,7 @@ class Difference(NamedTuple):
 
 @dataclass(slots=True)
 class Finding:
-    """Where and how the two differed. `where` says which part of the operation."""
+    """The differences in one operation. `where` names the part of the operation."""
 
     op: Op
     place: int
@@ -41,13 +38,13 @@ class Finding:
     etcd: str = ""
     raftkv: str = ""
     recent: list[str] = field(default_factory=list)
-    """The calls before it with their answers, a line each."""
+    """The preceding calls and their responses, one per line."""
     facts: dict[str, Any] = field(default_factory=dict)
-    """What the table of known differences may want to know: the requests and more."""
+    """Context for the table of known differences, such as the request."""
 
     @property
     def signature(self) -> str:
-        """The same for what is probably the same fault."""
+        """A key that is equal for findings that probably have the same cause."""
         kind = getattr(self.op, "method", type(self.op).__name__)
         parts = sorted({_shape(each) for each in self.differences})
         return f"{kind} {self.where}: {'; '.join(parts[:4])}"
@@ -57,52 +54,52 @@ class Finding:
         hidden = len(self.differences) - len(shown)
         return [
             f"{describe(self.op)} [{self.where}]",
-            f"  etcd   answered {self.etcd}",
-            f"  raftkv answered {self.raftkv}",
+            f"  etcd   returned {self.etcd}",
+            f"  raftkv returned {self.raftkv}",
             *shown,
             *([f"  ... and {hidden} more"] if hidden else []),
         ]
 
 
-def compare_answers(
-    method: str, requests: tuple[Any, Any], responses: tuple[Answer, Answer], sides: tuple[Side, Side]
+def compare_replies(
+    method: str, requests: tuple[Any, Any], responses: tuple[Reply, Reply], targets: tuple[Target, Target]
 ) -> list[Difference]:
-    """Differences between etcd's answer and raftkv's. Requests and messages are changed on the way."""
+    """The differences between etcd's response and raftkv's. Modifies the requests and messages."""
     etcd, raftkv = responses
     if etcd.code != OK or raftkv.code != OK:
         return _different({"code": etcd.code, "text": etcd.text}, {"code": raftkv.code, "text": raftkv.text})
-    for response, side in zip(responses, sides, strict=True):
+    for response, target in zip(responses, targets, strict=True):
         if "header" in response.message.DESCRIPTOR.fields_by_name:
-            normalise.tidy_header(response.message, side)
+            normalise.normalise_header(response.message, target)
     if etcd.message == raftkv.message and method not in _TIMED:
         return []
     flats = [
-        normalise.flat_answer(method, request, response.message, side)
-        for request, response, side in zip(requests, responses, sides, strict=True)
+        normalise.flat_response(method, request, response.message, target)
+        for request, response, target in zip(requests, responses, targets, strict=True)
     ]
     return compare_flat(flats[0], flats[1])
 
 
 _TIMED: Final = frozenset({"Maintenance.Status"})
-"""Always compared leaf by leaf, so that what must be there is looked at even when both lack it."""
+"""Always compared field by field, even if the messages are equal."""
 
 
-def compare_messages(etcd: Any, raftkv: Any, sides: tuple[Side, Side]) -> list[Difference]:
-    """Differences between two messages that answer no request of their own, as events do."""
+def compare_messages(etcd: Any, raftkv: Any, targets: tuple[Target, Target]) -> list[Difference]:
+    """The differences between two messages that have no request, such as events."""
     if etcd == raftkv:
         return []
-    return compare_flat(normalise.flat(etcd, sides[0]), normalise.flat(raftkv, sides[1]))
+    return compare_flat(normalise.flat(etcd, targets[0]), normalise.flat(raftkv, targets[1]))
 
 
 def compare_flat(etcd: Flat, raftkv: Flat) -> list[Difference]:
     return _different(etcd, raftkv)
 
 
-def compare_lists(name: str, etcd: list[Any], raftkv: list[Any], sides: tuple[Side, Side]) -> list[Difference]:
-    """Differences between two lists of messages, item by item; one list may go on."""
+def compare_lists(name: str, etcd: list[Any], raftkv: list[Any], targets: tuple[Target, Target]) -> list[Difference]:
+    """The differences between two lists of messages, item by item. The lengths may differ."""
     differences = []
     for number, (one, other) in enumerate(zip(etcd, raftkv, strict=False)):
-        found = compare_messages(one, other, sides)
+        found = compare_messages(one, other, targets)
         differences += [Difference(f"{name}[{number}].{path}", left, right) for path, left, right in found]
     common = min(len(etcd), len(raftkv))
     differences += [Difference(f"{name}[{common + n}]", _line(each), ABSENT) for n, each in enumerate(etcd[common:])]
@@ -119,14 +116,14 @@ def _different(etcd: Flat, raftkv: Flat) -> list[Difference]:
     ]
 
 
-def answer_text(response: Answer) -> str:
+def reply_text(response: Reply) -> str:
     if response.code != OK:
         return f"code {response.code}: {response.text!r}"
     return _line(response.message) or "(an empty message)"
 
 
 def _line(message: Any) -> str:
-    """A message on one line, cut."""
+    """A message on one line, truncated."""
     text = " ".join(str(message).split())
     return text if len(text) <= _MAX_SHOWN else text[:_MAX_SHOWN] + " ..."
 

@@ -1,7 +1,7 @@
-"""The one table of differences that are meant, or that an old etcd has and the contract's etcd has not.
+"""The table of expected differences: intentional ones, and those of older etcd releases.
 
-Owns which difference is forgiven, under which rule and why. Each row is as narrow as it can be: it looks at the
-operation, at the path and at both values. A difference that no row takes is a fault of one of the two.
+Each row is as narrow as possible: it checks the operation, the path and both values. A difference that matches no row
+is a bug in one of the two servers.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from tests.differential.differ import known_matches as matches
-from tests.differential.differ.client import Moment
+from tests.differential.differ.client import ScriptState
 from tests.differential.differ.compare import Difference, Finding
 from tests.differential.differ.ops import Op
 
@@ -21,7 +21,7 @@ Matches = Callable[[Finding, Difference], bool]
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """One row. `before`: only with an etcd older than this. `diverges`: whether the stores differ from here on."""
+    """One row. `before` limits it to older etcd releases. `diverges` says whether the stores differ afterwards."""
 
     name: str
     rule: str
@@ -36,21 +36,21 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class Avoided:
-    """An operation that cannot be played on such an etcd: it ends the process, or the stores would differ after it."""
+    """An operation that is skipped, because it would crash such an etcd or make the stores diverge."""
 
     name: str
     rule: str
     reason: str
-    matches: Callable[[Op, Moment], bool]
+    matches: Callable[[Op, ScriptState], bool]
     before: Version | None = None
     clusters_only: bool = False
 
 
-def avoided(op: Op, etcd: Version, moment: Moment, members: int = 1) -> str | None:
-    """Name of the row because of which this operation is left out, None if it is to be played."""
+def avoided(op: Op, etcd: Version, state: ScriptState, members: int = 1) -> str | None:
+    """The name of the row that excludes this operation, or None if it can run."""
     for row in AVOIDED:
         applies = (row.before is None or etcd < row.before) and (members > 1 or not row.clusters_only)
-        if applies and row.matches(op, moment):
+        if applies and row.matches(op, state):
             return row.name
     return None
 
@@ -58,13 +58,13 @@ def avoided(op: Op, etcd: Version, moment: Moment, members: int = 1) -> str | No
 @dataclass(frozen=True, slots=True)
 class Verdict:
     rows: list[str]
-    """Names of the rows that took a difference."""
+    """The names of the rows that matched."""
     unexplained: list[Difference]
     diverges: bool
 
 
 def explain(finding: Finding, etcd: Version) -> Verdict:
-    """Which differences are known, and which are not."""
+    """Split a finding's differences into known and unexplained ones."""
     rows: list[Known] = []
     unexplained = []
     for difference in finding.differences:
@@ -92,14 +92,14 @@ TABLE: Final = (
     Known(
         "alarm-blank",
         "MT-02",
-        "Status.errors has a blank at the end of a line about an alarm",
+        "alarm lines in Status.errors end with a space",
         matches.alarm_blank,
         before=(3, 7),
     ),
     Known(
         "auth-status-for-root",
         "AU-12",
-        "only root may ask whether authentication is on",
+        "AuthStatus requires the root role",
         matches.status_for_root,
         before=(3, 7),
     ),
@@ -107,7 +107,7 @@ TABLE: Final = (
     Known(
         "check-order-in-txn",
         "TXN-42",
-        "a transaction with several mistakes is refused for its puts first, not for the first mistake in it",
+        "a transaction with several errors is rejected for its puts first, not for its first error",
         matches.other_check_first,
         before=(3, 6),
     ),
@@ -120,17 +120,17 @@ TABLE: Final = (
         diverges=matches.etcd_wrote,
     ),
     Known(
-        "rights-in-txn",
+        "permissions-in-txn",
         "TXN-64",
         "nested transactions, prev_kv and leases in a transaction need no permission",
-        matches.rights_in_txn,
+        matches.permissions_in_txn,
         before=(3, 6),
         diverges=matches.etcd_wrote,
     ),
     Known(
-        "claims-natural-codes",
+        "lock-error-codes",
         "8",
-        "Lock and Election refuse with the status code that belongs to the text; etcd sends UNKNOWN",
+        "Lock and Election errors have the status code that matches their message; etcd sends UNKNOWN",
         matches.natural_code,
     ),
     Known(
@@ -142,28 +142,28 @@ TABLE: Final = (
     Known(
         "promotion-by-a-follower",
         "CL-44",
-        "a follower repeats MemberPromote until the timeout when the learner cannot be promoted yet",
+        "a follower retries MemberPromote until the timeout when the learner cannot be promoted yet",
         matches.promotion_by_a_follower,
         before=(3, 6),
     ),
     Known(
         "lost-member-change",
         "CL-51",
-        "a change of the members right after another is made; etcd loses one in twelve, and its caller waits in vain",
+        "a membership change right after another one succeeds; etcd loses one in twelve, and the call times out",
         matches.lost_member_change,
         diverges=matches.always,
     ),
     Known(
-        "rights-on-no-keys",
+        "permissions-on-empty-range",
         "AU-70",
-        "on an empty interval the same permissions always decide alike; with etcd it depends on how they are stored",
-        matches.rights_on_no_keys,
+        "permission checks on an empty key range are consistent; in etcd they depend on how permissions are stored",
+        matches.permissions_on_empty_range,
         diverges=matches.raftkv_wrote,
     ),
     Known(
         "watch-without-end",
         "AU-71",
-        "a watch of all keys from a given one needs permission for the first key only",
+        "an open-ended watch needs permission only for its first key",
         matches.watch_without_end,
         before=(3, 6),
         diverges=matches.always,
@@ -182,9 +182,9 @@ TABLE: Final = (
         before=(3, 6),
     ),
     Known(
-        "refused-watch",
+        "rejected-watch",
         "W-23",
-        "a watch without permission is refused with the id that the client asked for, and always with the same reason",
+        "a watch without permission is rejected with the id that the client requested, and always with the same reason",
         matches.rejected_watch,
         before=(3, 6),
     ),
@@ -198,7 +198,7 @@ TABLE: Final = (
     Known(
         "hash-at-the-compacted",
         "MT-20",
-        "HashKV refuses the compacted revision itself",
+        "HashKV rejects the compacted revision itself",
         matches.hash_at_the_compacted,
         before=(3, 6),
     ),
@@ -212,31 +212,31 @@ TABLE: Final = (
     Known(
         "negative-watch-id",
         "W-07",
-        "a negative watch id is refused like an id in use; etcd accepts it",
+        "a negative watch id is rejected like a duplicate one; etcd accepts it",
         matches.negative_watch_id,
     ),
     Known(
         "hash-of-a-compaction",
         "MT-20",
-        "HashKV hashes the revision asked for; at compacted revisions, and for 0, etcd may return an older hash",
+        "HashKV hashes the requested revision; at compacted revisions, and for 0, etcd may return an older hash",
         matches.hash_of_a_compaction,
     ),
     Known(
         "hash-without-living-keys",
         "MT-21",
-        "the hash stays the same when a revision without living keys is compacted; etcd's changes",
-        matches.hash_without_living_keys,
+        "the hash stays the same when a revision without live keys is compacted; etcd's changes",
+        matches.hash_without_live_keys,
     ),
     Known(
         "late-storage-version",
         "MT-02",
-        "Status has the storage version from the start; in its first seconds etcd says 3.5",
+        "Status reports the storage version immediately; etcd reports 3.5 for its first seconds",
         matches.late_storage_version,
     ),
     Known(
         "empty-range-end",
         "KV-21",
-        "a range_end that is sent but empty means one key; to etcd it means all keys from there on",
+        "an explicitly encoded empty range_end means a single key; etcd treats it as an open-ended range",
         matches.empty_range_end,
     ),
     Known(
@@ -249,10 +249,10 @@ TABLE: Final = (
 )
 
 
-# --- what is told but lost --------------------------------------------------------------------------------------------
+# --- events that older releases lose ----------------------------------------------------------------------------------
 
 TOMBSTONES_KEPT: Final = (3, 5, 16)
-"""From here on etcd keeps a tombstone at the compacted revision itself (CMP-07)."""
+"""Since this release, etcd keeps a tombstone at the compacted revision itself (CMP-07)."""
 TOMBSTONE_ROW: Final = Known(
     "lost-tombstone",
     "CMP-07",
@@ -270,18 +270,18 @@ def without_lost_tombstones(etcd: list[Any], raftkv: list[Any], compacted: int, 
     return [event for event in raftkv if not (event.type == 1 and event.kv.mod_revision == compacted)]
 
 
-# --- what is left out or said otherwise -------------------------------------------------------------------------------
+# --- operations that are skipped or modified --------------------------------------------------------------------------
 
 TOKENS_IGNORED: Final = (3, 6)
-"""From here on a token is not looked at while authentication is off (AU-13)."""
+"""Since this release, tokens are ignored while authentication is disabled (AU-13)."""
 TOKEN_ROW: Final = Avoided(
     "token-while-off",
     "AU-13",
-    "unknown tokens are refused while authentication is off",
-    lambda _op, _moment: False,
+    "unknown tokens are rejected while authentication is disabled",
+    lambda _op, _state: False,
     before=TOKENS_IGNORED,
 )
-"""Applied by the runner to calls with a token: only the token is left out."""
+"""Applied by the runner, which drops the token but still makes the call."""
 
 NEWLY_GUARDED: Final = frozenset(
     {
@@ -290,13 +290,13 @@ NEWLY_GUARDED: Final = frozenset(
         "Maintenance.Defragment", "Maintenance.MoveLeader", "Maintenance.Downgrade",
     }
 )  # fmt: skip
-"""Calls whose rights an etcd before 3.6 asks for less, or later."""
+"""Calls for which etcd before 3.6 checks fewer permissions, or checks them later."""
 GUARDED: Final = (3, 6)
 GUARD_ROW: Final = Avoided(
     "calls-open-to-all",
     "AU-73",
     "compaction, leases, member list and maintenance calls need fewer permissions, or none",
-    lambda _op, _moment: False,
+    lambda _op, _state: False,
     before=GUARDED,
 )
 """Applied by the runner while authentication is on."""
@@ -307,14 +307,14 @@ AVOIDED: Final = (
     Avoided(
         "grant-of-nothing",
         "AU-32",
-        "permissions on empty intervals can be granted",
+        "permissions on empty key ranges can be granted",
         matches.grants_empty_interval,
         before=(3, 6),
     ),
     Avoided(
         "open-ended-delete",
         "TXN-22",
-        "a transaction that deletes without an end and then puts with ignore_value is refused; etcd crashes",
+        "a transaction with an open-ended delete followed by a put with ignore_value is rejected; etcd crashes",
         matches.open_ended_delete_with_keeping_put,
     ),
     Avoided(
@@ -324,21 +324,21 @@ AVOIDED: Final = (
         matches.adds_hashed_password,
     ),
     Avoided(
-        "rights-under-alarm",
+        "permissions-under-alarm",
         "AU-73",
         "while an alarm is raised, writes need no permission",
-        matches.alarm_with_rights,
+        matches.alarm_with_auth,
         before=(3, 6),
     ),
     Avoided(
         "txn-with-unreadable-range",
         "TXN-47",
-        "a transaction that writes and reads a compacted revision is refused by one member and applied by the others",
-        matches.writes_and_reads_what_cannot_be_read,
+        "a transaction that writes and reads a compacted revision is rejected by one member and applied by the others",
+        matches.writes_and_reads_unavailable_revision,
         before=(3, 6),
         clusters_only=True,
     ),
-    Avoided("alarm-action", "AL-01", "an unknown alarm action is refused; etcd crashes", matches.unknown_alarm_action),
+    Avoided("alarm-action", "AL-01", "an unknown alarm action is rejected; etcd crashes", matches.unknown_alarm_action),
     Avoided(
         "sort-target",
         "RNG-01",
@@ -356,7 +356,7 @@ AVOIDED: Final = (
     Avoided(
         "watch-below-zero",
         "W-22",
-        "a watch from a negative revision is created and takes an id",
+        "a watch from a negative revision is created and consumes an id",
         matches.starts_below_zero,
         before=(3, 6),
     ),

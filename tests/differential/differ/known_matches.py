@@ -1,7 +1,4 @@
-"""What the rows of the table of known differences look at: predicates over findings and over operations.
-
-Owns no reason and no version; those stand beside the names of these in `known`.
-"""
+"""The predicates over findings and operations that the rows in `known` use."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftkv.pb import rpc_pb2
-from tests.differential.differ.client import Moment
+from tests.differential.differ.client import ScriptState
 from tests.differential.differ.compare import ABSENT, Difference, Finding
 from tests.differential.differ.ops import Call, Fields, Op, Rev, WatchCreate
 
@@ -19,7 +16,7 @@ def _request(finding: Finding) -> Any:
 
 
 def _messages(finding: Finding) -> tuple[Any, Any]:
-    etcd, raftkv = finding.facts["answers"]
+    etcd, raftkv = finding.facts["replies"]
     return etcd.message, raftkv.message
 
 
@@ -28,7 +25,7 @@ def _is(finding: Finding, *methods: str) -> bool:
 
 
 EMPTY_RANGE_END: Final = b"\x12\x00"
-"""Field 2 of RangeRequest and DeleteRangeRequest, encoded with no bytes in it."""
+"""Field 2 of RangeRequest and DeleteRangeRequest, encoded with length zero."""
 _REJECTION: Final = ("code", "text")
 
 
@@ -45,8 +42,8 @@ def lease_of_a_bare_key(finding: Finding, difference: Difference) -> bool:
     if not difference.path.endswith(".lease") or difference.raftkv != ABSENT:
         return False
     request = _request(finding)
-    asked = [request] if _is(finding, "KV.Range") else list(ranges_of(request)) if _is(finding, "KV.Txn") else []
-    return any(each.keys_only for each in asked)
+    requested = [request] if _is(finding, "KV.Range") else list(ranges_of(request)) if _is(finding, "KV.Txn") else []
+    return any(each.keys_only for each in requested)
 
 
 def alarm_blank(finding: Finding, difference: Difference) -> bool:
@@ -70,7 +67,7 @@ _CHECKED_IN_TXN: Final = frozenset(
 
 
 def other_check_first(finding: Finding, difference: Difference) -> bool:
-    """Both refuse, for two of the reasons that are looked for one after the other."""
+    """Both reject the transaction, but for different ones of the errors that are checked in sequence."""
     texts = {each.etcd for each in finding.differences if each.path == "text"}
     texts |= {each.raftkv for each in finding.differences if each.path == "text"}
     return _is(finding, "KV.Txn") and difference.path in _REJECTION and len(texts) == 2 and texts <= _CHECKED_IN_TXN
@@ -101,7 +98,7 @@ def lost_member_change(finding: Finding, difference: Difference) -> bool:
     changes = (f"Cluster.Member{change}" for change in ("Add", "Remove", "Update", "Promote"))
     if not _is(finding, *changes) or difference.path not in _REJECTION:
         return False
-    response = finding.facts["answers"][0]
+    response = finding.facts["replies"][0]
     return response.code == _DEADLINE_EXCEEDED or response.text == "etcdserver: request timed out"
 
 
@@ -109,7 +106,7 @@ def always(_finding: Finding) -> bool:
     return True
 
 
-def rights_on_no_keys(finding: Finding, difference: Difference) -> bool:
+def permissions_on_empty_range(finding: Finding, difference: Difference) -> bool:
     if not _is(finding, "KV.Range", "KV.DeleteRange", "KV.Txn") or difference.path not in _REJECTION:
         return False
     texts = [each.etcd for each in finding.differences if each.path == "text"]
@@ -122,7 +119,7 @@ def _has_no_keys(interval: tuple[bytes, bytes]) -> bool:
 
 
 def _intervals(request: Any) -> Iterator[tuple[bytes, bytes]]:
-    """All that a request reads or deletes, as (key, range_end)."""
+    """Every (key, range_end) that a request reads or deletes."""
     if isinstance(request, rpc_pb2.TxnRequest):
         yield from ((each.key, each.range_end) for each in request.compare)
         for op in (*request.success, *request.failure):
@@ -134,19 +131,19 @@ def _intervals(request: Any) -> Iterator[tuple[bytes, bytes]]:
 def watch_without_end(finding: Finding, difference: Difference) -> bool:
     reasons = [each.raftkv for each in finding.differences if each.path == "created[0].cancel_reason"]
     is_denied = len(reasons) == 1 and str(reasons[0]).endswith("etcdserver: permission denied")
-    asks = finding.where == "created" and _request(finding).range_end == b"\0"
-    return asks and is_denied and difference.path.startswith("created[0].")
+    is_open_ended = finding.where == "created" and _request(finding).range_end == b"\0"
+    return is_open_ended and is_denied and difference.path.startswith("created[0].")
 
 
 def granted_twice(finding: Finding, difference: Difference) -> bool:
-    """The same intervals on both sides, some of them more than once at etcd."""
+    """Both have the same key ranges, but etcd has duplicates."""
     if not _is(finding, "Auth.RoleGet") or not difference.path.startswith("perm["):
         return False
     etcd, raftkv = ([(perm.key, perm.range_end) for perm in message.perm] for message in _messages(finding))
     return len(etcd) > len(raftkv) == len(set(raftkv)) and set(etcd) == set(raftkv)
 
 
-def rights_in_txn(finding: Finding, difference: Difference) -> bool:
+def permissions_in_txn(finding: Finding, difference: Difference) -> bool:
     texts = [each.raftkv for each in finding.differences if each.path == "text"]
     if not _is(finding, "KV.Txn") or difference.path not in _REJECTION or not _is_denial(texts):
         return False
@@ -170,8 +167,8 @@ def etcd_wrote(finding: Finding) -> bool:
 
 def natural_code(finding: Finding, difference: Difference) -> bool:
     """Only the code differs: UNKNOWN at etcd."""
-    is_claim = str(finding.facts.get("method", "")).startswith(("Lock.", "Election."))
-    return is_claim and difference.path == "code" and difference.etcd == 2 and len(finding.differences) == 1
+    is_lock_or_election = str(finding.facts.get("method", "")).startswith(("Lock.", "Election."))
+    return is_lock_or_election and difference.path == "code" and difference.etcd == 2 and len(finding.differences) == 1
 
 
 def rejected_watch(finding: Finding, difference: Difference) -> bool:
@@ -185,7 +182,7 @@ def rejected_watch(finding: Finding, difference: Difference) -> bool:
 def not_enough_started(finding: Finding, difference: Difference) -> bool:
     is_member_call = str(finding.facts.get("method", "")).startswith("Cluster.Member")
     only_code = is_member_call and difference.path == "code" and len(finding.differences) == 1
-    text = finding.facts["answers"][0].text if only_code else ""
+    text = finding.facts["replies"][0].text if only_code else ""
     return difference.etcd == 2 and text == "etcdserver: re-configuration failed due to not enough started members"
 
 
@@ -217,14 +214,14 @@ def hash_of_a_compaction(finding: Finding, difference: Difference) -> bool:
     if not _is(finding, "Maintenance.HashKV") or difference.path not in ("hash", "compact_revision", "hash_revision"):
         return False
     etcd, raftkv = _messages(finding)
-    asked = _request(finding).revision
-    is_right = raftkv.hash_revision == (asked or raftkv.header.revision)
+    requested = _request(finding).revision
+    is_right = raftkv.hash_revision == (requested or raftkv.header.revision)
     is_noted = etcd.hash_revision != raftkv.hash_revision or etcd.hash_revision == raftkv.compact_revision
-    return asked >= 0 and is_right and is_noted
+    return requested >= 0 and is_right and is_noted
 
 
-def hash_without_living_keys(finding: Finding, difference: Difference) -> bool:
-    """Of a revision that was compacted; all else is alike."""
+def hash_without_live_keys(finding: Finding, difference: Difference) -> bool:
+    """Only the hash differs, at a revision that was compacted."""
     is_alone = difference.path == "hash" and len(finding.differences) == 1
     return (
         _is(finding, "Maintenance.HashKV") and is_alone and _request(finding).revision in finding.facts["compactions"]
@@ -261,7 +258,7 @@ def ranges_of(txn: Any) -> Iterator[Any]:
 
 
 def unknown_sort(finding: Finding, difference: Difference) -> bool:
-    """Whatever etcd answered: it does not look at the order before the revision and the key."""
+    """Whatever etcd returned: it checks the revision and the key before the sort order."""
     texts = [each.raftkv for each in finding.differences if each.path == "text"]
     return _is(finding, "KV.Range") and texts == ["etcdserver: invalid sort option"] and difference.path in _REJECTION
 
@@ -271,18 +268,18 @@ def negative_watch_id(finding: Finding, difference: Difference) -> bool:
     return finding.where == "created" and request.watch_id < 0 and difference.path.startswith("created[0].")
 
 
-# --- of what is left out ---------------------------------------------------------------------------------------------
+# --- operations that are skipped --------------------------------------------------------------------------------------
 
 
-def unknown_alarm_action(op: Op, _moment: Moment) -> bool:
+def unknown_alarm_action(op: Op, _state: ScriptState) -> bool:
     return isinstance(op, Call) and op.method == "Maintenance.Alarm" and op.fields.get("action", 0) > 2
 
 
-def unknown_target(op: Op, _moment: Moment) -> bool:
+def unknown_target(op: Op, _state: ScriptState) -> bool:
     return isinstance(op, Call) and op.method == "KV.Range" and not 0 <= op.fields.get("sort_target", 0) <= 4
 
 
-def unknown_sort_in_txn(op: Op, _moment: Moment) -> bool:
+def unknown_sort_in_txn(op: Op, _state: ScriptState) -> bool:
     return isinstance(op, Call) and op.method == "KV.Txn" and any(map(_sorts_oddly, _range_fields(op.fields)))
 
 
@@ -294,12 +291,12 @@ def _range_fields(txn: Fields) -> Iterator[Fields]:
     return (leaf["request_range"] for leaf in _leaf_ops(txn) if "request_range" in leaf)
 
 
-def starts_below_zero(op: Op, moment: Moment) -> bool:
+def starts_below_zero(op: Op, state: ScriptState) -> bool:
     start = op.fields.get("start_revision", 0) if isinstance(op, WatchCreate) else 0
-    return _number(start, moment) < 0
+    return _number(start, state) < 0
 
 
-def open_ended_delete_with_keeping_put(op: Op, _moment: Moment) -> bool:
+def open_ended_delete_with_keeping_put(op: Op, _state: ScriptState) -> bool:
     if not isinstance(op, Call) or op.method != "KV.Txn":
         return False
     leaves = list(_leaf_ops(op.fields))
@@ -317,35 +314,35 @@ def _leaf_ops(txn: Fields) -> Iterator[Fields]:
             yield op
 
 
-def writes_and_reads_what_cannot_be_read(op: Op, moment: Moment) -> bool:
+def writes_and_reads_unavailable_revision(op: Op, state: ScriptState) -> bool:
     if not isinstance(op, Call) or op.method != "KV.Txn":
         return False
     leaves = list(_leaf_ops(op.fields))
     writes = any("request_put" in leaf or "request_delete_range" in leaf for leaf in leaves)
     return writes and any(
-        not moment.compacted <= _number(leaf["request_range"].get("revision", 0), moment) <= moment.now
+        not state.compacted <= _number(leaf["request_range"].get("revision", 0), state) <= state.now
         for leaf in leaves
         if leaf.get("request_range", {}).get("revision")
     )
 
 
-def _number(revision: Any, moment: Moment) -> int:
-    return moment.revision(revision) if isinstance(revision, Rev) else int(revision)
+def _number(revision: Any, state: ScriptState) -> int:
+    return state.revision(revision) if isinstance(revision, Rev) else int(revision)
 
 
-def alarm_with_rights(op: Op, moment: Moment) -> bool:
+def alarm_with_auth(op: Op, state: ScriptState) -> bool:
     if not isinstance(op, Call):
         return False
     raises = op.method == "Maintenance.Alarm" and op.fields.get("action") == 1
-    return (raises and moment.auth_on) or (op.method == "Auth.AuthEnable" and moment.alarmed)
+    return (raises and state.auth_on) or (op.method == "Auth.AuthEnable" and state.alarmed)
 
 
-def adds_hashed_password(op: Op, _moment: Moment) -> bool:
+def adds_hashed_password(op: Op, _state: ScriptState) -> bool:
     return isinstance(op, Call) and op.method == "Auth.UserAdd" and "hashedPassword" in op.fields
 
 
-def grants_empty_interval(op: Op, _moment: Moment) -> bool:
-    """Any that AU-32 refuses."""
+def grants_empty_interval(op: Op, _state: ScriptState) -> bool:
+    """Any range that AU-32 rejects."""
     if not isinstance(op, Call) or op.method != "Auth.RoleGrantPermission" or "perm" not in op.fields:
         return False
     key, end = op.fields["perm"].get("key", b""), op.fields["perm"].get("range_end", b"")

@@ -1,9 +1,9 @@
-"""Takes out of an answer what two servers with the same history cannot share, and nothing more.
+"""Masks the parts of a response that may differ between two servers with the same history, and nothing else.
 
-Replaced by words: ids of the cluster, of members and of leases that a server chose, addresses, names, versions of the
-program, Raft terms and indexes, file sizes, tokens, the hash of a whole file. Forgiven: the order among keys that sort
-alike (RNG-16), of attached keys and of leases, and three seconds of a lease's remaining time more than have gone by.
-Everything else stays: codes, texts, keys, values, revisions, versions, counts, hashes, flags, which fields are there.
+Replaced by placeholders: cluster, member and server-chosen lease ids, addresses, names, program versions, Raft terms
+and indexes, file sizes, tokens, and the hash of a whole file. Tolerated: the order of ties in a sort (RNG-16), of
+attached keys and of leases, and a drift of three seconds in a lease's TTL. Everything else is compared: codes,
+messages, keys, values, revisions, versions, counts, hashes, flags, and the presence of fields.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, Final
 
-from tests.differential.differ.client import Side
+from tests.differential.differ.client import Target
 
 Flat = dict[str, Any]
-"""Path of a field ("responses[0].response_put.header.revision") -> its value. Fields that are not set are not there."""
+"""Field path ("responses[0].response_put.header.revision") -> value. Unset fields are omitted."""
 
-PRESENT: Final = "(there)"
+PRESENT: Final = "(present)"
 """Value of a message field's own path."""
 
 _TTL_SLACK_S: Final = 3
@@ -31,53 +31,55 @@ _KEY, _VERSION, _CREATE, _MOD, _VALUE = range(5)
 _SORT_FIELDS: Final = {_VERSION: "version", _CREATE: "create_revision", _MOD: "mod_revision", _VALUE: "value"}
 
 
-def tidy_header(message: Any, side: Side) -> None:
-    """Ids and term of the header become words (as numbers); the revision stays."""
+def normalise_header(message: Any, target: Target) -> None:
+    """Replace the header's ids and term with canonical numbers. The revision is kept."""
     if not message.HasField("header"):
         return
     header = message.header
-    if header.cluster_id == side.cluster_id:
+    if header.cluster_id == target.cluster_id:
         header.cluster_id = 1
-    if header.member_id in side.member_ids:
-        header.member_id = side.member_ids.index(header.member_id) + 1
+    if header.member_id in target.member_ids:
+        header.member_id = target.member_ids.index(header.member_id) + 1
     if header.raft_term:
         header.raft_term = 1
 
 
-def flat_answer(method: str, request: Any, message: Any, side: Side) -> Flat:
-    """An answer as comparable leaves. Changes the message."""
+def flat_response(method: str, request: Any, message: Any, target: Target) -> Flat:
+    """Flatten a response into comparable fields. Modifies the message."""
     if method == RANGE:
-        _forgive_ties(request, message)
+        _normalise_ties(request, message)
     elif method == TXN:
-        _forgive_ties_in_txn(request, message)
-    return flat(message, side)
+        _normalise_ties_in_txn(request, message)
+    return flat(message, target)
 
 
-def flat(message: Any, side: Side) -> Flat:
+def flat(message: Any, target: Target) -> Flat:
     leaves: Flat = {}
-    _flatten(message, "", side, leaves)
+    _flatten(message, "", target, leaves)
     return leaves
 
 
-def _flatten(message: Any, prefix: str, side: Side, leaves: Flat) -> None:
+def _flatten(message: Any, prefix: str, target: Target, leaves: Flat) -> None:
     rewrite_message = _MESSAGES.get(message.DESCRIPTOR.full_name)
     if rewrite_message is not None:
-        rewrite_message(side, message)
+        rewrite_message(target, message)
     for descriptor, value in message.ListFields():
         path = prefix + descriptor.name
         rewrite = _LEAVES.get(descriptor.full_name)
         if descriptor.is_repeated:
-            _flatten_list(descriptor, value, path, side, leaves, rewrite)
+            _flatten_list(descriptor, value, path, target, leaves, rewrite)
         elif descriptor.message_type is not None:
             leaves[path] = PRESENT
-            _flatten(value, path + ".", side, leaves)
+            _flatten(value, path + ".", target, leaves)
         else:
-            leaves[path] = rewrite(side, value) if rewrite is not None else value
+            leaves[path] = rewrite(target, value) if rewrite is not None else value
 
 
-def _flatten_list(descriptor: Any, values: Any, path: str, side: Side, leaves: Flat, rewrite: _Rewrite | None) -> None:
+def _flatten_list(
+    descriptor: Any, values: Any, path: str, target: Target, leaves: Flat, rewrite: _Rewrite | None
+) -> None:
     if descriptor.message_type is None:
-        items = [rewrite(side, value) if rewrite is not None else value for value in values]
+        items = [rewrite(target, value) if rewrite is not None else value for value in values]
         if descriptor.full_name in _UNORDERED:
             items.sort()
         leaves.update((f"{path}[{number}]", item) for number, item in enumerate(items))
@@ -85,7 +87,7 @@ def _flatten_list(descriptor: Any, values: Any, path: str, side: Side, leaves: F
     parts: list[Flat] = []
     for value in values:
         part: Flat = {}
-        _flatten(value, "", side, part)
+        _flatten(value, "", target, part)
         parts.append(part)
     if descriptor.full_name in _UNORDERED:
         parts.sort(key=lambda part: sorted((name, repr(leaf)) for name, leaf in part.items()))
@@ -96,67 +98,66 @@ def _flatten_list(descriptor: Any, values: Any, path: str, side: Side, leaves: F
 
 # --- leaves -----------------------------------------------------------------------------------------------------------
 
-_Rewrite = Callable[[Side, Any], Any]
+_Rewrite = Callable[[Target, Any], Any]
 
 
-def _cluster(side: Side, value: int) -> Any:
-    return "<cluster>" if value in (side.cluster_id, 1) else value
+def _cluster(target: Target, value: int) -> Any:
+    return "<cluster>" if value in (target.cluster_id, 1) else value
 
 
-def _member(side: Side, value: int) -> Any:
-    if value in side.member_ids:
-        return f"<member {side.member_ids.index(value)}>"
-    if value in side.added:
-        return f"<added member {side.added[value]}>"
-    return f"<member {value - 1}>" if 0 < value <= side.size else value
+def _member(target: Target, value: int) -> Any:
+    if value in target.member_ids:
+        return f"<member {target.member_ids.index(value)}>"
+    if value in target.added:
+        return f"<added member {target.added[value]}>"
+    return f"<member {value - 1}>" if 0 < value <= target.size else value
 
 
-def _lease(side: Side, value: int) -> Any:
-    return f"<lease {side.leases[value]}>" if value in side.leases else value
+def _lease(target: Target, value: int) -> Any:
+    return f"<lease {target.leases[value]}>" if value in target.leases else value
 
 
-def _key(side: Side, value: bytes) -> Any:
-    """A key of a lock or campaign with a lease that the server chose has a word for it."""
-    if not side.leases:
+def _key(target: Target, value: bytes) -> Any:
+    """Mask the server-chosen lease id in the key of a lock or campaign."""
+    if not target.leases:
         return value
     found = _HEX_TAIL.search(value)
     lease = int(found[1], 16) if found else 0
-    return value[: found.start()] + b"/<lease %d>" % side.leases[lease] if found and lease in side.leases else value
+    return value[: found.start()] + b"/<lease %d>" % target.leases[lease] if found and lease in target.leases else value
 
 
-def _url(side: Side, value: str) -> str:
-    for rank in range(side.size):
-        if value == side.peer_url(rank):
+def _url(target: Target, value: str) -> str:
+    for rank in range(target.size):
+        if value == target.peer_url(rank):
             return f"<peer URL {rank}>"
-        if value == f"http://{side.endpoint(rank)}":
+        if value == f"http://{target.endpoint(rank)}":
             return f"<client URL {rank}>"
     return value
 
 
-def _name(side: Side, value: str) -> str:
-    return f"<name {side.names.index(value)}>" if value in side.names else value
+def _name(target: Target, value: str) -> str:
+    return f"<name {target.names.index(value)}>" if value in target.names else value
 
 
-def _error_line(side: Side, value: str) -> str:
-    """A line of Status.errors: an alarm with a decimal member id. Some builds of etcd write two blanks between its
-    fields."""
-    return _NUMBER.sub(lambda found: str(_member(side, int(found[0]))), value).replace("  ", " ")
+def _error_line(target: Target, value: str) -> str:
+    """Normalise a line of Status.errors: an alarm with a decimal member id. Some etcd builds use double spaces."""
+    return _NUMBER.sub(lambda found: str(_member(target, int(found[0]))), value).replace("  ", " ")
 
 
-def _token(_side: Side, value: str) -> str:
+def _token(_target: Target, value: str) -> str:
     return "<token>" if _TOKEN.fullmatch(value) else value
 
 
-def _version(side: Side, value: str) -> str:
-    return "<version>" if value == side.version else value
+def _version(target: Target, value: str) -> str:
+    return "<version>" if value == target.version else value
 
 
-def _cluster_version(side: Side, value: str) -> str:
-    return "<cluster version>" if value == "{}.{}".format(*side.cluster_version) else value
+def _cluster_version(target: Target, value: str) -> str:
+    return "<cluster version>" if value == "{}.{}".format(*target.cluster_version) else value
 
 
-def _some(_side: Side, value: Any) -> Any:
-    """Numbers of which only that they are there is comparable."""
+def _some(_target: Target, value: Any) -> Any:
+    """For numbers of which only the presence can be compared."""
     return "<some>" if value else value
 
 
@@ -199,40 +200,40 @@ _UNORDERED: Final = frozenset(
         "etcdserverpb.LeaseTimeToLiveResponse.keys",
         "etcdserverpb.LeaseLeasesResponse.leases",
         "etcdserverpb.AlarmResponse.alarms",
-        # Sorted by ids, which are words here (CL-03).
+        # Sorted by id, which differs between the two (CL-03).
         *(f"etcdserverpb.Member{call}Response.members" for call in ("List", "Add", "Remove", "Update", "Promote")),
     }
 )
 
 
-def _fresh_ttl(side: Side, message: Any) -> None:
-    """Time that may have gone by since the lease was granted is none."""
-    if 0 <= message.grantedTTL - message.TTL <= _TTL_SLACK_S + side.seconds_of_script():
+def _fresh_ttl(target: Target, message: Any) -> None:
+    """Ignore the time that may have passed since the lease was granted."""
+    if 0 <= message.grantedTTL - message.TTL <= _TTL_SLACK_S + target.seconds_of_script():
         message.TTL = message.grantedTTL
 
 
-_MESSAGES: Final[dict[str, Callable[[Side, Any], None]]] = {"etcdserverpb.LeaseTimeToLiveResponse": _fresh_ttl}
+_MESSAGES: Final[dict[str, Callable[[Target, Any], None]]] = {"etcdserverpb.LeaseTimeToLiveResponse": _fresh_ttl}
 
 
 # --- ties -------------------------------------------------------------------------------------------------------------
 
 
-def _forgive_ties_in_txn(request: Any, response: Any) -> None:
+def _normalise_ties_in_txn(request: Any, response: Any) -> None:
     branch = request.success if response.succeeded else request.failure
-    for op, answer in zip(branch, response.responses, strict=False):
-        if op.HasField("request_range") and answer.HasField("response_range"):
-            _forgive_ties(op.request_range, answer.response_range)
-        elif op.HasField("request_txn") and answer.HasField("response_txn"):
-            _forgive_ties_in_txn(op.request_txn, answer.response_txn)
+    for op, reply in zip(branch, response.responses, strict=False):
+        if op.HasField("request_range") and reply.HasField("response_range"):
+            _normalise_ties(op.request_range, reply.response_range)
+        elif op.HasField("request_txn") and reply.HasField("response_txn"):
+            _normalise_ties_in_txn(op.request_txn, reply.response_txn)
 
 
-def _forgive_ties(request: Any, response: Any) -> None:
-    """Keys that sort alike in key order; of those that the limit may have cut, only how many there are."""
+def _normalise_ties(request: Any, response: Any) -> None:
+    """Sort ties by key. Of a tie that the limit may have cut, keep only the count and the sort field."""
     target = request.sort_target
     field = _SORT_FIELDS.get(target)
     if field is None or len(response.kvs) == 0:
         return
-    hidden = request.keys_only and target == _VALUE  # what it was sorted by is not shown
+    hidden = request.keys_only and target == _VALUE  # the response omits the sort field
     kvs = list(_with_ties_sorted(response.kvs, field, hidden, response.more))
     del response.kvs[:]
     response.kvs.extend(kvs)

@@ -1,7 +1,4 @@
-"""What a script is: operations as plain data, with stand-ins for what is only known while it runs.
-
-Owns the operations and how they are printed. Knows no server: the same script is played on any pair.
-"""
+"""Scripts: operations as plain data, with placeholders for values that are known only at run time."""
 
 from __future__ import annotations
 
@@ -9,11 +6,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 Fields = dict[str, Any]
-"""Fields of a request by name: values, nested dicts and lists of them, and stand-ins."""
+"""Request fields by name: values, nested dicts and lists, and placeholders."""
 
 
 class Rev(NamedTuple):
-    """A revision: `offset` from where the script began ("start"), from the current or from the compacted one."""
+    """A revision at `offset` from the script's start ("start"), the current one ("now") or the compacted one."""
 
     base: str
     offset: int
@@ -23,7 +20,7 @@ class Rev(NamedTuple):
 
 
 class GrantedLease(NamedTuple):
-    """The id of the script's n-th lease whose id the server chose; 0x7777 if there are not so many."""
+    """The id of the script's n-th lease with a server-chosen id, or 0x7777 if there is none."""
 
     number: int
 
@@ -52,7 +49,7 @@ class LeaderRev(NamedTuple):
 
 
 class MemberId(NamedTuple):
-    """The id of a member by rank: 0 leads."""
+    """The id of a member by rank. Rank 0 is the leader."""
 
     rank: int
 
@@ -79,7 +76,7 @@ class PeerUrl(NamedTuple):
 
 
 class ClusterVersion(NamedTuple):
-    """major.minor of the cluster version with so many added to the minor."""
+    """The cluster version with `minor` added to its minor number."""
 
     minor: int
 
@@ -88,7 +85,7 @@ class ClusterVersion(NamedTuple):
 
 
 class Blob(NamedTuple):
-    """Bytes too many to print: one letter, so many times."""
+    """A large value that is printed in short form: one letter, repeated."""
 
     size: int
     letter: bytes = b"x"
@@ -114,7 +111,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class WatchOpen:
-    """Open the watch stream of this slot; the one that is open there is closed."""
+    """Open a watch stream in this slot, closing the previous one."""
 
     slot: int
     member: int = 0
@@ -129,7 +126,7 @@ class WatchCreate:
 
 @dataclass(frozen=True, slots=True)
 class WatchCancel:
-    """`settled`: only when everything before it has been delivered; otherwise it races with the deliveries."""
+    """If `settled`, wait until all earlier events are delivered. Otherwise the cancel races with them."""
 
     slot: int
     watch_id: int
@@ -150,7 +147,7 @@ class WatchEmpty:
 
 @dataclass(frozen=True, slots=True)
 class Settle:
-    """Write to a key of every watcher and wait until they have all told it; compare what they told."""
+    """Write to a key of every watcher, wait until all have delivered it, and compare their events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +161,7 @@ class KeepAlive:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Grant the lease with the least time, put these keys with it, wait until both servers have ended it."""
+    """Grant a lease with the minimum TTL, attach these keys, and wait until it has expired on both servers."""
 
     lease: int
     keys: tuple[bytes, ...]
@@ -179,7 +176,7 @@ class MoveLeader:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Read a whole snapshot; its form is judged, its bytes are not compared."""
+    """Read a whole snapshot. The structure of the stream is compared, but not its bytes."""
 
     member: int = 0
     user: str = ""
@@ -187,7 +184,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Observe:
-    """Observe an election that has a leader and read the first answer; then proclaim this and read the next."""
+    """Observe an election that has a leader and read the first response, then proclaim and read the next."""
 
     name: bytes
     proclaim: Fields | None = None
@@ -196,8 +193,8 @@ class Observe:
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
-    """Lock.Lock or Election.Campaign. If another holds the name, it waits, is seen so, and the holder's key goes."""
+class Acquire:
+    """Lock.Lock or Election.Campaign. If the name is held, check that the call waits, then delete the holder's key."""
 
     method: str
     fields: Fields
@@ -218,13 +215,13 @@ Op = (
     | MoveLeader
     | Snapshot
     | Observe
-    | Claim
+    | Acquire
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """`compact_at_end`: whether the clean-up also drops the history, or the next script sees it."""
+    """`compact_at_end`: whether the cleanup also compacts, or leaves the history for the next script."""
 
     seed: int
     ops: tuple[Op, ...]

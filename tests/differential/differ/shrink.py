@@ -1,6 +1,6 @@
-"""Makes a failing script small: drops operations, then parts of their requests, as long as it fails in the same way.
+"""Shrinks a failing script by dropping operations, then request fields, as long as it fails in the same way.
 
-Owns the search. What failing means is the caller's: live servers are behind it, so tries are counted.
+Each attempt runs on real servers, so the number of attempts is limited.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ MAX_S: Final = 180.0
 
 
 class _Budget:
-    """Tries and time that are left."""
+    """The remaining attempts and time."""
 
     def __init__(self, fails: Fails, tries: int, seconds: float) -> None:
         self._fails = fails
@@ -38,7 +38,7 @@ class _Budget:
 
 
 async def shrink(script: Script, fails: Fails, max_tries: int = MAX_TRIES, max_s: float = MAX_S) -> Script:
-    """The smallest script found that still fails. `script` itself must."""
+    """The smallest failing script found. `script` itself must fail."""
     budget = _Budget(fails, max_tries, max_s)
     script = await _drop_operations(script, budget)
     script = await _simplify_operations(script, budget)
@@ -46,7 +46,7 @@ async def shrink(script: Script, fails: Fails, max_tries: int = MAX_TRIES, max_s
 
 
 async def _drop_operations(script: Script, budget: _Budget) -> Script:
-    """Delta debugging: chunks, then halves of them, until no single operation can go."""
+    """Delta debugging: remove ever smaller chunks until no single operation can be removed."""
     size = max(1, len(script.ops) // 2)
     while script.ops:
         place, dropped = 0, False
@@ -87,7 +87,7 @@ def _simpler(op: Op) -> Iterator[Op]:
 
 
 def _simpler_fields(fields: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """One field less, or one of its parts simpler."""
+    """Variants with one field removed or simplified."""
     for name in fields:
         yield {other: value for other, value in fields.items() if other != name}
     for name, value in fields.items():

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.e2e.etcdfiles.small_life import first_part, second_part, turn_authentication_off
+from tests.e2e.etcdfiles.workload import disable_auth, first_part, second_part
 from tests.support.etcd_tools import VERSION, distro_program, etcd_program
 from tests.support.member_client import MemberClient
 from tests.support.processes import Program, Server
@@ -32,12 +32,12 @@ def make(program: Program, archive: Path, directory: Path) -> None:
     with _etcd(program, directory) as (server, client):
         second_part(client)
         server.kill9()
-    # As if nothing since the last start had reached the database: all of it must come from the log.
+    # As if the database had not been written since the last start, so that everything must come from the WAL.
     shutil.copy(directory / "before", database)
     (directory / "data" / "member" / "wal" / "0.tmp").unlink(missing_ok=True)
     _pack(directory / "killed.tar", directory, "data")
     with _etcd(program, directory) as (server, client):
-        turn_authentication_off(client)
+        disable_auth(client)
         responses["directory"] = dump_state(client)
     shutil.rmtree(directory / "data")
     subprocess.run(["tar", "-C", directory, "-xf", directory / "killed.tar"], check=True)
@@ -61,7 +61,7 @@ def _save_snapshot(server: Server, path: Path) -> None:
 
 
 def _pack(archive: Path, directory: Path, *names: str) -> None:
-    """The files of the log are zeros for the most part."""
+    """WAL files are mostly zeros, so they are stored as sparse files."""
     sparse = ("--sparse", "--hole-detection=raw", "--owner=0", "--group=0")
     subprocess.run(["tar", "-C", directory, *sparse, "-caf", archive, *names], check=True)
 

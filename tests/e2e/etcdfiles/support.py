@@ -1,4 +1,4 @@
-"""The archives of etcd's files, unpacked, and members of raftkv that were restored from them."""
+"""Helpers for the archives of etcd's files, and for raftkv members that are restored from them."""
 
 from __future__ import annotations
 
@@ -21,56 +21,56 @@ ARCHIVES: Final = sorted(Path(__file__).parent.glob("etcd-*.tar.xz"))
 
 
 class EtcdFiles(NamedTuple):
-    """What make_etcd_archive.py has stored."""
+    """The contents of an archive written by make_etcd_archive.py."""
 
     version: str
     snapshot: Path
     data_dir: Path
-    """Of a killed etcd. Its database has the same as the snapshot, and its log much more."""
-    answers: dict[str, StateDump]
-    """What etcd answered: for "snapshot" and for "directory"."""
+    """From a killed etcd. Its database equals the snapshot, and its WAL contains much more."""
+    dumps: dict[str, StateDump]
+    """etcd's state dumps for "snapshot" and for "directory"."""
 
 
 def unpack(archive: Path, directory: Path) -> EtcdFiles:
-    answers = archives.unpack(archive, directory)
+    dumps = archives.unpack(archive, directory)
     version = archive.name.removeprefix("etcd-").removesuffix(".tar.xz")
-    return EtcdFiles(version, directory / "snapshot.db", directory / "data", answers)
+    return EtcdFiles(version, directory / "snapshot.db", directory / "data", dumps)
 
 
 def copied(files: EtcdFiles, directory: Path) -> EtcdFiles:
-    """For a test that changes them."""
+    """A copy that a test may modify."""
     shutil.copytree(files.data_dir, directory / "data")
     shutil.copy(files.snapshot, directory / "snapshot.db")
     return files._replace(snapshot=directory / "snapshot.db", data_dir=directory / "data")
 
 
 def changes(expected: StateDump, actual: StateDump, version: str) -> list[str]:
-    """What has changed on the way from one member to another, of which one is an etcd of this version.
+    """The differences between the state dumps of two members, one of which is an etcd of this version.
 
-    Each has an id of its own, and etcd 3.5 does not show what the role root may do.
+    Member ids are ignored, and so are the permissions of the root role, which etcd 3.5 does not show.
     """
     hidden = ("root",) if version.startswith("3.5") else ()
 
-    def compared(answers: StateDump) -> StateDump:
-        return answers | {"members": None, "roles": [role for role in answers["roles"] if role[0] not in hidden]}
+    def compared(dumps: StateDump) -> StateDump:
+        return dumps | {"members": None, "roles": [role for role in dumps["roles"] if role[0] not in hidden]}
 
     return differences(compared(expected), compared(actual))
 
 
 def settings(data_dir: Path, *flags: str) -> Config:
-    """Of a member to restore."""
+    """The configuration of a member to restore."""
     return load([f"--data-dir={data_dir}", *flags], {})
 
 
 def digests(directory: Path) -> dict[str, int | None]:
-    """Everything below it, and a checksum of each file."""
+    """All paths below the directory, with a checksum for each file."""
     paths = directory.rglob("*")
     return {str(path.relative_to(directory)): crc32(path.read_bytes()) if path.is_file() else None for path in paths}
 
 
 @contextmanager
 def crash_images(root: Path, target: Path) -> Iterator[list[Path]]:
-    """Copies of `root` as a kill would leave it, one for each set of names that it has meanwhile."""
+    """Copies of `root` as a kill would leave it, one for each distinct set of file names during the block."""
     images: list[Path] = []
     seen: set[frozenset[Path]] = set()
 

@@ -15,7 +15,7 @@ from tests.support.member_client import MemberClient
 
 
 @pytest.mark.parametrize("which", ["raftkv_server", pytest.param("etcd_server", marks=pytest.mark.slow)])
-def test_everything_can_be_read_afterwards(which, request, tmp_path):
+def test_store_compacted_at_zero_can_be_saved_and_restored(which, request, tmp_path):
     server = request.getfixturevalue(which)
     with closing(MemberClient(server.endpoint)) as client:
         client.put(b"k", b"old")

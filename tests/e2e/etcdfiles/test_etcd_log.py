@@ -1,4 +1,4 @@
-"""The log of etcd, with files made here: what is read, what is committed, and what is refused."""
+"""etcd's WAL, with generated files: which entries are read, which count as committed, and what is rejected."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ NODE = Metadata(node_id=7)
 
 
 def segment(directory: Path, messages: Iterable[Message], sequence: int = 0, index: int = 0, crc: int = 0) -> int:
-    """Writes one file; the checksum to go on with."""
+    """Write one segment. Returns the checksum that the next one continues from."""
     directory.mkdir(exist_ok=True)
     raw = _framed(Record(type=CRC, crc=crc))
     for message in messages:
@@ -74,15 +74,15 @@ def test_entries_are_replaced_by_later_ones(tmp_path: Path) -> None:
     assert terms(EtcdLog(tmp_path / "wal", 7)) == {6: 3, 7: 3}
 
 
-def test_the_log_continues_behind_a_snapshot(tmp_path: Path) -> None:
+def test_log_continues_after_a_snapshot(tmp_path: Path) -> None:
     received = [SnapshotMark(index=9, term=1), HardState(commit=9)]
     segment(tmp_path / "wal", [NODE, *entries(1, 3), *received, *entries(10, 11)])
     log = EtcdLog(tmp_path / "wal", 1)
     assert (log.first, log.last, log.snapshot) == (10, 11, 9)
 
 
-def test_a_snapshot_that_was_being_received_does_not_count(tmp_path: Path) -> None:
-    """The mark is written first, and then that it is committed. etcd was stopped between the two."""
+def test_partly_received_snapshot_is_ignored(tmp_path: Path) -> None:
+    """etcd writes the snapshot mark and then the commit index. Here it was stopped between the two."""
     begun = [NODE, *entries(1, 3), HardState(commit=3), SnapshotMark(index=9, term=1)]
     segment(tmp_path / "wal", begun)
     log = EtcdLog(tmp_path / "wal", 1)
@@ -94,7 +94,7 @@ def test_a_snapshot_that_was_being_received_does_not_count(tmp_path: Path) -> No
     assert (log.first, log.last, log.snapshot) == (10, 9, 9)
 
 
-def test_a_record_that_was_being_written_is_left_out(tmp_path: Path) -> None:
+def test_torn_last_record_is_ignored(tmp_path: Path) -> None:
     segment(tmp_path / "wal", [NODE, *entries(1, 3), Entry(index=4, data=b"x" * 2000)])
     path = next((tmp_path / "wal").iterdir())
     whole = path.read_bytes().rstrip(b"\0")
@@ -107,12 +107,12 @@ def test_corruption_before_the_end_is_rejected(tmp_path: Path) -> None:
     crc = segment(tmp_path / "wal", [NODE, *entries(1, 5)])
     segment(tmp_path / "wal", [NODE, *entries(6, 7)], 1, 6, crc)
     first, second = sorted((tmp_path / "wal").iterdir())
-    sound = first.read_bytes()
+    intact = first.read_bytes()
     for at in (20, 60, 100, 150):
-        first.write_bytes(sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :])
+        first.write_bytes(intact[:at] + bytes([intact[at] ^ 1]) + intact[at + 1 :])
         with pytest.raises(CorruptionError, match=r"is corrupt|cannot be read"):
             EtcdLog(tmp_path / "wal", 1)
-    first.write_bytes(sound)
+    first.write_bytes(intact)
     second.rename(second.with_name(second.name.replace("1-", "2-", 1)))
     with pytest.raises(CorruptionError, match="the previous WAL segment is missing"):
         EtcdLog(tmp_path / "wal", 1)
@@ -129,8 +129,8 @@ def with_log(files: EtcdFiles, tmp_path: Path, messages: Sequence[Message]) -> P
     return data_dir
 
 
-def since_the_beginning(member_id: int, last: int) -> list[Entry]:
-    """What a member has in its log that began the cluster alone."""
+def bootstrap_log(member_id: int, last: int) -> list[Entry]:
+    """The log of a member that bootstrapped a single-node cluster."""
     change = ConfChange(type=ConfChange.ADD_NODE, node_id=member_id).SerializeToString()
     return [
         Entry(type=Entry.CONF_CHANGE, term=1, index=1, data=change),
@@ -138,11 +138,11 @@ def since_the_beginning(member_id: int, last: int) -> list[Entry]:
     ]
 
 
-def test_entries_that_may_not_be_committed_are_left_out(files: EtcdFiles, tmp_path: Path) -> None:
-    """If others have a vote, only they know about the end of the log. If not, everything is committed."""
+def test_possibly_uncommitted_entries_are_not_applied(files: EtcdFiles, tmp_path: Path) -> None:
+    """With other voters, only they know whether the tail of the log is committed. For a sole voter it all is."""
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
-    empty = since_the_beginning(member_id, applied + 7)
+    empty = bootstrap_log(member_id, applied + 7)
     state = HardState(term=2, commit=applied + 3)
     other = ConfChange(type=ConfChange.ADD_NODE, node_id=99).SerializeToString()
     joined = [*empty[:-5], Entry(type=Entry.CONF_CHANGE, term=2, index=applied + 3, data=other), *empty[-4:]]
@@ -153,14 +153,14 @@ def test_entries_that_may_not_be_committed_are_left_out(files: EtcdFiles, tmp_pa
         data_dir = with_log(files, tmp_path / case, [Metadata(node_id=member_id), *log, state])
         made = restore(settings(tmp_path / case / "new"), data_dir)
         assert made.replayed == (applies, left_out), case
-        assert made.revision == files.answers["snapshot"]["revision"]
+        assert made.revision == files.dumps["snapshot"]["revision"]
 
 
-def test_who_has_a_vote_is_in_the_log(files: EtcdFiles, tmp_path: Path) -> None:
+def test_voters_are_taken_from_the_wal(files: EtcdFiles, tmp_path: Path) -> None:
     """After a restore with etcdctl 3.4 the database still has the members of the old cluster."""
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
-    node, log = Metadata(node_id=member_id), since_the_beginning(member_id, applied + 2)
+    node, log = Metadata(node_id=member_id), bootstrap_log(member_id, applied + 2)
     mark = SnapshotMark(index=applied - 5, conf_state=ConfState(voters=[member_id]))
     later = [mark, *log[-9:], HardState(commit=applied)]
     for number, messages in enumerate(([node, *log], [node, *later])):
@@ -174,7 +174,7 @@ def test_who_has_a_vote_is_in_the_log(files: EtcdFiles, tmp_path: Path) -> None:
             assert (directory.applied, directory.last) == (applied, applied + 2)
 
 
-def test_a_database_and_a_log_that_do_not_fit(files: EtcdFiles, tmp_path: Path) -> None:
+def test_mismatched_database_and_wal_are_rejected(files: EtcdFiles, tmp_path: Path) -> None:
     for number, log in enumerate((entries(1, 5), entries(1000, 1001))):
         (tmp_path / str(number)).mkdir()
         data_dir = with_log(files, tmp_path / str(number), [NODE, *log])
@@ -182,8 +182,8 @@ def test_a_database_and_a_log_that_do_not_fit(files: EtcdFiles, tmp_path: Path) 
             EtcdDirectory(data_dir)
 
 
-def test_the_last_file_of_the_log_may_have_no_entry_yet(files: EtcdFiles, tmp_path: Path) -> None:
-    """etcd begins a new file as soon as one is full."""
+def test_last_segment_may_be_empty(files: EtcdFiles, tmp_path: Path) -> None:
+    """etcd starts a new segment as soon as one is full."""
     with EtcdDirectory(files.data_dir) as directory:
         node, applied = Metadata(node_id=directory.log.member_id), directory.applied
     log = [node, *entries(1, applied), HardState(term=2, commit=applied)]
@@ -194,8 +194,8 @@ def test_the_last_file_of_the_log_may_have_no_entry_yet(files: EtcdFiles, tmp_pa
         assert (directory.applied, directory.last, directory.left_out) == (applied, applied, 0)
 
 
-def test_a_database_that_came_from_another_member_is_used(files: EtcdFiles, tmp_path: Path) -> None:
-    """etcd was stopped before it had put it in place."""
+def test_database_received_from_a_peer_is_used(files: EtcdFiles, tmp_path: Path) -> None:
+    """etcd was stopped before it had moved the database into place."""
     with EtcdDirectory(files.data_dir) as directory:
         applied = directory.applied
     mark = [NODE, SnapshotMark(index=applied, term=2), HardState(term=2, commit=applied)]
@@ -210,22 +210,22 @@ def test_a_database_that_came_from_another_member_is_used(files: EtcdFiles, tmp_
         assert (directory.applied, directory.last) == (applied, applied)
 
 
-def test_old_keys_that_cannot_be_read_are_not_missing(
+def test_unreadable_v2_data_is_not_treated_as_missing(
     files: EtcdFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An etcd whose keys are all of the v2 API is refused, because the new store would be empty."""
+    """An etcd with only v2 keys must be rejected, because the new store would be empty."""
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
-    data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *since_the_beginning(member_id, applied)])
-    ask = {"listdir": os.listdir, "scandir": os.scandir}
+    data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *bootstrap_log(member_id, applied)])
+    real = {"listdir": os.listdir, "scandir": os.scandir}
 
     def fail_for_snapshots(how: str, place: Any) -> Any:
         if Path(place).name == "snap":
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return ask[how](place)
+        return real[how](place)
 
     monkeypatch.setattr(EtcdDatabase, "history", lambda _database: iter(()))
-    for how in ask:
+    for how in real:
         monkeypatch.setattr(os, how, partial(fail_for_snapshots, how))
     with pytest.raises(OSError, match="Input/output error"):
         EtcdDirectory(data_dir)
@@ -239,12 +239,12 @@ def request_entry(index: int, request: dict[str, Message]) -> Entry:
     return Entry(term=2, index=index, data=InternalRaftRequest(**fields).SerializeToString())
 
 
-def test_etcd_itself_needs_no_permission(files: EtcdFiles, tmp_path: Path) -> None:
-    """With authentication on it still compacts and raises alarms. Whether a client may do that, or have a lease, was
-    decided before the request came into the log."""
+def test_internal_requests_need_no_permission(files: EtcdFiles, tmp_path: Path) -> None:
+    """With authentication enabled, etcd still compacts and raises alarms. A client's permission for these, and for a
+    lease grant, was checked before the request entered the log."""
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
-    newest = files.answers["snapshot"]["revision"]
+    newest = files.dumps["snapshot"]["revision"]
     put = rpc_pb2.PutRequest(key=b"leased", lease=99)
     requests: list[dict[str, Message]] = [
         {"auth_role_add": rpc_pb2.AuthRoleAddRequest(name="root")},
@@ -257,7 +257,7 @@ def test_etcd_itself_needs_no_permission(files: EtcdFiles, tmp_path: Path) -> No
         {"compaction": rpc_pb2.CompactionRequest(revision=newest)},
         {"alarm": rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=7, alarm=rpc_pb2.NOSPACE)},
     ]
-    log: list[Message] = [*since_the_beginning(member_id, applied)]
+    log: list[Message] = [*bootstrap_log(member_id, applied)]
     log += [request_entry(index, request) for index, request in enumerate(requests, applied + 1)]
     config = settings(tmp_path / "new")
     made = restore(config, with_log(files, tmp_path, [Metadata(node_id=member_id), *log]))
@@ -275,12 +275,12 @@ def test_etcd_itself_needs_no_permission(files: EtcdFiles, tmp_path: Path) -> No
         ({"txn": rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp()])}, "a transaction has an empty operation"),
     ],
 )
-def test_requests_that_no_etcd_has_written(
+def test_malformed_requests_are_rejected(
     forged: dict[str, Message], text: str, files: EtcdFiles, tmp_path: Path
 ) -> None:
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
-    log = [*since_the_beginning(member_id, applied), request_entry(applied + 1, forged)]
+    log = [*bootstrap_log(member_id, applied), request_entry(applied + 1, forged)]
     data_dir = with_log(files, tmp_path, [Metadata(node_id=member_id), *log])
     with pytest.raises(CorruptionError, match=text):
         restore(settings(tmp_path / "new"), data_dir)

@@ -1,4 +1,4 @@
-"""Each of raftkv's tables as etcd's bucket. That etcd starts from them is checked in test_snapshots_for_etcd.py."""
+"""Exporting each of raftkv's tables as an etcd bucket. test_snapshots_for_etcd.py checks that etcd starts from them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ EMPTY = {
 
 
 def export(directory: Path, items: dict[str, dict[bytes, bytes]]) -> Buckets:
-    """What becomes of these records. `items`: table -> key -> value."""
+    """Export a store with these records. `items`: table -> key -> value."""
     backend = Backend.open(directory, map_size_bytes=16 << 20)
     txn = backend.begin_write()
     for table, records in items.items():
@@ -64,7 +64,7 @@ def test_a_new_store_has_all_buckets(tmp_path: Path) -> None:
     assert found[b"auth"] == {b"authEnabled": b"\0", b"authRevision": pack_u64(1)}
 
 
-def test_leases_keep_what_remains_of_their_time(tmp_path: Path) -> None:
+def test_leases_keep_their_remaining_ttl(tmp_path: Path) -> None:
     table = {pack_lease_id(7): pack_lease(60, 0), pack_lease_id(-9): pack_lease(600, 41)}
     leases = export(tmp_path, {"leases": table})[b"lease"]
     assert [etcdfiles_pb2.Lease.FromString(leases[pack_lease_id(each)]) for each in (7, -9)] == [
@@ -89,11 +89,11 @@ def test_meta_has_raft_and_compaction(tmp_path: Path) -> None:
         b"term": pack_u64(4),
         b"scheduledCompactRev": pack_u64(30) + b"_" + bytes(8),
         b"finishedCompactRev": pack_u64(20) + b"_" + bytes(8),
-        b"storageVersion": b"3.6.0",  # also etcd 3.6 reads it
+        b"storageVersion": b"3.6.0",  # etcd 3.6 can read it too
     }
 
 
-def test_members_are_as_in_etcd(tmp_path: Path) -> None:
+def test_members_have_the_format_of_etcd(tmp_path: Path) -> None:
     members = [
         Member(0xB, ("http://b:2380",), "b", ("http://b:2379",)),
         Member(0xA1, ("http://a:2380",), is_learner=True),
@@ -107,8 +107,8 @@ def test_members_are_as_in_etcd(tmp_path: Path) -> None:
     assert found[b"members_removed"] == {b"c": b"removed"}
 
 
-def test_users_roles_and_alarms_have_whole_names(tmp_path: Path) -> None:
-    """LMDB's keys are shorter than some names, and sort them in another order."""
+def test_users_and_roles_keep_their_full_names(tmp_path: Path) -> None:
+    """LMDB keys are truncated for long names, and then sort in a different order."""
     names = [b"n" * 490 + b"b", b"n" * 490 + b"a", b"short"]
     users = {name: auth_pb2.User(name=name, roles=["r"]).SerializeToString() for name in names}
     roles = {name: auth_pb2.Role(name=name).SerializeToString() for name in names}

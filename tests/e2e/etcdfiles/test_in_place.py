@@ -1,4 +1,4 @@
-"""The conversion of etcd's data directory at start, on stored directories."""
+"""In-place conversion of an etcd data directory at startup, on archived directories."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directory
 from raftkv.steps import run_to_end
 from raftkv.tools.snapshot.in_place import convert_in_place
-from tests.e2e.etcdfiles.small_life import log_in, turn_authentication_off
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, crash_images, digests, settings
-from tests.e2e.etcdfiles.test_etcd_log import segment, since_the_beginning, with_log
+from tests.e2e.etcdfiles.test_etcd_log import bootstrap_log, segment, with_log
+from tests.e2e.etcdfiles.workload import disable_auth, log_in
 from tests.support.archives import differences
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Program, Server
@@ -60,12 +60,12 @@ def test_a_converted_member_responds_as_etcd_did(files: EtcdFiles, tmp_path: Pat
     try:
         with closing(MemberClient(server.start().endpoint)) as client:
             log_in(client, "bob", "hidden")
-            turn_authentication_off(client)
+            disable_auth(client)
             header = client.status().header
             assert (header.member_id, header.cluster_id) == ids
             # The member publishes its own client URL, and etcd 3.5 does not show what the role root may do.
             expected = {
-                key: value for key, value in files.answers["directory"].items() if key not in ("members", "roles")
+                key: value for key, value in files.dumps["directory"].items() if key not in ("members", "roles")
             }
             assert differences(expected, dump_state(client)) == []
         assert digests(snap / "etcd") == before[0]
@@ -88,7 +88,7 @@ def test_without_the_flag_the_error_names_it(files: EtcdFiles, tmp_path: Path) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wal", ["data/member/wal", "wal"])
-def test_a_kill_at_any_point(wal: str, files: EtcdFiles, tmp_path: Path) -> None:
+def test_conversion_recovers_from_a_kill_at_any_point(wal: str, files: EtcdFiles, tmp_path: Path) -> None:
     def member(root: Path) -> Config:
         return settings(root / "data", f"--wal-dir={root / wal}")
 
@@ -98,7 +98,7 @@ def test_a_kill_at_any_point(wal: str, files: EtcdFiles, tmp_path: Path) -> None
     with crash_images(root, tmp_path / "images") as images:
         convert_in_place(member(root))
     expected = state(member(root))
-    assert expected[2] == files.answers["directory"]["revision"]
+    assert expected[2] == files.dumps["directory"]["revision"]
     assert {is_converted(image / "data") for image in images} == {False, True}
     for image in images:
         assert is_converted(image / "data") or (image / "data" / DATABASE).read_bytes() == database
@@ -112,7 +112,7 @@ def test_a_kill_at_any_point(wal: str, files: EtcdFiles, tmp_path: Path) -> None
 def test_everything_is_durable_before_the_commit_point(
     files: EtcdFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And the commit point is, before any file of etcd moves."""
+    """And the commit point is durable before any of etcd's files is moved."""
     data_dir = copied(files, tmp_path).data_dir
     snap, wal = data_dir / "member" / "snap", data_dir / "member" / "wal"
     synced: dict[int, list[str] | None] = {}  # inode -> the names that a directory had then
@@ -186,7 +186,7 @@ def test_a_committed_conversion_is_finished_without_the_flag(files: EtcdFiles, t
 
 
 @pytest.mark.parametrize("full", ["data", "wal"])
-def test_a_full_disk(full: str, files: EtcdFiles, tmp_path: Path) -> None:
+def test_full_disk_leaves_etcd_data_unchanged(full: str, files: EtcdFiles, tmp_path: Path) -> None:
     """Both directories are mount points."""
     data_dir, wal_dir = tmp_path / "data", tmp_path / "wal"
     data_dir.mkdir()
@@ -203,10 +203,10 @@ def test_a_full_disk(full: str, files: EtcdFiles, tmp_path: Path) -> None:
         assert digests(wal_dir) == log
         os.close(filler)
         convert_in_place(config)
-        assert state(config)[2] == files.answers["directory"]["revision"]
+        assert state(config)[2] == files.dumps["directory"]["revision"]
 
 
-def test_what_is_rejected(files: EtcdFiles, tmp_path: Path) -> None:
+def test_locked_directories_and_wrong_wal_dirs_are_rejected(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     for path, message in ((DATABASE, "a running etcd uses this directory"), ("member", "another raftkv is converting")):
         fd = os.open(data_dir / path, os.O_RDONLY)
@@ -218,9 +218,7 @@ def test_what_is_rejected(files: EtcdFiles, tmp_path: Path) -> None:
     rejected(settings(data_dir), "wal/etcd is left from an earlier use")
 
 
-def test_the_database_that_etcd_leaves_in_a_directory_of_raftkv_does_not_count(
-    files: EtcdFiles, tmp_path: Path
-) -> None:
+def test_etcd_database_in_a_raftkv_directory_is_ignored(files: EtcdFiles, tmp_path: Path) -> None:
     boot(settings(tmp_path)).close()
     (tmp_path / DATABASE).write_bytes(files.snapshot.read_bytes())
     assert not is_etcd_directory(tmp_path)
@@ -237,7 +235,7 @@ def with_changes(files: EtcdFiles, tmp_path: Path, *changes: tuple[int, int, int
     """Each change: (index, type, member id; 0: its own). Indexes count from the last entry in the database."""
     with EtcdDirectory(files.data_dir) as directory:
         own, applied = directory.log.member_id, directory.applied
-    log = since_the_beginning(own, applied + 5)
+    log = bootstrap_log(own, applied + 5)
     for offset, kind, member_id in changes:
         record = json.dumps({"id": member_id or own, "peerURLs": ["http://127.0.0.1:9"]}).encode()
         data = ConfChange(type=kind, node_id=member_id or own, context=record).SerializeToString()
@@ -256,13 +254,13 @@ def with_changes(files: EtcdFiles, tmp_path: Path, *changes: tuple[int, int, int
     ],
     ids=["voter", "learner", "uncommitted addition", "uncommitted removal", "removed"],
 )
-def test_a_member_that_is_not_alone(
+def test_member_of_a_larger_cluster_is_rejected(
     changes: list[tuple[int, int, int]], commit: int, message: str, files: EtcdFiles, tmp_path: Path
 ) -> None:
     rejected(with_changes(files, tmp_path, *changes, commit=commit), message)
 
 
-def test_a_member_that_is_alone_again(files: EtcdFiles, tmp_path: Path) -> None:
+def test_member_that_is_the_sole_member_again_is_converted(files: EtcdFiles, tmp_path: Path) -> None:
     """The first addition is one that etcd rejected: it was applied, and the database does not have the member."""
     changes = (-1, ADD, 0x77), (1, ADD, OTHER), (2, REMOVE, OTHER), (3, ConfChange.UPDATE_NODE, 0)
     config = with_changes(files, tmp_path, *changes)
@@ -272,10 +270,10 @@ def test_a_member_that_is_alone_again(files: EtcdFiles, tmp_path: Path) -> None:
         assert member.members.removed == [OTHER]
 
 
-def test_the_configuration_may_be_in_an_older_file_of_the_log(files: EtcdFiles, tmp_path: Path) -> None:
+def test_membership_is_read_from_an_older_segment(files: EtcdFiles, tmp_path: Path) -> None:
     with EtcdDirectory(files.data_dir) as directory:
         own, applied = directory.log.member_id, directory.applied
-    node, log = Metadata(node_id=own), since_the_beginning(own, applied)
+    node, log = Metadata(node_id=own), bootstrap_log(own, applied)
     older = [node, *log[:3], SnapshotMark(index=3, conf_state=ConfState(voters=[own], learners=[OTHER]))]
     data_dir = with_log(files, tmp_path, [])
     crc = segment(data_dir / "member" / "wal", older)

@@ -1,4 +1,4 @@
-"""A member that was restored from the files of etcd answers everything as that etcd did."""
+"""A member restored from etcd's files has the same state as that etcd."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from raftkv.tools.snapshot.restore import restore
-from tests.e2e.etcdfiles.small_life import log_in, turn_authentication_off
 from tests.e2e.etcdfiles.support import EtcdFiles, changes, settings
+from tests.e2e.etcdfiles.workload import disable_auth, log_in
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Server
 from tests.support.state_dump import dump_state
 
 
 @pytest.mark.parametrize("source", ["snapshot", "directory"])
-def test_a_restored_member_answers_as_etcd_did(source: str, files: EtcdFiles, tmp_path: Path) -> None:
+def test_restored_member_has_the_state_of_etcd(source: str, files: EtcdFiles, tmp_path: Path) -> None:
     restored = restore(settings(tmp_path / "data"), files.snapshot if source == "snapshot" else files.data_dir)
     server = Server(RAFTKV, tmp_path)
     try:
@@ -23,8 +23,8 @@ def test_a_restored_member_answers_as_etcd_did(source: str, files: EtcdFiles, tm
         if source == "directory":
             assert restored.replayed is not None
             log_in(client, "bob", "hidden")
-            turn_authentication_off(client)
-        assert changes(files.answers[source], dump_state(client), files.version) == []
+            disable_auth(client)
+        assert changes(files.dumps[source], dump_state(client), files.version) == []
         client.close()
     finally:
         server.stop()

@@ -1,4 +1,4 @@
-"""What a restore makes of the files of etcd, without a running member."""
+"""The store that a restore creates from etcd's files, without a running member."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def member_of_three(directory: Path, number: int) -> Config:
     return settings(directory / f"m{number}", f"--name=m{number}", f"--initial-cluster={NAMES}", url)
 
 
-def test_members_notice_whether_their_sources_had_the_same_content(files: EtcdFiles, tmp_path: Path) -> None:
-    """A snapshot and a database with the same keys fit together; a directory whose log has more does not."""
+def test_state_hash_shows_whether_the_sources_had_the_same_content(files: EtcdFiles, tmp_path: Path) -> None:
+    """A snapshot and a database with the same keys match. A directory whose WAL has more entries does not."""
     database = files.data_dir / "member" / "snap" / "db"
     hashes = []
     for number, source in enumerate((files.snapshot, database, files.data_dir), 1):
@@ -36,10 +36,10 @@ def test_members_notice_whether_their_sources_had_the_same_content(files: EtcdFi
     assert hashes[0] == hashes[1] != hashes[2]
 
 
-def test_the_revision_can_be_raised(files: EtcdFiles, tmp_path: Path) -> None:
+def test_revision_can_be_bumped(files: EtcdFiles, tmp_path: Path) -> None:
     config = settings(tmp_path / "new")
     made = restore(config, files.snapshot, bump=1000)
-    newest = files.answers["snapshot"]["revision"] + 1000
+    newest = files.dumps["snapshot"]["revision"] + 1000
     assert (made.revision, made.compacted_revision) == (newest, newest)
     with booted(config) as member:
         with pytest.raises(CompactedError):
@@ -50,7 +50,7 @@ def test_the_revision_can_be_raised(files: EtcdFiles, tmp_path: Path) -> None:
 def test_an_unfinished_restore_is_not_started_as_an_empty_member(
     files: EtcdFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The store of etcd has replaced the empty one, and then the process dies: nothing is taken back."""
+    """The process dies after etcd's data has replaced the empty store, without any cleanup."""
 
     def dies(*_: object) -> None:
         raise KeyboardInterrupt

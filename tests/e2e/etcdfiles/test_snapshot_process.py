@@ -1,4 +1,4 @@
-"""The process that writes a snapshot reads the store while the member changes it, and frees and reuses its pages."""
+"""The snapshot process reads the store while the member modifies it, and frees and reuses its pages."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Member:
         self.store = Store(self.backend.tables)
         self.store.load(self.backend.read())
         self.states: dict[int, State] = {}
-        """Number of LMDB's snapshot -> what is in it."""
+        """LMDB transaction id -> its contents."""
 
     def overwrite(self, first: int, count: int) -> None:
         self.backend.reserve(4 * count * VALUE_BYTES + (4 << 20))
@@ -46,24 +46,24 @@ class Member:
         while self.store.compaction.pending:
             self.store.compaction.remove_batch(txn)
         self.store.flush(txn)
-        self.backend.make_durable()  # commits, and lets go of the pages of the last checkpoint
+        self.backend.make_durable()  # commits, and releases the pages of the last checkpoint
         txn = self.backend.read()
         events = [parse_event(decompress_event(event)) for _, event in txn.cursor(self.backend.tables.events)]
         self.states[txn.id()] = [(each.mod, each.key, each.value) for each in events]
 
 
-def test_a_snapshot_is_of_one_moment_while_pages_are_reused(tmp_path: Path) -> None:
+def test_snapshot_is_consistent_while_pages_are_reused(tmp_path: Path) -> None:
     """MT-13."""
     member = Member(tmp_path / "store")
     member.overwrite(0, KEYS)
-    for turn in range(3):
+    for round_number in range(3):
         copy = member.backend.begin_snapshot()
         process, arriving = SnapshotProcess(copy), SnapshotPipeParser()
-        path = tmp_path / f"{turn}.db"
+        path = tmp_path / f"{round_number}.db"
         first = 0
         with path.open("wb") as file:
-            while piece := os.read(process.fd, 64 << 10):
-                file.write(arriving.add(piece))
+            while chunk := os.read(process.fd, 64 << 10):
+                file.write(arriving.add(chunk))
                 member.overwrite(first, 20)
                 first += 20
         process.finish()

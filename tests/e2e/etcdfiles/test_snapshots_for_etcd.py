@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from bench.etcd import VERSION
-from tests.e2e.etcdfiles.small_life import first_part, second_part, turn_authentication_off
 from tests.e2e.etcdfiles.support import changes
+from tests.e2e.etcdfiles.workload import disable_auth, first_part, second_part
 from tests.support.etcd_tools import OLDER, ToolMissingError, program_of
 from tests.support.member_client import MemberClient
 from tests.support.processes import Program, Server
@@ -50,7 +50,7 @@ def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 
 @contextmanager
-def continued_by(etcd: Etcd, server: Server, directory: Path) -> Iterator[MemberClient]:
+def restored_by(etcd: Etcd, server: Server, directory: Path) -> Iterator[MemberClient]:
     """A client of an etcd that was restored from a snapshot of this member, `directory/backup.db`."""
     snapshot = directory / "backup.db"
     etcd.run("etcdctl", f"--endpoints={server.endpoint}", "snapshot", "save", snapshot)
@@ -74,16 +74,14 @@ def continued_by(etcd: Etcd, server: Server, directory: Path) -> Iterator[Member
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("parts", [1, 2])
-def test_etcd_answers_as_the_member_did(parts: int, etcd: Etcd, raftkv_server: Server, tmp_path: Path) -> None:
+def test_etcd_restored_from_a_snapshot_has_the_same_state(etcd: Etcd, raftkv_server: Server, tmp_path: Path) -> None:
     """MT-10. Keys with their history, leases, users, roles and HashKV are the same."""
     client = MemberClient(raftkv_server.endpoint)
-    for part in (first_part, second_part)[:parts]:
-        part(client)
-    if parts == 2:
-        turn_authentication_off(client)
+    first_part(client)
+    second_part(client)
+    disable_auth(client)
     expected = dump_state(client)
-    with continued_by(etcd, raftkv_server, tmp_path) as other:
+    with restored_by(etcd, raftkv_server, tmp_path) as other:
         status = json.loads(etcd.run("etcdutl", "snapshot", "status", tmp_path / "backup.db", "-w", "json"))
         assert status["revision"] == client.revision()
         assert changes(expected, dump_state(other), etcd.version) == []
@@ -110,15 +108,15 @@ def a_delete_that_was_compacted(client: MemberClient) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("life", [nothing, deletes_at_the_end, a_delete_that_was_compacted])
+@pytest.mark.parametrize("history", [nothing, a_delete_that_was_compacted, deletes_at_the_end])
 def test_a_store_without_keys_keeps_its_revision_and_hash(
-    life: Callable[[MemberClient], None], etcd: Etcd, raftkv_server: Server, tmp_path: Path
+    history: Callable[[MemberClient], None], etcd: Etcd, raftkv_server: Server, tmp_path: Path
 ) -> None:
     client = MemberClient(raftkv_server.endpoint)
-    life(client)
-    with continued_by(etcd, raftkv_server, tmp_path) as other:
+    history(client)
+    with restored_by(etcd, raftkv_server, tmp_path) as other:
         assert other.revision() == client.revision()
         # A delete at the compact revision stays in the store, as in etcd since 3.5.20. 3.5.1 does not expect one there.
-        if not (etcd.version == "3.5.1" and life is a_delete_that_was_compacted):
+        if not (etcd.version == "3.5.1" and history is a_delete_that_was_compacted):
             assert other.hash_kv().hash == client.hash_kv().hash
     client.close()

@@ -1,8 +1,7 @@
-"""A small model of the apiserver's watch cache: objects built from a list and the watch that follows it.
+"""A small model of the apiserver's watch cache, built from a list and the watch that follows it.
 
-Owns the list-then-watch life (list, watch from its revision, resume, list again when compacted) and everything that
-the apiserver relies on in a watch: K8-10 to K8-12, K8-15, K8-16. What it breaks on is an AssertionError that `check`
-raises.
+It lists, watches from the list's revision, resumes, and lists again after a compaction. It asserts everything that the
+apiserver relies on in a watch (K8-10 to K8-12, K8-15, K8-16), and `check` raises the first failure.
 """
 
 from __future__ import annotations
@@ -29,16 +28,16 @@ Objects = dict[bytes, kv_pb2.KeyValue]
 
 
 class Snapshot(NamedTuple):
-    """What a cache would answer a consistent list with."""
+    """The result of a consistent list from the cache."""
 
     revision: int
     objects: Objects
 
 
 class WatchCache:
-    """The objects below a prefix, kept by a thread of its own.
+    """The objects under a prefix, maintained by a background thread.
 
-    is_gone(revision): whether a compaction may have taken this revision by now; a previous value may then be missing.
+    `is_gone(revision)`: whether the revision may have been compacted, in which case a previous value may be missing.
     """
 
     def __init__(
@@ -50,13 +49,13 @@ class WatchCache:
     ) -> None:
         self.prefix = prefix
         self.history: list[kv_pb2.Event] = []
-        """Every event since the last list, in the order told."""
+        """Every event since the last list, in order of delivery."""
         self.first_list: Snapshot | None = None
         self.lists = 0
         self.watches = 0
         self.bookmarks = {"automatic": 0, "manual": 0}
         self.compacted = 0
-        """The compact_revision of the last watch that was ended by a compaction; 0 if none was."""
+        """The compact_revision of the last watch that was cancelled by a compaction, or 0."""
         self._store = store
         self._is_gone = is_gone
         self._manual_progress = manual_progress
@@ -65,12 +64,12 @@ class WatchCache:
         self._changed = threading.Condition()
         self._requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
         self._call: Any = None
-        self._go_on = threading.Event()
-        """Cleared while the cache has no connection: it neither watches nor lists."""
-        self._go_on.set()
+        self._connected = threading.Event()
+        """Cleared while the cache is disconnected."""
+        self._connected.set()
         self._stopping = False
-        self._broken: BaseException | None = None
-        self._thread = threading.Thread(target=self._live, name=f"cache of {prefix!r}")
+        self._failure: BaseException | None = None
+        self._thread = threading.Thread(target=self._run, name=f"cache of {prefix!r}")
 
     # for the test
 
@@ -80,10 +79,10 @@ class WatchCache:
         return self
 
     def end(self) -> None:
-        """End the watch by closing its stream only (K8-16)."""
+        """Stop the watch only by closing its stream (K8-16)."""
         self._stopping = True
-        self._go_on.set()
-        self._cut()
+        self._connected.set()
+        self._close_stream()
         self._thread.join()
 
     def __enter__(self) -> WatchCache:
@@ -93,8 +92,8 @@ class WatchCache:
         self.end()
 
     def check(self) -> None:
-        if self._broken is not None:
-            raise self._broken
+        if self._failure is not None:
+            raise self._failure
 
     @property
     def revision(self) -> int:
@@ -102,32 +101,32 @@ class WatchCache:
 
     def disconnect(self) -> None:
         """Drop the stream and stay away until `reconnect`."""
-        self._go_on.clear()
-        self._cut()
+        self._connected.clear()
+        self._close_stream()
 
     def reconnect(self) -> None:
-        """Watch again from where the cache stands."""
-        self._go_on.set()
+        """Resume the watch from the cache's revision."""
+        self._connected.set()
 
-    def wait(self, what: str, look: Callable[[], object], timeout_s: float = WAIT_TIMEOUT_S) -> None:
-        """Until `look` is true; asked after every response. Raises what the model broke on, or WaitTimeoutError."""
+    def wait(self, what: str, condition: Callable[[], object], timeout_s: float = WAIT_TIMEOUT_S) -> None:
+        """Evaluate `condition` after every response until it holds. Raises the cache's failure, or WaitTimeoutError."""
         with self._changed:
-            came = self._changed.wait_for(lambda: self._broken is not None or look(), timeout_s)
+            is_met = self._changed.wait_for(lambda: self._failure is not None or condition(), timeout_s)
         self.check()
-        if not came:
-            raise WaitTimeoutError(f"waited {timeout_s:g} s in vain until the cache of {self.prefix!r} {what}")
+        if not is_met:
+            raise WaitTimeoutError(f"timed out after {timeout_s:g} s waiting until the cache of {self.prefix!r} {what}")
 
     def consistent_list(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> Snapshot:
-        """The objects, once the cache is known to be as new as this revision (K8-12).
+        """The objects, once the cache is known to have reached this revision (K8-12).
 
-        While it waits it asks for progress every 100 ms: no event need come below this prefix.
+        It requests progress every 100 ms while it waits, since there may be no event under this prefix.
         """
         deadline = time.monotonic() + timeout_s
         with self._changed:
             while not self._is_as_new_as(revision, PROGRESS_EVERY_S):
                 if time.monotonic() > deadline:
                     raise WaitTimeoutError(
-                        f"the cache of {self.prefix!r} stands at {self._revision} and was not told of {revision}"
+                        f"the cache of {self.prefix!r} is at {self._revision} and never reached {revision}"
                     )
                 if self._manual_progress:
                     self._requests.put(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
@@ -135,22 +134,22 @@ class WatchCache:
             return Snapshot(self._revision, dict(self._objects))
 
     def _is_as_new_as(self, revision: int, timeout_s: float) -> bool:
-        return self._changed.wait_for(lambda: self._broken is not None or self._revision >= revision, timeout_s)
+        return self._changed.wait_for(lambda: self._failure is not None or self._revision >= revision, timeout_s)
 
-    # the life of the cache
+    # the background thread
 
-    def _live(self) -> None:
+    def _run(self) -> None:
         try:
             while not self._stopping:
                 if self._list():
                     self._watch_until_compacted()
         except BaseException as error:
             with self._changed:
-                self._broken = error
+                self._failure = error
                 self._changed.notify_all()
 
     def _list(self) -> bool:
-        """Replace the objects with a list in pages; False if a compaction or an outage cut it short."""
+        """Replace the objects with a paginated list. False if a compaction or an outage interrupted it."""
         objects: Objects = {}
         revision, continue_key, more = 0, b"", True
         while more:
@@ -166,7 +165,7 @@ class WatchCache:
             more = page.more
             if more:
                 continue_key = page.kvs[-1].key + b"\0"
-        assert revision >= self._revision, "a linearizable list is older than what a watch had told"
+        assert revision >= self._revision, "a linearizable list is older than an earlier watch event"
         with self._changed:
             self._objects, self._revision = objects, revision
             self.history.clear()
@@ -177,15 +176,15 @@ class WatchCache:
         return True
 
     def _watch_until_compacted(self) -> None:
-        """Watch, and watch again from the last known revision, until the history that it needs is gone."""
+        """Watch, resuming from the last known revision, until the history that it needs is compacted."""
         while not self._stopping:
-            self._go_on.wait()
+            self._connected.wait()
             if self._stopping or self._watch_once():
                 return
             time.sleep(_RETRY_S)
 
     def _watch_once(self) -> bool:
-        """One stream; whether the cache has to list again."""
+        """Run one stream. Returns whether the cache has to list again."""
         self._requests = queue.SimpleQueue()
         create = rpc_pb2.WatchCreateRequest(
             key=self.prefix,
@@ -196,8 +195,8 @@ class WatchCache:
         )
         self._requests.put(rpc_pb2.WatchRequest(create_request=create))
         self._call = self._store.calls.Watch.Watch(iter(self._requests.get, None), metadata=HAS_LEADER)
-        if self._stopping or not self._go_on.is_set():
-            self._cut()
+        if self._stopping or not self._connected.is_set():
+            self._close_stream()
         try:
             return self._follow(self._call)
         except grpc.RpcError as error:
@@ -205,7 +204,7 @@ class WatchCache:
             assert why[0] in {Code.UNAVAILABLE, Code.CANCELLED}, why
             return False
         finally:
-            self._cut()
+            self._close_stream()
 
     def _follow(self, responses: Iterator[rpc_pb2.WatchResponse]) -> bool:
         created = next(responses)
@@ -220,7 +219,7 @@ class WatchCache:
             if response.canceled:
                 assert response.watch_id == created.watch_id
                 assert response.compact_revision > 0, f"K8-15: cancelled for another reason: {response}"
-                assert response.compact_revision > self._revision + 1, "W-12: the history needed is still there"
+                assert response.compact_revision > self._revision + 1, "W-12: the required history was not compacted"
                 self.compacted = response.compact_revision
                 return True
             with self._changed:
@@ -231,7 +230,7 @@ class WatchCache:
         return False
 
     def _take(self, response: rpc_pb2.WatchResponse, watch_id: int) -> bool:
-        """Apply events or a bookmark. False if a previous value was lost to a compaction: the apiserver starts anew."""
+        """Apply events or a bookmark. False if a previous value was compacted, which makes the apiserver list again."""
         assert response.HasField("header")
         if not response.events:
             self._bookmark(response, watch_id)
@@ -241,7 +240,7 @@ class WatchCache:
         for first, event in enumerate(response.events):
             revision = event.kv.mod_revision
             if first == 0 or revision != response.events[first - 1].kv.mod_revision:
-                assert revision > self._revision, f"told {revision} after {self._revision} (W-54, W-55, W-72)"
+                assert revision > self._revision, f"got {revision} after {self._revision} (W-54, W-55, W-72)"
             if not self._apply(event):
                 return False
             self._revision = revision
@@ -260,14 +259,14 @@ class WatchCache:
         kv, old = event.kv, self._objects.get(event.kv.key)
         if event.type == PUT and kv.create_revision == kv.mod_revision:
             assert kv.version == 1
-            assert old is None, f"{kv.key!r} is added, and was there"
+            assert old is None, f"{kv.key!r} was added but already existed"
             assert not event.HasField("prev_kv")
             self._objects[kv.key] = kv
             return True
         if not event.HasField("prev_kv"):
             assert self._is_gone(kv.mod_revision - 1), f"{kv.key!r} at {kv.mod_revision} came without its old value"
             return False
-        assert event.prev_kv == old, f"the old value of {kv.key!r} at {kv.mod_revision} is not what was told before"
+        assert event.prev_kv == old, f"the old value of {kv.key!r} at {kv.mod_revision} differs from the cached one"
         if event.type == PUT:
             assert (kv.create_revision, kv.version) == (old.create_revision, old.version + 1)
             self._objects[kv.key] = kv
@@ -276,7 +275,7 @@ class WatchCache:
             del self._objects[kv.key]
         return True
 
-    def _cut(self) -> None:
+    def _close_stream(self) -> None:
         self._requests.put(None)
         if self._call is not None:
             self._call.cancel()

@@ -1,6 +1,6 @@
-"""Subjects of the Kubernetes traces: one raftkv, the real etcd beside it, and three raftkv.
+"""The clusters that the Kubernetes tests run against: one raftkv member, one etcd member, or three raftkv members.
 
-With RAFTKV_TEST_SUBJECT=etcd the real etcd stands in every place.
+With RAFTKV_TEST_SUBJECT=etcd, etcd replaces raftkv in all of them.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -11,10 +11,9 @@ from tests.e2e.kubernetes.store import KubeStore, parse_version, serves_progress
 from tests.e2e.kubernetes.support import Subject
 from tests.support.cluster import Cluster
 from tests.support.etcd_tools import flags_for
-from tests.support.processes import RAFTKV, Program
+from tests.support.processes import Program
 
-_RAFTKV_FLAGS = ("--watch-progress-notify-interval=200ms",)
-_ETCD_FLAGS = ("--watch-progress-notify-interval=200ms",)
+_FLAGS = ("--watch-progress-notify-interval=200ms",)
 _subjects = pytest.StashKey[Subject]()
 
 NewSubject = Callable[[int], Subject]
@@ -41,7 +40,7 @@ def program(request: pytest.FixtureRequest, subject_program: Program) -> Program
 
 
 def _start(program: Program, size: int, tmp_path_factory: pytest.TempPathFactory) -> Subject:
-    flags = _RAFTKV_FLAGS if program == RAFTKV else flags_for(program, _ETCD_FLAGS)
+    flags = flags_for(program, _FLAGS)
     cluster = Cluster(program, tmp_path_factory.mktemp("kubernetes"), size, flags)
     try:
         cluster.start()
@@ -64,7 +63,7 @@ def _shared_subject(program: Program, tmp_path_factory: pytest.TempPathFactory) 
 
 @pytest.fixture
 def shared_subject(request: pytest.FixtureRequest, _shared_subject: Subject) -> Subject:
-    """One member for many tests, each of which uses a resource of its own below /registry/."""
+    """One member shared by many tests, each of which uses its own resource under /registry/."""
     request.node.stash[_subjects] = _shared_subject
     return _shared_subject
 
@@ -78,7 +77,7 @@ def store(shared_subject: Subject) -> Iterator[KubeStore]:
 
 @pytest.fixture
 def resource(request: pytest.FixtureRequest) -> bytes:
-    """A prefix that belongs to this test alone, on whatever subject."""
+    """A key prefix that is unique to this test."""
     name: str = request.node.originalname
     return f"/registry/{name.removeprefix('test_')}/".encode()
 
@@ -87,7 +86,7 @@ def resource(request: pytest.FixtureRequest) -> bytes:
 def subject(
     request: pytest.FixtureRequest, program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Subject]:
-    """One serving member of the test's own."""
+    """A new, running member."""
     yield from _own(request, program, 1, tmp_path_factory)
 
 
@@ -95,7 +94,7 @@ def subject(
 def own_member(
     request: pytest.FixtureRequest, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Subject]:
-    """One serving member of the program under test only: for what takes long."""
+    """Like `subject`, but never the reference etcd. For slow tests."""
     yield from _own(request, subject_program, 1, tmp_path_factory)
 
 

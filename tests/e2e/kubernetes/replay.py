@@ -1,7 +1,7 @@
-"""Judging a trace: every reply is compared with the history that one uninterrupted watch told.
+"""Checks a trace: every response is compared with the history that one uninterrupted watch delivered.
 
-Owns the record of what was acknowledged and seen, and the replay. A history that passes is one in which each write took
-effect at exactly the revision it was acknowledged with, and each read saw exactly the state of its revision.
+A trace passes if each write took effect at exactly the revision it was acknowledged with, and each read saw exactly the
+state at its revision.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.e2e.kubernetes.cache import PUT, Objects, Snapshot
 
 
 class Write(NamedTuple):
-    """A change that was asked for."""
+    """A requested change."""
 
     key: bytes
     value: bytes | None
@@ -27,8 +27,8 @@ class Write(NamedTuple):
     """The mod_revision that the key had to have; 0: none."""
 
 
-class Seen(NamedTuple):
-    """What a reply said of an interval at a revision."""
+class Read(NamedTuple):
+    """The contents of a key range at a revision, according to one response."""
 
     who: str
     revision: int
@@ -41,18 +41,18 @@ class Seen(NamedTuple):
 
 
 class Record:
-    """What all clients of one trace were told. Filled from many threads."""
+    """The responses that all clients of a trace received. Written by many threads."""
 
     def __init__(self) -> None:
         self.writes: dict[int, Write] = {}
         """Revision -> the write that was acknowledged with it."""
         self.unknown: list[Write] = []
-        """Writes whose answer never came."""
-        self.seen: list[Seen] = []
+        """Writes that got no response."""
+        self.reads: list[Read] = []
         self.leases: set[int] = set()
-        """Leases that may run out."""
+        """Leases that may expire."""
         self.compacting = 0
-        """The highest revision that a compaction was asked for."""
+        """The highest revision for which a compaction was requested."""
         self._changed = threading.Condition()
 
     def acknowledge(self, revision: int, write: Write) -> None:
@@ -62,13 +62,13 @@ class Record:
             self._changed.notify_all()
 
     def wait_writes(self, count: int, timeout_s: float) -> None:
-        """Until so many writes are acknowledged in all."""
+        """Wait until `count` writes in total are acknowledged."""
         with self._changed:
-            came = self._changed.wait_for(lambda: len(self.writes) >= count, timeout_s)
-        assert came, f"only {len(self.writes)} of {count} writes were acknowledged within {timeout_s:g} s"
+            is_met = self._changed.wait_for(lambda: len(self.writes) >= count, timeout_s)
+        assert is_met, f"only {len(self.writes)} of {count} writes were acknowledged within {timeout_s:g} s"
 
     def is_gone(self, revision: int) -> bool:
-        """Whether a compaction may have taken this revision by now."""
+        """Whether this revision may have been compacted."""
         return revision < self.compacting
 
 
@@ -80,9 +80,9 @@ class Replay:
         self._events = list(events)
 
     def check(self, record: Record, final: Snapshot) -> None:
-        """Raises AssertionError for the first reply that is not true, and if the end is not what the list says."""
+        """Raises AssertionError for the first wrong response, or if the final state differs from the list."""
         self._check_writes(record)
-        self._check_seen(record.seen)
+        self._check_reads(record.reads)
         state = _State(self._start.objects)
         for event in self._events:
             if event.kv.mod_revision <= final.revision:
@@ -90,20 +90,20 @@ class Replay:
         assert state.objects == final.objects, "the watch and the final list differ"
 
     def _check_writes(self, record: Record) -> None:
-        told: dict[int, list[kv_pb2.Event]] = defaultdict(list)
+        delivered: dict[int, list[kv_pb2.Event]] = defaultdict(list)
         for event in self._events:
-            told[event.kv.mod_revision].append(event)
+            delivered[event.kv.mod_revision].append(event)
         for revision, write in record.writes.items():
-            events = told.pop(revision, [])
-            assert len(events) == 1, f"{len(events)} events tell of {write.key!r}, acknowledged with {revision}"
+            events = delivered.pop(revision, [])
+            assert len(events) == 1, f"{len(events)} events for {write.key!r}, acknowledged with {revision}"
             assert _is_of(events[0], write), f"revision {revision} is {events[0]}, acknowledged was {write}"
-        for revision, events in told.items():
+        for revision, events in delivered.items():
             if len(events) == 1 and any(_is_of(events[0], write) for write in record.unknown):
                 continue
             self._check_expiry(revision, events, record)
 
     def _check_expiry(self, revision: int, events: list[kv_pb2.Event], record: Record) -> None:
-        """L-11, W-55: a change without a write is a lease that ran out, all its keys in one revision, sorted."""
+        """L-11, W-55: a change without a write must be a lease expiry, with all its keys in one revision, sorted."""
         keys = [event.kv.key for event in events]
         leases = {event.prev_kv.lease for event in events}
         assert all(event.type != PUT for event in events), f"no write made revision {revision}: {keys}"
@@ -116,11 +116,11 @@ class Replay:
                 before.apply(event)
         (lease,) = leases
         held = sorted(key for key, kv in before.objects.items() if kv.lease == lease)
-        assert keys == held, f"lease {lease:x} had {held} and took {keys} with it"
+        assert keys == held, f"lease {lease:x} had {held} but its expiry deleted {keys}"
 
-    def _check_seen(self, seen: Iterable[Seen]) -> None:
+    def _check_reads(self, reads: Iterable[Read]) -> None:
         state, place = _State(self._start.objects), 0
-        for each in sorted(seen, key=lambda each: each.revision):
+        for each in sorted(reads, key=lambda each: each.revision):
             assert each.revision >= self._start.revision, "the history began before the load"
             while place < len(self._events) and self._events[place].kv.mod_revision <= each.revision:
                 state.apply(self._events[place])
@@ -144,22 +144,22 @@ class _State:
             if not there:
                 self._keys.insert(place, key)
         else:
-            assert there, f"{key!r} is deleted at {event.kv.mod_revision}, and is not there"
+            assert there, f"{key!r} is deleted at {event.kv.mod_revision} but does not exist"
             del self.objects[key]
             del self._keys[place]
 
-    def check(self, seen: Seen) -> None:
-        first = bisect.bisect_left(self._keys, seen.start)
-        last = bisect.bisect_left(self._keys, seen.end or seen.start + b"\0")
-        where = f"{seen.who}: {seen.start!r} to {seen.end!r} at revision {seen.revision}"
-        assert seen.total == last - first, f"{where}: {seen.total} keys were counted, there are {last - first}"
-        if seen.kvs is not None:
-            keys = self._keys[first : first + len(seen.kvs)]
-            assert list(seen.kvs) == [self.objects[key] for key in keys], f"{where}: not what was there"
+    def check(self, read: Read) -> None:
+        first = bisect.bisect_left(self._keys, read.start)
+        last = bisect.bisect_left(self._keys, read.end or read.start + b"\0")
+        where = f"{read.who}: {read.start!r} to {read.end!r} at revision {read.revision}"
+        assert read.total == last - first, f"{where}: {read.total} keys were counted, there are {last - first}"
+        if read.kvs is not None:
+            keys = self._keys[first : first + len(read.kvs)]
+            assert list(read.kvs) == [self.objects[key] for key in keys], f"{where}: wrong contents"
 
 
 def _is_of(event: kv_pb2.Event, write: Write) -> bool:
-    """Whether the event is what this write would do: also the comparison must have held."""
+    """Whether the event is the effect of this write, including that its comparison held."""
     before = event.prev_kv.mod_revision if event.HasField("prev_kv") else 0
     if event.kv.key != write.key or before != write.expected:
         return False

@@ -1,7 +1,6 @@
-"""The calls that kube-apiserver makes on its store, in exactly its forms (contract section 14.1).
+"""The calls that kube-apiserver makes to its store, in exactly its form (contract section 14.1).
 
-Owns the requests, and the checks that every single reply must pass whatever was written before. Knows no history:
-whether a reply is true, and not only well formed, is judged in kube_replay.py.
+Each response is checked for being well formed. `replay` checks whether it is also correct.
 """
 
 from __future__ import annotations
@@ -18,28 +17,26 @@ from tests.support.member_client import Code, rejection_of
 
 COMPACT_KEY: Final = b"compact_rev_key"
 HEALTH_KEY: Final = b"/registry/health"
-HEALTH_LIMIT_S: Final = 2.0
-STATUS_LIMIT_S: Final = 2.0
-CALL_LIMIT_S: Final = 20.0
+CALL_TIMEOUT_S: Final = 20.0
 
 COMPACTED: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
-"""K8-06: the apiserver compares the text, and answers 410 Expired."""
+"""K8-06: the apiserver compares the text, and returns 410 Expired."""
 FUTURE: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 """K8-07: "Too large resource version"."""
 DROPPED: Final = (Code.UNKNOWN, "raft proposal dropped")
-"""G-54: the leader is handing over. Nothing was done."""
+"""G-54: a leadership transfer is in progress. The request had no effect."""
 LEASE_NOT_FOUND: Final = (Code.NOT_FOUND, "etcdserver: requested lease not found")
 UNKNOWN_OUTCOME: Final = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED})
 
 _SEMVER: Final = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(?:-[0-9A-Za-z.-]+)?(?:\+[0-9A-Za-z.-]+)?")
 
 
-class Answer(NamedTuple):
-    """What an optimistic transaction gave."""
+class TxnResult(NamedTuple):
+    """The result of an optimistic transaction."""
 
     succeeded: bool
     revision: int
-    """Of the header the apiserver takes: the new mod_revision, or the deletion's, or the store's on failure."""
+    """The header revision: that of the put or the deletion, or the store's current one on failure."""
     kv: kv_pb2.KeyValue | None
     """What the Else branch read; None also if it found nothing."""
 
@@ -56,12 +53,12 @@ class Page(NamedTuple):
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The key behind all keys with this prefix, which does not end in 0xff."""
+    """The range end for this prefix, which must not end in 0xff."""
     return prefix[:-1] + bytes([prefix[-1] + 1])
 
 
 def parse_version(text: str) -> tuple[int, int, int]:
-    """(major, minor, patch). Raises AssertionError for what a semver parser would refuse (K8-13)."""
+    """(major, minor, patch). Raises AssertionError if a semver parser would reject it (K8-13)."""
     match = _SEMVER.fullmatch(text)
     assert match, f"Status.version {text!r} is not a semantic version; the apiserver turns the feature off"
     return int(match[1]), int(match[2]), int(match[3])
@@ -73,7 +70,7 @@ def serves_progress_requests(version: tuple[int, int, int]) -> bool:
 
 
 class KubeStore:
-    """One apiserver's client: a channel that goes round robin over the endpoints (K8-20), and nothing remembered."""
+    """One apiserver's client: a stateless round-robin channel over the endpoints (K8-20)."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         target = "ipv4:" + ",".join(endpoints)
@@ -92,9 +89,9 @@ class KubeStore:
 
     # reads
 
-    def get(self, key: bytes, revision: int = 0, limit: int = 0, limit_s: float = CALL_LIMIT_S) -> Page:
+    def get(self, key: bytes, revision: int = 0, limit: int = 0) -> Page:
         """One key; the page has one KeyValue or none."""
-        page = self._range(limit_s, key=key, revision=revision, limit=limit)
+        page = self._range(key=key, revision=revision, limit=limit)
         assert [kv.key for kv in page.kvs] in ([], [key])
         assert (page.more, page.total) == (False, len(page.kvs))
         return page
@@ -102,27 +99,27 @@ class KubeStore:
     def page(self, prefix: bytes, limit: int, revision: int = 0, continue_key: bytes = b"") -> Page:
         """One page of a list: from the prefix or from a continue key on (K8-04). limit 0: everything."""
         start = continue_key or prefix
-        page = self._range(CALL_LIMIT_S, key=start, range_end=prefix_end(prefix), limit=limit, revision=revision)
+        page = self._range(key=start, range_end=prefix_end(prefix), limit=limit, revision=revision)
         keys = [kv.key for kv in page.kvs]
         assert keys == sorted(set(keys))
         assert not limit or len(keys) <= limit
-        assert page.more == (page.total > len(keys)), "more and count must say the same"
+        assert page.more == (page.total > len(keys)), "more and count must agree"
         assert not page.more or len(keys) == limit, "a page is full unless it is the last"
         return page
 
     def count(self, prefix: bytes) -> Page:
         """How many keys there are; kvs are empty."""
-        page = self._range(CALL_LIMIT_S, key=prefix, range_end=prefix_end(prefix), count_only=True)
+        page = self._range(key=prefix, range_end=prefix_end(prefix), count_only=True)
         assert (page.kvs, page.more) == ([], False)
         return page
 
     def health(self) -> None:
         """The request behind livez and readyz of an apiserver. Raises grpc.RpcError."""
-        self.get(HEALTH_KEY, limit_s=HEALTH_LIMIT_S)
+        self.get(HEALTH_KEY)
 
     def status(self) -> rpc_pb2.StatusResponse:
         """Size metric and feature check (K8-13, K8-14, K8-23)."""
-        status = self.calls.Maintenance.Status(rpc_pb2.StatusRequest(), timeout=STATUS_LIMIT_S)
+        status = self.calls.Maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_TIMEOUT_S)
         assert isinstance(status, rpc_pb2.StatusResponse)
         assert status.dbSize > 0
         parse_version(status.version)
@@ -130,15 +127,15 @@ class KubeStore:
 
     # optimistic transactions
 
-    def create(self, key: bytes, value: bytes, lease: int = 0) -> Answer:
+    def create(self, key: bytes, value: bytes, lease: int = 0) -> TxnResult:
         return self.put(key, value, 0, lease)
 
-    def put(self, key: bytes, value: bytes, expected: int, lease: int = 0, get_on_failure: bool = True) -> Answer:
+    def put(self, key: bytes, value: bytes, expected: int, lease: int = 0, get_on_failure: bool = True) -> TxnResult:
         """If mod_revision(key) == expected, put; else get it, or nothing (K8-26). expected 0: create."""
         put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease))
         return self._optimistic(key, expected, put, get_on_failure)
 
-    def delete(self, key: bytes, expected: int, get_on_failure: bool = True) -> Answer:
+    def delete(self, key: bytes, expected: int, get_on_failure: bool = True) -> TxnResult:
         delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
         return self._optimistic(key, expected, delete, get_on_failure)
 
@@ -146,61 +143,61 @@ class KubeStore:
 
     def grant(self, ttl_s: int) -> int:
         """A new lease's id."""
-        granted = self.calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=ttl_s), timeout=CALL_LIMIT_S)
+        granted = self.calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=ttl_s), timeout=CALL_TIMEOUT_S)
         assert isinstance(granted, rpc_pb2.LeaseGrantResponse)
         assert granted.ID > 0
         assert ttl_s <= granted.TTL
         return granted.ID
 
-    def compact_turn(self, turn: int, revision: int) -> tuple[bool, int, int]:
-        """The compactor's transaction (K8-18): (whether this apiserver compacts, the next turn, current revision)."""
-        compare = rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=turn)
+    def compaction_round(self, round_number: int, revision: int) -> tuple[bool, int, int]:
+        """The compactor's transaction (K8-18). Returns (whether this apiserver won, the next round, the revision)."""
+        compare = rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=round_number)
         put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=COMPACT_KEY, value=b"%d" % revision))
         get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=COMPACT_KEY))
         request = rpc_pb2.TxnRequest(compare=[compare], success=[put], failure=[get])
-        answer = self._txn(request)
-        if answer.succeeded:
-            assert answer.responses[0].HasField("response_put")
-            return True, turn + 1, answer.header.revision
-        (kv,) = answer.responses[0].response_range.kvs
-        assert kv.version != turn
+        reply = self._txn(request)
+        if reply.succeeded:
+            assert reply.responses[0].HasField("response_put")
+            return True, round_number + 1, reply.header.revision
+        (kv,) = reply.responses[0].response_range.kvs
+        assert kv.version != round_number
         int(kv.value)
-        return False, kv.version, answer.header.revision
+        return False, kv.version, reply.header.revision
 
     def compact(self, revision: int) -> None:
         """Compact without waiting for the deletion. Raises grpc.RpcError."""
         request = rpc_pb2.CompactionRequest(revision=revision, physical=False)
-        answer = self.calls.KV.Compact(request, timeout=CALL_LIMIT_S)
-        assert answer.header.revision >= revision
+        reply = self.calls.KV.Compact(request, timeout=CALL_TIMEOUT_S)
+        assert reply.header.revision >= revision
 
-    def _range(self, limit_s: float, **fields: Any) -> Page:
-        answer = self.calls.KV.Range(rpc_pb2.RangeRequest(**fields), timeout=limit_s)
-        assert answer.HasField("header"), "K8-02: the apiserver takes the revision from the header"
-        assert answer.header.revision > 0
-        return Page(list(answer.kvs), answer.count, answer.more, answer.header.revision)
+    def _range(self, **fields: Any) -> Page:
+        reply = self.calls.KV.Range(rpc_pb2.RangeRequest(**fields), timeout=CALL_TIMEOUT_S)
+        assert reply.HasField("header"), "K8-02: the apiserver takes the revision from the header"
+        assert reply.header.revision > 0
+        return Page(list(reply.kvs), reply.count, reply.more, reply.header.revision)
 
     def _txn(self, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-        answer = self.calls.KV.Txn(request, timeout=CALL_LIMIT_S)
-        assert isinstance(answer, rpc_pb2.TxnResponse)
-        assert answer.HasField("header")
-        return answer
+        reply = self.calls.KV.Txn(request, timeout=CALL_TIMEOUT_S)
+        assert isinstance(reply, rpc_pb2.TxnResponse)
+        assert reply.HasField("header")
+        return reply
 
-    def _optimistic(self, key: bytes, expected: int, change: rpc_pb2.RequestOp, get_on_failure: bool) -> Answer:
+    def _optimistic(self, key: bytes, expected: int, change: rpc_pb2.RequestOp, get_on_failure: bool) -> TxnResult:
         compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.MOD, mod_revision=expected)
         get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
         request = rpc_pb2.TxnRequest(compare=[compare], success=[change], failure=[get] if get_on_failure else [])
-        answer = self._txn(request)
-        if answer.succeeded:
-            return _done(answer, change)
+        reply = self._txn(request)
+        if reply.succeeded:
+            return _done(reply, change)
         if not get_on_failure:
-            assert not answer.responses, "K8-26: without a get the else branch is empty, and so is its answer"
-            return Answer(False, answer.header.revision, None)
-        return _lost(answer, key, expected)
+            assert not reply.responses, "K8-26: without a get the else branch is empty, and so is its response"
+            return TxnResult(False, reply.header.revision, None)
+        return _lost(reply, key, expected)
 
 
-def _done(answer: rpc_pb2.TxnResponse, change: rpc_pb2.RequestOp) -> Answer:
-    """K8-08, K8-09: one response, of the change's own kind, with a header of the same revision as the answer's."""
-    (response,) = answer.responses
+def _done(reply: rpc_pb2.TxnResponse, change: rpc_pb2.RequestOp) -> TxnResult:
+    """K8-08, K8-09: one response of the matching kind, whose header has the transaction's revision."""
+    (response,) = reply.responses
     if change.HasField("request_put"):
         assert response.HasField("response_put")
         header = response.response_put.header
@@ -210,26 +207,26 @@ def _done(answer: rpc_pb2.TxnResponse, change: rpc_pb2.RequestOp) -> Answer:
         assert response.response_delete_range.HasField("header")
         assert response.response_delete_range.deleted == 1
         header = response.response_delete_range.header
-    assert header.revision == answer.header.revision > 0
-    return Answer(True, header.revision, None)
+    assert header.revision == reply.header.revision > 0
+    return TxnResult(True, header.revision, None)
 
 
-def _lost(answer: rpc_pb2.TxnResponse, key: bytes, expected: int) -> Answer:
+def _lost(reply: rpc_pb2.TxnResponse, key: bytes, expected: int) -> TxnResult:
     """K8-08: the range of the Else branch, with the one key or without it."""
-    (response,) = answer.responses
+    (response,) = reply.responses
     assert response.HasField("response_range")
     assert response.response_range.HasField("header")
     kvs = response.response_range.kvs
     assert len(kvs) <= 1
     if not kvs:
-        assert expected != 0, "a key that is not there has mod_revision 0: the comparison had to succeed"
-        return Answer(False, answer.header.revision, None)
+        assert expected != 0, "a missing key has mod_revision 0: the comparison had to succeed"
+        return TxnResult(False, reply.header.revision, None)
     assert kvs[0].key == key
     assert kvs[0].mod_revision != expected
-    assert kvs[0].mod_revision <= answer.header.revision
-    return Answer(False, answer.header.revision, kvs[0])
+    assert kvs[0].mod_revision <= reply.header.revision
+    return TxnResult(False, reply.header.revision, kvs[0])
 
 
 def is_unknown(error: grpc.RpcError) -> bool:
-    """Whether a write that ended so may have been done all the same: the member died, or lost its leader."""
+    """Whether a write that failed with this error may still have been applied."""
     return rejection_of(error)[0] in UNKNOWN_OUTCOME

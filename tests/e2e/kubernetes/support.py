@@ -1,4 +1,4 @@
-"""What the tests of this folder run against: members, and what an apiserver would have found out about them."""
+"""The members under test, and the features that an apiserver would detect in them."""
 
 from dataclasses import dataclass
 

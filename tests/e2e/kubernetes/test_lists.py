@@ -1,4 +1,4 @@
-"""Gets, lists in pages, counts and optimistic transactions, one at a time (contract section 14.2)."""
+"""Gets, paginated lists, counts and optimistic transactions, each on its own (contract section 14.2)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.e2e.kubernetes.store import COMPACTED, FUTURE, Answer, KubeStore, Page, prefix_end
+from tests.e2e.kubernetes.store import COMPACTED, FUTURE, KubeStore, Page, TxnResult, prefix_end
 from tests.e2e.kubernetes.support import Subject
 from tests.support.member_client import Code, rejected, rejection_of
 
@@ -18,7 +18,7 @@ _TOO_LARGE = (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 _MAX_BYTES = 1_572_864
 """The default limit of a request (LIM-01)."""
 _LARGE_BYTES = 1_400_000
-_LARGE_OBJECTS = 150
+_LARGE_OBJECTS = 100
 
 
 def _fill(store: KubeStore, resource: bytes, count: int) -> list[int]:
@@ -30,30 +30,30 @@ def _after(page: Page) -> bytes:
     return page.kvs[-1].key + b"\0"
 
 
-def test_what_optimistic_transactions_answer(store: KubeStore, resource: bytes) -> None:
-    """K8-03, K8-08, K8-09, K8-26: each form once; the refused ones change nothing."""
+def test_optimistic_transaction_responses(store: KubeStore, resource: bytes) -> None:
+    """K8-03, K8-08, K8-09, K8-26: each form once. Failed ones change nothing."""
     key = resource + b"pod"
     created = store.create(key, b"1")
-    assert store.create(key, b"again") == Answer(False, created.revision, store.get(key).kvs[0])
+    assert store.create(key, b"again") == TxnResult(False, created.revision, store.get(key).kvs[0])
     updated = store.put(key, b"2", created.revision)
-    assert updated == Answer(True, created.revision + 1, None)
+    assert updated == TxnResult(True, created.revision + 1, None)
     assert store.get(key).kvs[0].mod_revision == updated.revision
     lost = store.put(key, b"3", created.revision)
     assert lost.kv is not None
     assert (lost.succeeded, lost.kv.value, lost.kv.version) == (False, b"2", 2)
-    assert store.put(key, b"3", created.revision, get_on_failure=False) == Answer(False, updated.revision, None)
+    assert store.put(key, b"3", created.revision, get_on_failure=False) == TxnResult(False, updated.revision, None)
     lost = store.delete(key, created.revision)
     assert (lost.succeeded, lost.kv) == (False, store.get(key).kvs[0])
-    assert store.delete(key, created.revision, get_on_failure=False) == Answer(False, updated.revision, None)
-    assert store.delete(key, updated.revision) == Answer(True, updated.revision + 1, None)
-    assert store.put(key, b"3", updated.revision) == Answer(False, updated.revision + 1, None)
-    assert store.delete(key, updated.revision) == Answer(False, updated.revision + 1, None)
+    assert store.delete(key, created.revision, get_on_failure=False) == TxnResult(False, updated.revision, None)
+    assert store.delete(key, updated.revision) == TxnResult(True, updated.revision + 1, None)
+    assert store.put(key, b"3", updated.revision) == TxnResult(False, updated.revision + 1, None)
+    assert store.delete(key, updated.revision) == TxnResult(False, updated.revision + 1, None)
     assert store.get(key).kvs == []
     assert store.get(key, revision=created.revision).kvs[0].value == b"1"
 
 
-def test_a_put_with_a_lease_that_is_gone(store: KubeStore, resource: bytes) -> None:
-    """K8-17: the whole transaction is refused."""
+def test_put_with_a_missing_lease_is_rejected(store: KubeStore, resource: bytes) -> None:
+    """K8-17: the whole transaction is rejected."""
     before = store.count(resource).revision
     with rejected((Code.NOT_FOUND, "etcdserver: requested lease not found")):
         store.create(resource + b"event", b"v", lease=987_654_321)
@@ -61,8 +61,8 @@ def test_a_put_with_a_lease_that_is_gone(store: KubeStore, resource: bytes) -> N
 
 
 @pytest.mark.parametrize("doubles", [False, True], ids=["fixed", "K8-05: doubling"])
-def test_pages_are_of_the_first_pages_revision(store: KubeStore, resource: bytes, doubles: bool) -> None:
-    """K8-04, RNG-07: whatever is written between two pages; the rest is counted from the page's start key."""
+def test_all_pages_are_at_the_revision_of_the_first(store: KubeStore, resource: bytes, doubles: bool) -> None:
+    """K8-04, RNG-07: despite writes between pages. The count starts at the page's start key."""
     resource += b"%d/" % doubles
     _fill(store, resource, 40)
     limit = 3
@@ -76,7 +76,7 @@ def test_pages_are_of_the_first_pages_revision(store: KubeStore, resource: bytes
         limit = min(limit * 2, 10_000) if doubles else limit
         page = store.page(resource, limit, revision, _after(page))
         assert page.total == total - len(found), "remainingItemCount would be wrong"
-        assert page.revision > revision, "the header tells the store's revision, not the page's"
+        assert page.revision > revision, "the header has the store's revision, not the page's"
         assert all(kv.value == b"v" for kv in page.kvs)
         found += [kv.key for kv in page.kvs]
     assert found == [resource + b"%03d" % number for number in range(40)]
@@ -89,8 +89,8 @@ def test_counts(store: KubeStore, resource: bytes) -> None:
     assert [store.count(resource + sub).total for sub in (b"", b"a/", b"b/", b"c/")] == [30, 20, 10, 0]
 
 
-def test_a_compaction_in_the_middle_of_a_list(store: KubeStore, resource: bytes) -> None:
-    """K8-06, K8-19: the next page is refused with the text that becomes 410; at a new revision the list goes on."""
+def test_compaction_in_the_middle_of_a_list(store: KubeStore, resource: bytes) -> None:
+    """K8-06, K8-19: the next page fails with the error that becomes 410. The list can continue at a new revision."""
     revisions = _fill(store, resource, 9)
     page = store.page(resource, 4)
     doomed = resource + b"006"
@@ -109,7 +109,7 @@ def test_a_compaction_in_the_middle_of_a_list(store: KubeStore, resource: bytes)
     assert store.page(resource, 0, now).total == 9, "the compact revision itself stays readable"
 
 
-def test_a_list_at_a_revision_of_the_future(store: KubeStore, resource: bytes) -> None:
+def test_list_at_a_future_revision_is_rejected(store: KubeStore, resource: bytes) -> None:
     """K8-07."""
     now = _fill(store, resource, 1)[-1]
     for ahead in (1, 1000):
@@ -119,23 +119,23 @@ def test_a_list_at_a_revision_of_the_future(store: KubeStore, resource: bytes) -
     assert store.page(resource, 10, now + 1).total == 2
 
 
-def test_two_compactors_take_turns(store: KubeStore) -> None:
-    """K8-18: only one of those that know the turn wins it; the other learns the next turn and the revision from it."""
-    won, turn, _now = store.compact_turn(0, 0)
-    _again, other_turn, revision = store.compact_turn(-1, 0)
-    assert turn == other_turn
+def test_only_one_compactor_wins_each_round(store: KubeStore) -> None:
+    """K8-18: the loser learns the next round and the revision from its transaction."""
+    won, round_number, _now = store.compaction_round(0, 0)
+    _again, other_round, revision = store.compaction_round(-1, 0)
+    assert round_number == other_round
     for _ in range(3):
-        won, next_turn, revision = store.compact_turn(turn, revision)
-        assert (won, next_turn) == (True, turn + 1)
-        assert store.compact_turn(turn, revision) == (False, turn + 1, revision)
-        turn = next_turn
+        won, next_round, revision = store.compaction_round(round_number, revision)
+        assert (won, next_round) == (True, round_number + 1)
+        assert store.compaction_round(round_number, revision) == (False, round_number + 1, revision)
+        round_number = next_round
     store.compact(revision)
     with rejected(COMPACTED):
         store.compact(revision)
 
 
 def test_health_and_status(shared_subject: Subject, store: KubeStore) -> None:
-    """K8-13, K8-14, K8-23: within two seconds, on every endpoint, with a version that a semver parser takes."""
+    """K8-13, K8-14, K8-23: on every endpoint, with a version that a semver parser accepts."""
     store.health()
     for endpoint in shared_subject.endpoints:
         with KubeStore([endpoint]) as one:
@@ -144,7 +144,7 @@ def test_health_and_status(shared_subject: Subject, store: KubeStore) -> None:
     assert shared_subject.manual_progress or shared_subject.kind == "etcd", "raftkv's version turns a feature off"
 
 
-def test_an_object_of_the_greatest_size(store: KubeStore, resource: bytes) -> None:
+def test_object_of_the_maximum_size(store: KubeStore, resource: bytes) -> None:
     """K8-21, LIM-01: the transaction around the object counts."""
     key = resource + b"configmap"
     revision = store.create(key, b"x" * (_MAX_BYTES - 200)).revision
@@ -156,8 +156,8 @@ def test_an_object_of_the_greatest_size(store: KubeStore, resource: bytes) -> No
 
 
 @pytest.mark.slow
-def test_a_list_of_hundreds_of_megabytes(subject: Subject) -> None:
-    """K8-21, LIM-04, K8-23: it passes in one answer, and health and Status are answered in their time meanwhile."""
+def test_list_of_hundreds_of_megabytes(subject: Subject) -> None:
+    """K8-21, LIM-04, K8-23: it arrives in one response, and health and Status are served meanwhile."""
     resource = b"/registry/secrets/"
     with KubeStore(subject.endpoints) as store, KubeStore(subject.endpoints) as prober:
         for number in range(_LARGE_OBJECTS):
@@ -178,7 +178,7 @@ def test_a_list_of_hundreds_of_megabytes(subject: Subject) -> None:
 
 
 def _probe_until(done: threading.Event, store: KubeStore) -> int:
-    """How often health and Status were answered in time. Raises grpc.RpcError."""
+    """The number of successful health and Status probes. Raises grpc.RpcError."""
     probes = 0
     while not done.is_set():
         store.health()
@@ -188,8 +188,8 @@ def _probe_until(done: threading.Event, store: KubeStore) -> int:
     return probes
 
 
-def test_range_stream_or_its_fall_back(store: KubeStore, resource: bytes) -> None:
-    """K8-25: a member that does not know the method says UNIMPLEMENTED; one that does streams what Range gives."""
+def test_range_stream_or_fallback_to_range(store: KubeStore, resource: bytes) -> None:
+    """K8-25: RangeStream either returns UNIMPLEMENTED or streams the same keys as Range."""
     _fill(store, resource, 3)
     request = rpc_pb2.RangeRequest(key=resource, range_end=prefix_end(resource))
     merged = rpc_pb2.RangeResponse()

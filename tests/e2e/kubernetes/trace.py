@@ -1,7 +1,6 @@
-"""What a cluster's apiservers do all day, all of it at once: the load of a trace.
+"""The workload of a trace: everything that a cluster's apiservers do, concurrently.
 
-Owns the threads and what each does in a loop. Every reply goes into the record; whether it was true is judged
-afterwards, in kube_replay.py. A thread that breaks on something keeps it, and `stop` raises it.
+Every response is recorded, and `replay` checks it afterwards. A thread that fails keeps its exception for `stop`.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import grpc
 
 from raftkv.pb import kv_pb2
 from tests.e2e.kubernetes.cache import WatchCache
-from tests.e2e.kubernetes.replay import Record, Seen, Write
+from tests.e2e.kubernetes.replay import Read, Record, Write
 from tests.e2e.kubernetes.store import (
     COMPACTED,
     DROPPED,
@@ -40,15 +39,15 @@ NAMESPACES: Final = b"/registry/namespaces/"
 _PODS: Final = 60
 _PAGE: Final = 7
 _COMPACT_EVERY_S: Final = 0.4
-"""In place of the five minutes between two compactions."""
+"""Five minutes in Kubernetes."""
 _EVENT_TTL_S: Final = 2
-"""In place of an hour."""
+"""An hour in Kubernetes."""
 _LEASE_KEYS: Final = 25
-"""In place of the thousand keys that may share a lease."""
+"""A thousand keys may share a lease in Kubernetes."""
 
 
 def kube_object(kind: str, name: str, generation: int) -> bytes:
-    """A stored object: unlike any other that this name ever had."""
+    """A stored object that differs from every other generation of this name."""
     meta = {"name": name, "uid": f"{kind}-{name}", "generation": generation, "labels": {"app": name[-1]}}
     return b"k8s\x00" + json.dumps({"kind": kind, "metadata": meta, "spec": "x" * (generation * 37 % 900)}).encode()
 
@@ -75,20 +74,20 @@ class SharedLeases:
         return self._lease
 
     def forget(self) -> None:
-        """The lease has run out under our hands."""
+        """Stop using the current lease, which may have expired."""
         self._until = 0.0
 
 
 class Trace:
-    """All the load on one subject. A context manager; `stop` ends it and raises what went wrong.
+    """The whole workload on one subject. A context manager; `stop` stops it and raises any failure.
 
-    may_fail: writes and reads may end without an answer, because members die.
+    `may_fail`: calls may fail without a response, because members are killed.
     """
 
     def __init__(self, endpoints: Sequence[str], recorder: WatchCache, seed: int, may_fail: bool) -> None:
         self.record = Record()
         self.conflicts = 0
-        self.lists_cut_short = 0
+        self.interrupted_lists = 0
         self.compactions: list[int] = []
         self.outages = 0
         self.caches: list[WatchCache] = []
@@ -97,7 +96,7 @@ class Trace:
         self._seed = seed
         self._may_fail = may_fail
         self._stopping = threading.Event()
-        self._broken: list[BaseException] = []
+        self._failure: list[BaseException] = []
         self._threads: list[threading.Thread] = []
         self._stores: list[KubeStore] = []
 
@@ -129,19 +128,19 @@ class Trace:
 
     def stop(self) -> None:
         self._end()
-        if self._broken:
-            raise self._broken[0]
+        if self._failure:
+            raise self._failure[0]
         for cache in self.caches:
             cache.check()
 
     def check(self) -> None:
-        """Raises what went wrong so far."""
-        if self._broken:
-            raise self._broken[0]
+        """Raise the first failure so far."""
+        if self._failure:
+            raise self._failure[0]
         self._recorder.check()
 
     def wait_writes(self, more: int, timeout_s: float = 60.0) -> None:
-        """Until so many more writes are acknowledged."""
+        """Wait until `more` further writes are acknowledged."""
         target = len(self.record.writes) + more
         self.record.wait_writes(target, timeout_s)
         self.check()
@@ -161,20 +160,20 @@ class Trace:
         for thread in self._threads:
             thread.join()
 
-    def _run(self, turn: Callable[[], None], pause_s: float) -> None:
+    def _run(self, step: Callable[[], None], pause_s: float) -> None:
         def repeat() -> None:
             try:
                 while not self._stopping.wait(pause_s):
-                    self._try(turn)
+                    self._try(step)
             except BaseException as error:
-                self._broken.append(error)
+                self._failure.append(error)
 
         self._threads.append(threading.Thread(target=repeat))
         self._threads[-1].start()
 
-    def _try(self, turn: Callable[[], None]) -> None:
+    def _try(self, step: Callable[[], None]) -> None:
         try:
-            turn()
+            step()
         except grpc.RpcError as error:
             if not (self._may_fail and (is_unknown(error) or rejection_of(error) == DROPPED)):
                 raise
@@ -183,7 +182,7 @@ class Trace:
     # writers
 
     def _write(self, store: KubeStore, write: Write) -> tuple[int, bytes] | None:
-        """One optimistic transaction. What is known of the key then: (mod_revision, value), or None if it is gone."""
+        """Run one optimistic transaction. Returns the key's (mod_revision, value), or None if it does not exist."""
         try:
             if write.value is None:
                 response = store.delete(write.key, write.expected)
@@ -197,16 +196,16 @@ class Trace:
             self.record.acknowledge(response.revision, write)
             return None if write.value is None else (response.revision, write.value)
         self.conflicts += 1
-        self._saw("the Else branch", response.revision, write.key, b"", [response.kv] if response.kv else [])
+        self._record_read("the Else branch", response.revision, write.key, b"", [response.kv] if response.kv else [])
         return (response.kv.mod_revision, response.kv.value) if response.kv else None
 
     def _pods(self, store: KubeStore, number: int) -> Callable[[], None]:
-        """Create, update and delete what the other one creates, updates and deletes too: half of it conflicts."""
+        """Create, update and delete the same pods as the other apiserver, so that about half of the writes conflict."""
         rng = random.Random(self._seed + number)
         known: dict[bytes, tuple[int, bytes]] = {}
         generations = itertools.count(number, 2)
 
-        def turn() -> None:
+        def step() -> None:
             name = f"pod-{rng.randrange(_PODS):03}"
             key = PODS + b"default/" + name.encode()
             revision, _value = known.pop(key, (0, b""))
@@ -216,17 +215,17 @@ class Trace:
             if state is not None:
                 known[key] = state
 
-        return turn
+        return step
 
     def _config_maps(self, store: KubeStore) -> Callable[[], None]:
-        """No other client writes here: each write succeeds, and what a get gives is the value put last."""
+        """No other client writes these keys, so each write succeeds and each get returns the last value."""
         known: dict[bytes, tuple[int, bytes]] = {}
         generations = itertools.count()
 
-        def turn() -> None:
+        def step() -> None:
             generation = next(generations)
             key = CONFIG_MAPS + b"kube-system/map-%02d" % (generation % 30)
-            if key not in known:  # the first write, or one whose answer never came
+            if key not in known:  # the first write, or after one that got no response
                 page = self._get(store, key)
                 known[key] = (page.mod_revision, page.value) if page else (0, b"")
             revision, _value = known.pop(key)
@@ -237,14 +236,14 @@ class Trace:
             assert state[1] == write.value or state[1] in late, "a key that only one client writes was changed"
             known[key] = state
 
-        return turn
+        return step
 
     def _events(self, store: KubeStore) -> Callable[[], None]:
-        """Objects that leases take away again."""
+        """Objects that are deleted when their lease expires."""
         leases = SharedLeases(store, self.record, _EVENT_TTL_S)
         numbers = itertools.count()
 
-        def turn() -> None:
+        def step() -> None:
             number = next(numbers)
             key = EVENTS + b"default/event-%06d" % number
             try:
@@ -254,25 +253,25 @@ class Trace:
                 if rejection_of(error) != LEASE_NOT_FOUND:
                     raise
 
-        return turn
+        return step
 
     # readers
 
-    def _saw(
+    def _record_read(
         self, who: str, revision: int, start: bytes, end: bytes, kvs: Sequence[kv_pb2.KeyValue] | None, count: int = -1
     ) -> None:
         total = len(kvs) if kvs is not None and count < 0 else count
-        self.record.seen.append(Seen(who, revision, start, end, kvs, total))
+        self.record.reads.append(Read(who, revision, start, end, kvs, total))
 
     def _get(self, store: KubeStore, key: bytes) -> kv_pb2.KeyValue | None:
         page = store.get(key, limit=1)
-        self._saw("a get", page.revision, key, b"", page.kvs)
+        self._record_read("a get", page.revision, key, b"", page.kvs)
         return page.kvs[0] if page.kvs else None
 
     def _lists(self, store: KubeStore) -> Callable[[], None]:
         """K8-04: pages at the revision of the first one, while others write. K8-06 when a compaction comes between."""
 
-        def turn() -> None:
+        def step() -> None:
             revision, continue_key, more = 0, b"", True
             while more:
                 try:
@@ -281,68 +280,68 @@ class Trace:
                     if rejection_of(error) != COMPACTED:
                         raise
                     assert self.record.is_gone(revision), f"{revision} was not compacted"
-                    self.lists_cut_short += 1
+                    self.interrupted_lists += 1
                     return
                 if revision:
                     assert page.revision >= revision
                 revision = revision or page.revision
-                self._saw("a page", revision, continue_key or PODS, prefix_end(PODS), page.kvs, page.total)
+                self._record_read("a page", revision, continue_key or PODS, prefix_end(PODS), page.kvs, page.total)
                 more = page.more
                 if more:
                     continue_key = page.kvs[-1].key + b"\0"
                     time.sleep(0.005)
 
-        return turn
+        return step
 
     def _lists_of_everything(self, store: KubeStore) -> Callable[[], None]:
-        def turn() -> None:
+        def step() -> None:
             page = store.page(REGISTRY, 0)
-            self._saw("a list", page.revision, REGISTRY, prefix_end(REGISTRY), page.kvs, page.total)
+            self._record_read("a list", page.revision, REGISTRY, prefix_end(REGISTRY), page.kvs, page.total)
 
-        return turn
+        return step
 
     def _consistent_lists(self, store: KubeStore, cache: WatchCache) -> Callable[[], None]:
-        """K8-12: an acknowledged write is in every consistent list from the cache that was asked for after it."""
+        """K8-12: a consistent list from the cache contains every write acknowledged before it started."""
 
-        def turn() -> None:
+        def step() -> None:
             # Without writes, no event brings the cache up to this revision: only progress can.
             snapshot = cache.consistent_list(store.get(HEALTH_KEY).revision)
             kvs = [kv for _key, kv in sorted(snapshot.objects.items())]
-            self._saw("a consistent list", snapshot.revision, cache.prefix, prefix_end(cache.prefix), kvs)
+            self._record_read("a consistent list", snapshot.revision, cache.prefix, prefix_end(cache.prefix), kvs)
 
-        return turn
+        return step
 
     def _counts(self, store: KubeStore) -> Callable[[], None]:
-        def turn() -> None:
+        def step() -> None:
             for prefix in (PODS, EVENTS):
                 page = store.count(prefix)
-                self._saw("a count", page.revision, prefix, prefix_end(prefix), None, page.total)
+                self._record_read("a count", page.revision, prefix, prefix_end(prefix), None, page.total)
 
-        return turn
+        return step
 
     # the rest of an apiserver
 
     @staticmethod
     def _cutting(cache: WatchCache) -> Callable[[], None]:
-        """A cache whose connection comes and goes; now and then it is away for longer than history is kept."""
+        """Disconnect a cache repeatedly, sometimes for longer than history is kept."""
         absences = itertools.cycle((0.0, 0.05, 1.2))
 
-        def turn() -> None:
+        def step() -> None:
             cache.disconnect()
             time.sleep(next(absences))
             cache.reconnect()
 
-        return turn
+        return step
 
     def _compactor(self, store: KubeStore) -> Callable[[], None]:
-        """K8-18, K8-19: the winner of the turn compacts to where the store was at the turn before."""
-        turn_number, revision = 0, 0
+        """K8-18, K8-19: the winner of each round compacts to the revision of the previous round."""
+        round_number, revision = 0, 0
 
-        def turn() -> None:
-            nonlocal turn_number, revision
-            # Never past the recorder, which is to miss nothing: as with five minutes between two compactions.
+        def step() -> None:
+            nonlocal round_number, revision
+            # Never beyond the recorder, which must miss nothing. In Kubernetes the five-minute interval ensures this.
             target = min(revision, self._recorder.revision)
-            won, turn_number, revision = store.compact_turn(turn_number, target)
+            won, round_number, revision = store.compaction_round(round_number, target)
             if not won or target == 0:
                 return
             self.record.compacting = max(self.record.compacting, target)
@@ -353,12 +352,12 @@ class Trace:
                 if rejection_of(error) != COMPACTED:
                     raise
 
-        return turn
+        return step
 
     @staticmethod
     def _health(store: KubeStore) -> Callable[[], None]:
-        def turn() -> None:
+        def step() -> None:
             store.health()
             store.status()
 
-        return turn
+        return step

@@ -1,4 +1,4 @@
-"""The tests of this folder are about what raftkv stored; the real etcd has no part in them."""
+"""These tests are about data that raftkv wrote, so they are skipped for etcd."""
 
 import shutil
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ def _raftkv_only(subject_program: Program) -> None:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[Path]:
-    """The logs of its members stay, to look into a failure. Their data goes: members preallocate."""
+    """Afterwards the members' logs are kept for debugging, but their preallocated data is deleted."""
     yield tmp_path
     for data in tmp_path.glob("**/data"):
         shutil.rmtree(data, ignore_errors=True)

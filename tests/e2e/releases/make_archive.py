@@ -14,7 +14,7 @@ from tests.support.archive_workload import write_before_kill, write_before_resta
 from tests.support.state_dump import dump_state
 
 _SLOW_COMPACTION = ("--compaction-batch-limit=10", "--compaction-sleep-interval=1h")
-"""So that it is under way still when the member is killed."""
+"""So that the compaction is still in progress when the member is killed."""
 
 
 def make(directory: Path) -> Path:
@@ -24,11 +24,11 @@ def make(directory: Path) -> Path:
         write_before_kill(member.client)
         member.kill9()
         _pack(directory / "killed.tar", directory, "data")
-    asked = directory / "asked"
-    asked.mkdir()
-    subprocess.run(["tar", "-C", asked, "-xf", directory / "killed.tar"], check=True)
-    _check_compaction_is_under_way(asked / "data" / "member" / "snap")
-    with member_on(asked) as member:
+    dumped = directory / "asked"
+    dumped.mkdir()
+    subprocess.run(["tar", "-C", dumped, "-xf", directory / "killed.tar"], check=True)
+    _check_compaction_in_progress(dumped / "data" / "member" / "snap")
+    with member_on(dumped) as member:
         responses = dump_state(member.client)
     (directory / "answers.json").write_text(json.dumps(responses, indent=0))
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=HERE, text=True).strip()
@@ -42,7 +42,7 @@ def _pack(archive: Path, directory: Path, *names: str) -> None:
     subprocess.run(["tar", "-C", directory, "--sparse", "--owner=0", "--group=0", "-caf", archive, *names], check=True)
 
 
-def _check_compaction_is_under_way(store: Path) -> None:
+def _check_compaction_in_progress(store: Path) -> None:
     backend = Backend.open(store)
     try:
         scheduled, finished = (
@@ -51,7 +51,7 @@ def _check_compaction_is_under_way(store: Path) -> None:
         )
     finally:
         backend.close()
-    assert scheduled > finished, "the compaction has ended"
+    assert scheduled > finished, "the compaction has finished"
 
 
 if __name__ == "__main__":

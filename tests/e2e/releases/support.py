@@ -1,4 +1,4 @@
-"""The archives of earlier releases, and members that serve what is in them."""
+"""The archives of earlier releases, and members that serve them."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tests.support.processes import RAFTKV, Program
 HERE: Final = Path(__file__).parent
 ARCHIVES: Final = sorted(HERE.glob("*.tar.xz"))
 NAME: Final = "n1"
-"""Of every stored member."""
+"""The name of every archived member."""
 
 
 @contextmanager
 def member_on(directory: Path, program: Program = RAFTKV, flags: Iterable[str] = ()) -> Iterator[Member]:
-    """A serving member on `directory/data`. It is stopped cleanly, unless the test has ended it."""
+    """A running member on `directory/data`. It is stopped cleanly unless the test has already stopped it."""
     member = Member(program, directory, NAME, tuple(flags))
     member.spawn()
     try:

@@ -11,7 +11,7 @@ from tests.support.backup_service import Backup
 
 
 @pytest.mark.parametrize("archive", sorted(HERE.glob("backups/*.tar.xz")), ids=lambda each: each.name)
-def test_a_stored_backup_restores_to_the_hashes_that_its_cluster_had(archive, tmp_path):
+def test_archived_backup_restores_to_the_original_hashes(archive, tmp_path):
     with tarfile.open(archive) as stored:
         stored.extractall(tmp_path, filter="data")
     backup = Backup(str(tmp_path / "backup"), "", tmp_path)

@@ -1,4 +1,4 @@
-"""This release opens what earlier ones stored, whole, and goes on with it as if it had written it itself."""
+"""This release reads all the data of earlier releases, and can modify it as if it had written it."""
 
 import subprocess
 from pathlib import Path
@@ -23,8 +23,8 @@ FULL = [archive for archive in ARCHIVES if archive.name.startswith("full-")]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=_name)
-def test_a_stored_directory_gives_the_answers_that_it_gave_then(archive: Path, directory: Path) -> None:
-    """Asked after two starts: what the first one writes, the second one has to read."""
+def test_archived_directory_has_its_original_state(archive: Path, directory: Path) -> None:
+    """Checked after two starts, because the second must read whatever the first one writes."""
     expected = unpack(archive, directory)
     for start in ("first start", "second start"):
         with member_on(directory) as member:
@@ -33,25 +33,25 @@ def test_a_stored_directory_gives_the_answers_that_it_gave_then(archive: Path, d
 
 @pytest.mark.crash
 @pytest.mark.parametrize("archive", FULL, ids=_name)
-def test_a_stored_directory_that_lives_on_has_the_history_of_a_new_one(archive: Path, directory: Path) -> None:
-    """Old records are overwritten, deleted, compared, compacted and moved, with `kill -9` in between. A new member is
-    told the same from its first request on, and neither killed nor old."""
+def test_archived_directory_can_be_modified_like_a_new_one(archive: Path, directory: Path) -> None:
+    """Old records are overwritten, deleted, compared, compacted and defragmented, with `kill -9` in between. The
+    reference is a new member that gets the same requests from the start and is never killed."""
     with member_on(directory / "new") as new:
         write_before_restart(new.client)
         write_before_kill(new.client)
-        expected_on_the_way = continue_workload(new.client, lambda: None)
+        expected_responses = continue_workload(new.client, lambda: None)
         expected = _without_ids(dump_state(new.client))
     unpack(archive, directory / "old")
     with member_on(directory / "old") as old:
-        on_the_way = continue_workload(old.client, lambda: _kill_and_start(old))
-        for number, (then, now) in enumerate(zip(expected_on_the_way, on_the_way, strict=True)):
-            assert then == now, f"answer {number}"
+        responses = continue_workload(old.client, lambda: _kill_and_start(old))
+        for number, (then, now) in enumerate(zip(expected_responses, responses, strict=True)):
+            assert then == now, f"response {number}"
         assert not differences(expected, dump_state(old.client))
         _check_old_passwords(old.client)
 
 
 def test_a_backup_of_the_first_release_is_restored(old_program: Program, directory: Path) -> None:
-    """The way back from a disaster must not end with an upgrade."""
+    """A backup from before an upgrade must remain usable for disaster recovery."""
     expected, backup, name = unpack(FULL[0], directory / "old"), directory / "backup.db", f"--name={NAME}"
     _run(old_program, "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
     cluster = f"--initial-cluster={NAME}=http://localhost:2380"
@@ -75,7 +75,7 @@ def _kill_and_start(member: Member) -> None:
 
 
 def _without_ids(responses: dict[str, object]) -> dict[str, object]:
-    return {question: response for question, response in responses.items() if question != "members"}
+    return {query: response for query, response in responses.items() if query != "members"}
 
 
 def _check_old_passwords(client: MemberClient) -> None:

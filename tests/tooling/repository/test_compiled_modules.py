@@ -18,14 +18,14 @@ def constant(name: str) -> Any:
     return ast.literal_eval(next(values))
 
 
-def test_every_pattern_names_modules() -> None:
+def test_every_pattern_matches_modules() -> None:
     assert [pattern for pattern in constant("COMPILED") if not list(TOP.glob(pattern))] == []
     assert [name for name in constant("PURE") if not list((TOP / "raftkv").glob(f"**/{name}"))] == []
 
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A checkout with one module, and a compiled copy of it that says so."""
+    """A checkout with one module, and a compiled version that prints something else."""
     shutil.copytree(TOP / "deploy/package", tmp_path / "deploy/package")
     for directory, text in (("raftkv", "source"), ("build/compiled/raftkv", "compiled")):
         (tmp_path / directory).mkdir(parents=True)
@@ -47,12 +47,12 @@ def imported(checkout: Path) -> tuple[str, str]:
     return done.stdout.strip(), done.stderr
 
 
-def test_the_compiled_modules_run_while_they_are_current(checkout: Path) -> None:
+def test_compiled_modules_run_while_they_are_current(checkout: Path) -> None:
     assert imported(checkout) == ("compiled", "")
 
 
-def test_after_a_change_the_sources_run(checkout: Path) -> None:
+def test_sources_run_after_a_change(checkout: Path) -> None:
     (checkout / "raftkv/new.py").write_text("")
-    program, said = imported(checkout)
+    program, stderr = imported(checkout)
     assert program == "source"
-    assert "make compiled" in said
+    assert "make compiled" in stderr

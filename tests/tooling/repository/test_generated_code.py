@@ -1,4 +1,4 @@
-"""Generated code is committed; these tests prove that it is what the sources say."""
+"""The committed generated code matches its sources."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 
 
-def test_messages_are_fresh(tmp_path: Path) -> None:
+def test_generated_messages_are_up_to_date(tmp_path: Path) -> None:
     """`make proto` would change nothing."""
     subprocess.run([sys.executable, str(ROOT / "protos" / "generate.py"), str(tmp_path)], check=True)
     made = {path.name: path.read_text() for path in sorted(tmp_path.iterdir())}
@@ -17,7 +17,7 @@ def test_messages_are_fresh(tmp_path: Path) -> None:
     assert not stale, f"run `make proto`: {stale}"
 
 
-def test_messages_live_in_a_pool_of_their_own() -> None:
+def test_messages_use_their_own_descriptor_pool() -> None:
     """Another client with the same message names can be imported first or second."""
     script = (
         "from google.protobuf import descriptor_pool as d\n"

@@ -1,4 +1,4 @@
-"""raftkv.system.paths, which all sources use to ask whether a file or directory exists."""
+"""raftkv.system.paths, which all sources use to check whether a file or directory exists."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from raftkv.system import paths
 ROOT = Path(__file__).parents[3]
 
 
-def test_what_is_there(tmp_path: Path) -> None:
+def test_existing_and_missing_paths(tmp_path: Path) -> None:
     file, missing, below = tmp_path / "file", tmp_path / "missing", tmp_path / "file" / "below"
     file.touch()
     assert [paths.exists(each) for each in (tmp_path, file, missing, below)] == [True, True, False, False]
@@ -20,19 +20,19 @@ def test_what_is_there(tmp_path: Path) -> None:
     assert [paths.is_file(each) for each in (tmp_path, file, missing, below)] == [False, True, False, False]
 
 
-def test_what_cannot_be_read_is_not_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member that takes its log for missing begins anew."""
+def test_unreadable_path_is_not_reported_as_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member that mistook its WAL for missing would start empty."""
 
     def fail(*_: object, **_named: object) -> os.stat_result:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     monkeypatch.setattr(os, "stat", fail)
-    for ask in (paths.exists, paths.is_directory, paths.is_file):
+    for check in (paths.exists, paths.is_directory, paths.is_file):
         with pytest.raises(OSError, match="Input/output error"):
-            ask(tmp_path)
+            check(tmp_path)
 
 
-def test_files_by_the_end_of_their_name(tmp_path: Path) -> None:
+def test_files_are_listed_by_suffix(tmp_path: Path) -> None:
     for name in ("2.wal", "1.wal", "1.tmp"):
         (tmp_path / name).touch()
     assert paths.files_with_suffix(tmp_path, ".wal") == [tmp_path / "1.wal", tmp_path / "2.wal"]
@@ -40,10 +40,10 @@ def test_files_by_the_end_of_their_name(tmp_path: Path) -> None:
         paths.files_with_suffix(tmp_path / "missing", ".wal")
 
 
-def test_no_source_asks_in_another_way() -> None:
-    """`Path.exists`, `Path.glob` and the like hide errors of the disk in newer versions of Python."""
-    asks = re.compile(r"\w\.(exists|is_dir|is_file|glob)\(")
-    found = {f"{path.relative_to(ROOT)}" for path in ROOT.glob("raftkv/**/*.py") if asks.search(path.read_text())}
+def test_no_source_bypasses_the_module() -> None:
+    """`Path.exists`, `Path.glob` and the like hide disk errors in newer versions of Python."""
+    bypass = re.compile(r"\w\.(exists|is_dir|is_file|glob)\(")
+    found = {f"{path.relative_to(ROOT)}" for path in ROOT.glob("raftkv/**/*.py") if bypass.search(path.read_text())}
     assert found == {
         "raftkv/tools/backup/targets/directory.py",  # for files that a killed process has left
         "raftkv/cli/commands/completion/candidates.py",

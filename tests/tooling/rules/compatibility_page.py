@@ -1,8 +1,8 @@
-"""docs/reference/compatibility.md, and the evidence behind it, written from what the tests said.
+"""Generates docs/reference/compatibility.md, and the evidence for it, from test results.
 
-`python -m tests.tooling.rules.compatibility_page page RESULTS...` prints the page: differences and clients.
-`... evidence RESULTS...` prints what the tests say about each rule. RESULTS are files of --compatibility-report; of a
-test that is in several, the last counts. Owns the form of both and the verdict on each rule. Knows no test.
+`python -m tests.tooling.rules.compatibility_page page RESULTS...` prints the page of differences and clients. `...
+evidence RESULTS...` prints the verdict on each rule. RESULTS are files written by --compatibility-report. If a test
+appears in several, the last one counts.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _PAGE_HEAD: Final = """\
 <!-- Written by `make compatibility`; edit tests/tooling/rules/rules.toml and tests/differential/differ/known.py. -->
 
 raftkv serves the client API of etcd 3.7: the same messages, error texts, flags and HTTP paths. This page lists where it
-differs, and which clients were tried. `make compatibility` runs the tests of each rule of the API and writes what they
-say to `build/compatibility.md`; `make differential` plays random operations on raftkv and on etcd, and compares.
+differs, and which clients were tested. `make compatibility` runs the tests for each rule of the API and writes the
+results to `build/compatibility.md`. `make differential` runs random operations on raftkv and etcd, and compares them.
 """
 _EVIDENCE_HEAD: Final = """\
 # Evidence of compatibility
 
 The rules of the etcd 3.7 API, with the tests that name each rule and their result. *Checked* means that these tests
-passed; "all of" a file means that the file names the rule at its head. `.venv/bin/pytest --rules=W-72` runs the tests
+passed; "all of" a file means that the file names the rule in its docstring. `pytest --rules=W-72` runs the tests
 of one rule.
 """
 _AREAS: Final = {
@@ -54,19 +54,19 @@ _AREAS: Final = {
     "14": "Kubernetes",
     "16": "Maintenance",
 }
-"""Number of a section of the contract -> how the page calls its subject."""
+"""Contract section number -> its subject on the page."""
 _FILES_SHOWN: Final = 3
 
 
 class Verdict(Enum):
-    """The value is the line of the summary."""
+    """The value is the label in the summary."""
 
     CHECKED = "checked by passing tests"
     FAILS = "a test that names it fails"
-    LATER = "not there yet"
-    PARTLY = "partly there"
-    DIFFERS = "different on purpose"
-    NOT_APPLICABLE = "nothing for a server to do"
+    LATER = "not implemented yet"
+    PARTLY = "partly implemented"
+    DIFFERS = "intentionally different"
+    NOT_APPLICABLE = "not applicable to a server"
     UNCHECKED = "no test that ran names it"
 
 
@@ -80,7 +80,7 @@ _BY_STATUS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One rule and what came of its tests."""
+    """One rule and the results of its tests."""
 
     rule: Rule
     verdict: Verdict
@@ -88,9 +88,9 @@ class Finding:
     """Node ids."""
     failed: Sequence[str]
     waiting: Sequence[str]
-    """Expected to fail until something is there."""
+    """Expected to fail until the feature is implemented."""
     whole_files: bool
-    """The passed tests are files of which only the head names the rule."""
+    """The rule is named only in the module docstrings of the files in `passed`."""
 
 
 def findings(rules: RuleList, tests: Mapping[str, Record]) -> Mapping[str, Finding]:
@@ -105,9 +105,9 @@ def findings(rules: RuleList, tests: Mapping[str, Record]) -> Mapping[str, Findi
                 by_outcome[rule].setdefault(record["outcome"], []).append(node_id)
         for rule in record["module_rules"]:
             by_module.setdefault(rule, set()).add(_file(node_id))
-    sound = {file for file, outcomes in files.items() if "passed" in outcomes and "failed" not in outcomes}
+    passing = {file for file, outcomes in files.items() if "passed" in outcomes and "failed" not in outcomes}
     return {
-        rule.id: _finding(rule, by_outcome[rule.id], sorted(by_module.get(rule.id, set()) & sound))
+        rule.id: _finding(rule, by_outcome[rule.id], sorted(by_module.get(rule.id, set()) & passing))
         for rule in rules.rules.values()
     }
 
@@ -136,21 +136,21 @@ def render_page(rules: RuleList, tests: Mapping[str, Record]) -> str:
 
 def differences(rules: RuleList) -> str:
     """The part of the page that does not depend on results."""
-    forgiven, avoided = known_differences()
-    rows = [*forgiven, *avoided]
-    told = {rule.id for rule in rules.rules.values() if rule.status}
-    every = [row for row in rows if not row.before and row.rule not in told]
-    meant = [(_area(ids[0], rules), reason) for (status, reason), ids in _exceptions(rules) if status == DIFFERS]
-    meant += [(_area(row.rule, rules), _sentence(row.reason)) for row in every]
+    tolerated, avoided = known_differences()
+    rows = [*tolerated, *avoided]
+    excepted = {rule.id for rule in rules.rules.values() if rule.status}
+    every = [row for row in rows if not row.before and row.rule not in excepted]
+    intentional = [(_area(ids[0], rules), reason) for (status, reason), ids in _exceptions(rules) if status == DIFFERS]
+    intentional += [(_area(row.rule, rules), _sentence(row.reason)) for row in every]
     older = [(row.before, _area(row.rule, rules), _sentence(row.reason)) for row in rows if row.before]
     order = {area: place for place, area in enumerate(_AREAS.values())}
     lines = ["## Differences from etcd 3.7\n", "| Subject | raftkv |", "|---|---|"]
-    lines += [f"| {area} | {_cell(reason)} |" for area, reason in sorted(meant, key=lambda row: order[row[0]])]
+    lines += [f"| {area} | {_cell(reason)} |" for area, reason in sorted(intentional, key=lambda row: order[row[0]])]
     lines += [
         "",
         "## Older releases of etcd\n",
         "Where an older etcd differs from 3.7, and so from raftkv:\n",
-        "| etcd before | Subject | There |",
+        "| etcd before | Subject | Behaviour |",
         "|---|---|---|",
     ]
     for before, area, reason in sorted(older, key=lambda row: (row[0], order[row[1]])):
@@ -159,7 +159,7 @@ def differences(rules: RuleList) -> str:
 
 
 def _area(rule: str, rules: RuleList) -> str:
-    """Of the id of a rule, or of the number of a section."""
+    """The subject of a rule id or a section number."""
     section = next((each.number for each in rules.sections for one in each.rules if one.id == rule), rule)
     return _AREAS[section.partition(".")[0]]
 
@@ -195,13 +195,13 @@ def _summary(found: Mapping[str, Finding], tests: Mapping[str, Record]) -> str:
             "|---|---:|",
             *rows,
             "",
-            f"Tests also check {on_purpose} of the differences on purpose: that raftkv does what this page says.\n",
+            f"Tests also check {on_purpose} of the intentional differences.\n",
         ]
     )
 
 
 def _outcomes(outcomes: Mapping[str, int]) -> str:
-    words = {"passed": "passed", "failed": "failed", "xfailed": "wait for what is not there yet", "skipped": "skipped"}
+    words = {"passed": "passed", "failed": "failed", "xfailed": "expected to fail", "skipped": "skipped"}
     return ", ".join(f"{outcomes[each]} {words}" for each, words in words.items() if outcomes.get(each))
 
 
@@ -216,7 +216,7 @@ def _exceptions(rules: RuleList) -> list[tuple[tuple[str, str], list[str]]]:
 
 def _not_as_etcd(rules: RuleList, found: Mapping[str, Finding]) -> str:
     groups = _exceptions(rules)
-    lines = ["## What is not as in etcd\n"]
+    lines = ["## Differences from etcd\n"]
     order = {rule: place for place, rule in enumerate(rules.rules)}
     for status, title in STATUSES.items():
         if not any(each == status for (each, _why), _ids_ in groups):
@@ -227,13 +227,13 @@ def _not_as_etcd(rules: RuleList, found: Mapping[str, Finding]) -> str:
     unchecked = [each.rule for each in found.values() if each.verdict is Verdict.UNCHECKED]
     if unchecked:
         lines += ["### Not checked\n", "No test that ran names these.\n"]
-        lines += [f"- {rule.id}: {rule.says}" for rule in unchecked]
+        lines += [f"- {rule.id}: {rule.statement}" for rule in unchecked]
         lines.append("")
     return "\n".join(lines)
 
 
 def _ids(ids: Sequence[str], order: Mapping[str, int]) -> str:
-    """Three or more that follow each other in the contract are told by the first and the last."""
+    """The ids, with three or more consecutive ones shown as a range."""
     runs: list[list[str]] = []
     for rule in ids:
         last = runs[-1][-1] if runs else ""
@@ -256,7 +256,7 @@ def _clients(tests: Mapping[str, Record]) -> str:
             by_outcome.setdefault(record["outcome"], set()).add(f"{what}{note}")
     if not found:
         return ""
-    lines = ["## Clients\n", "| Client | Version | Works | Does not, or was not tried |", "|---|---|---|---|"]
+    lines = ["## Clients\n", "| Client | Version | Works | Fails or not tested |", "|---|---|---|---|"]
     for (name, version), outcomes in sorted(found.items()):
         works = "; ".join(sorted(outcomes.pop("passed", ())))
         rest = "; ".join(f"{outcome}: {what}" for outcome, whats in sorted(outcomes.items()) for what in sorted(whats))
@@ -265,19 +265,19 @@ def _clients(tests: Mapping[str, Record]) -> str:
 
 
 def known_differences() -> tuple[Sequence[Any], Sequence[Any]]:
-    """What the differential tester forgives, and what it does not play: rows with name, rule, reason and before."""
+    """The differences that the differential tester tolerates, and the operations that it skips."""
     return known.TABLE, known.AVOIDED
 
 
 def _section(section: Section, found: Mapping[str, Finding]) -> str:
     lines = [
         f"### {section.number} {section.title}\n",
-        "| Rule | What it says | Checked by | Result |",
+        "| Rule | Statement | Checked by | Result |",
         "|---|---|---|---|",
     ]
     for rule in section.rules:
         finding = found[rule.id]
-        lines.append(f"| {rule.id} | {_cell(rule.says)} | {_checked_by(finding)} | {_cell(_result(finding))} |")
+        lines.append(f"| {rule.id} | {_cell(rule.statement)} | {_checked_by(finding)} | {_cell(_result(finding))} |")
     return "\n".join([*lines, ""])
 
 
@@ -298,7 +298,7 @@ def _result(finding: Finding) -> str:
         files = ", ".join(sorted({_file(node_id) for node_id in finding.failed}))
         return f"**fails**: {len(finding.failed)} in {files}"
     if verdict is Verdict.CHECKED:
-        return f"checked; {len(finding.waiting)} wait for what is not there yet" if finding.waiting else "checked"
+        return f"checked; {len(finding.waiting)} expected to fail" if finding.waiting else "checked"
     if verdict is Verdict.UNCHECKED:
         return "no test names it"
     return f"{verdict.value}: {rule.reason}" if rule.reason else verdict.value
@@ -320,7 +320,7 @@ def _cell(text: str) -> str:
 
 
 def read(paths: Iterable[Path]) -> dict[str, Record]:
-    """Node id -> record. Raises OSError, and ValueError for what is no file of results of raftkv."""
+    """Node id -> record. Raises OSError, or ValueError if a file does not contain results for raftkv."""
     tests: dict[str, Record] = {}
     for path in paths:
         results: Any = json.loads(path.read_text())

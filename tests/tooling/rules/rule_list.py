@@ -1,7 +1,4 @@
-"""The rules of the etcd v3 contract, read from tests/tooling/rules/rules.toml, and the finding of their ids in a text.
-
-Owns what may be written about rules: their ids, ranges of ids, and what an exception says. Knows no test and no result.
-"""
+"""The rules of the etcd v3 contract, loaded from rules.toml, and a parser for rule ids and ranges in text."""
 
 from __future__ import annotations
 
@@ -17,24 +14,24 @@ RULES_FILE: Final = Path(__file__).parent / "rules.toml"
 
 LATER, PARTLY, DIFFERS, NOT_APPLICABLE = "later", "partly", "differs", "not applicable"
 STATUSES: Final = {
-    LATER: "not there yet",
-    PARTLY: "partly there",
-    DIFFERS: "different on purpose",
-    NOT_APPLICABLE: "nothing for a server to do",
+    LATER: "not implemented yet",
+    PARTLY: "partly implemented",
+    DIFFERS: "intentionally different",
+    NOT_APPLICABLE: "not applicable to a server",
 }
-"""What an exception may say, and how a page says it."""
+"""The valid statuses of an exception, and their labels."""
 
 
 class RuleListError(Exception):
-    """The list contradicts itself. The text names the id and what is wrong with it."""
+    """The list is inconsistent. The message names the id and the problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
     id: str
-    says: str
+    statement: str
     status: str = ""
-    """One of STATUSES, or empty: raftkv does it as etcd does."""
+    """One of STATUSES, or empty if raftkv behaves like etcd."""
     reason: str = ""
 
 
@@ -56,7 +53,7 @@ class RuleList:
 
     @cached_property
     def _pattern(self) -> re.Pattern[str]:
-        """An id, or two of them with `to`, dots or a dash between; the second may leave its letters out."""
+        """An id, or two joined by `to`, dots or a dash. The second may omit its letters."""
         letters = "|".join(sorted({_letters(rule) for rule in self.rules}, key=len, reverse=True))
         return re.compile(
             rf"(?<![\w.])(?P<letters>{letters})-(?P<first>T?\d+)"
@@ -64,11 +61,11 @@ class RuleList:
         )
 
     def named_in(self, text: str) -> frozenset[str]:
-        """The ids of all rules that the text names, singly or in ranges. What looks like an id and is none, is not."""
+        """The ids of all rules that the text names, singly or in ranges. Unknown ids are ignored."""
         return frozenset(rule for found in self._pattern.finditer(text) for rule in self._expand(found))
 
     def unknown_in(self, text: str) -> frozenset[str]:
-        """What looks like the id of a rule, or ends a range, and is in no section."""
+        """The ids in the text, including the ends of ranges, that match no rule."""
         found = self._pattern.finditer(text)
         return frozenset(rule for each in found for rule in _ends(each) if rule not in self.rules)
 
@@ -84,18 +81,18 @@ class RuleList:
 
 
 def load(path: Path = RULES_FILE) -> RuleList:
-    """The list. Raises RuleListError for an id that is there twice, or an exception about nothing."""
+    """Raises RuleListError for a duplicate id, or for an exception to an unknown rule."""
     table = tomllib.loads(path.read_text())
     plain = RuleList(tuple(_plain_sections(table["section"])))
     count = sum(len(section.rules) for section in plain.sections)
     if count != len(plain.rules):
-        raise RuleListError(f"{count - len(plain.rules)} ids stand in more than one section of {path.name}")
+        raise RuleListError(f"{count - len(plain.rules)} ids appear in more than one section of {path.name}")
     exceptions = _exceptions(plain, table.get("exception", ()))
     sections = tuple(
         Section(
             section.number,
             section.title,
-            tuple(Rule(rule.id, rule.says, *exceptions.get(rule.id, ("", ""))) for rule in section.rules),
+            tuple(Rule(rule.id, rule.statement, *exceptions.get(rule.id, ("", ""))) for rule in section.rules),
         )
         for section in plain.sections
     )
@@ -104,7 +101,7 @@ def load(path: Path = RULES_FILE) -> RuleList:
 
 def _plain_sections(table: Sequence[Mapping[str, Any]]) -> Iterator[Section]:
     for section in table:
-        rules = tuple(Rule(rule, says) for rule, says in section["rules"].items())
+        rules = tuple(Rule(rule, statement) for rule, statement in section["rules"].items())
         yield Section(section["number"], section["title"], rules)
 
 
@@ -116,7 +113,7 @@ def _exceptions(rules: RuleList, table: Sequence[Mapping[str, Any]]) -> dict[str
         if status not in STATUSES:
             raise RuleListError(f"the exception of {text} has the status {status!r}; it may have {', '.join(STATUSES)}")
         if unknown := rules.unknown_in(text):
-            raise RuleListError(f"an exception is about rules that are not there: {', '.join(sorted(unknown))}")
+            raise RuleListError(f"an exception names unknown rules: {', '.join(sorted(unknown))}")
         for rule in rules.named_in(text):
             if rule in found:
                 raise RuleListError(f"{rule} has two exceptions")

@@ -1,10 +1,10 @@
-"""A pytest plugin: what the tests say about the rules of the contract, in a file and on the command line.
+"""A pytest plugin that selects tests by the contract rules they name, and reports their results.
 
 --compatibility-report=FILE   writes the outcome of every test that names a rule, and of every client, as JSON
 --rules=all                   runs only tests that name a rule
 --rules=W-72,"L-20 to L-29"   runs only tests that name one of these
 
-Works in one process and under pytest-xdist. Knows no page: see compatibility_page.
+Works with and without pytest-xdist. `compatibility_page` renders the report.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.tooling.rules import rule_evidence, rule_list
 _ABOUT_RULES: Final = Path(__file__).parent
 """Tests there name rules as examples."""
 _OUTCOMES: Final = ("passed", "xfailed", "skipped", "failed")
-"""From the least to the most that decides about a test whose phases went differently."""
+"""In ascending precedence, for a test whose phases have different outcomes."""
 
 
 class Record(TypedDict):
@@ -49,7 +49,7 @@ def rules() -> rule_list.RuleList:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("rules of the etcd v3 contract")
-    group.addoption("--compatibility-report", metavar="FILE", help="write what the tests say about each rule, as JSON")
+    group.addoption("--compatibility-report", metavar="FILE", help="write the test results for each rule, as JSON")
     group.addoption("--rules", metavar="IDS", help="run only tests that name these rules; all: any rule")
 
 
@@ -74,7 +74,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _named(item: pytest.Item) -> tuple[frozenset[str], frozenset[str]]:
-    """What the test names, and what its module does for it."""
+    """The rules that the test names, and those that its module's docstring names."""
     if item.path.is_relative_to(_ABOUT_RULES):
         return frozenset(), frozenset()
     return rule_evidence.named_by_test(item, rules()), rule_evidence.named_by_module(item, rules())
@@ -85,12 +85,12 @@ def _wanted(chosen: str) -> frozenset[str]:
         return frozenset(rules().rules)
     wanted = rules().named_in(chosen)
     if not wanted or rules().unknown_in(chosen):
-        raise pytest.UsageError(f"--rules={chosen}: not the ids of rules; they stand in {rule_list.RULES_FILE}")
+        raise pytest.UsageError(f"--rules={chosen}: unknown rule ids; see {rule_list.RULES_FILE}")
     return wanted
 
 
 class _Reporter:
-    """Hears every report, also those that workers send, and writes one file at the end."""
+    """Collects all reports, including those of workers, and writes one file at the end."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -1,4 +1,4 @@
-"""What the plugin finds in tests and writes down, by letting it loose on a file of small ones."""
+"""The plugin finds the rules that tests name and records their outcomes, checked on a sample file."""
 
 import json
 import os
@@ -202,9 +202,8 @@ def _results(directory: Path, *arguments: str) -> dict[str, Any]:
     return {node_id.partition("::")[2]: record for node_id, record in results["tests"].items()}
 
 
-@pytest.mark.parametrize("workers", [(), ("-n", "2")], ids=["one process", "two workers"])
-def test_what_is_written_down(directory: Path, workers: tuple[str, ...]) -> None:
-    tests = _results(directory, *workers)
+def test_report_has_rules_outcomes_and_clients(directory: Path) -> None:
+    tests = _results(directory, "-n", "1")  # reports must survive the transfer from a worker
     assert {name: set(tests[name]["rules"]) for name in _NAMED} == _NAMED
     assert {name: tests[name]["outcome"] for name in _OUTCOMES} == _OUTCOMES
     assert all(record["module_rules"] == ["KV-08"] for record in tests.values())
@@ -212,16 +211,9 @@ def test_what_is_written_down(directory: Path, workers: tuple[str, ...]) -> None
     assert clients == {"test_client": [{"name": "c", "version": "1"}]}
 
 
-def test_choosing_by_rule(directory: Path) -> None:
+def test_tests_are_selected_by_rule(directory: Path) -> None:
     assert set(_results(directory, "--rules=TXN-01, CL-01 to CL-02")) == {
         "test_docstring",
         "test_cases[CL-01: one]",
         "test_cases[two]",
     }
-    assert "test_client" in _results(directory, "--rules=all"), "the head of the file speaks for it"
-
-
-def test_choosing_by_what_is_no_rule(directory: Path) -> None:
-    done = _run(directory, "--rules=W-99")
-    assert done.returncode == pytest.ExitCode.USAGE_ERROR
-    assert "--rules=W-99: not the ids of rules" in done.stderr

@@ -77,7 +77,7 @@ _MANAGEMENT: Final = (
     _grant_permission,
     _revoke_permission,
     lambda _draw: Call("Auth.AuthStatus"),
-    # What root is, and what ends its being so.
+    # Operations on the root user and role.
     lambda _draw: Call("Auth.UserRevokeRole", {"name": ROOT, "role": ROOT}),
     lambda _draw: Call("Auth.UserDelete", {"name": ROOT}),
     lambda _draw: Call("Auth.UserGrantRole", {"user": ROOT, "role": "readers"}),
@@ -99,7 +99,7 @@ def login_op(draw: Draw[Any]) -> list[Op]:
 
 
 def enable_op(draw: Draw[Any]) -> list[Op]:
-    """Usually all that it takes; then two who may do something and are logged in."""
+    """Enable auth, usually with its preconditions met, and log in two users that have permissions."""
     ops: list[Op] = []
     if not chance(draw, 8):
         ops.append(Call("Auth.UserAdd", {"name": ROOT, "password": ROOT_PASSWORD}))
@@ -119,8 +119,8 @@ def disable_op(draw: Draw[Any]) -> list[Op]:
     return [Call("Auth.AuthDisable", {}, common.member(draw), user=draw(_managers))]
 
 
-def by_somebody(draw: Draw[Any], op: Op) -> Op:
-    """The operation as one of the users would try it."""
+def as_random_user(draw: Draw[Any], op: Op) -> Op:
+    """The operation, sent by a random user."""
     if isinstance(op, Call | WatchOpen | KeepAlive | Snapshot) and not op.user:
         return replace(op, user=draw(_actors))
     return op

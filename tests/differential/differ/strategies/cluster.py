@@ -1,4 +1,4 @@
-"""Member calls that leave the cluster as it is, and a learner that comes and goes (contract section 5)."""
+"""Member calls that leave the cluster unchanged, and a learner that is added and removed (contract section 5)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def rejected_op(draw: Draw[Any]) -> list[Op]:
 def learner_op(draw: Draw[Any]) -> list[Op]:
     if not chance(draw, 4):
         return list_op(draw)
-    # Never the same twice: the second of the addition and the URLs are all that an id is made of (CL-04).
+    # Avoid repeating URLs: an id is derived only from the URLs and the second of the addition (CL-04).
     learner: Fields = {"peerURLs": [f"http://127.0.0.1:{draw(_ports)}"], "isLearner": True}
     other: Fields = {"peerURLs": [f"http://127.0.0.1:{draw(_ports)}", *learner["peerURLs"]], "isLearner": True}
     return [

@@ -1,4 +1,4 @@
-"""What all families share: few keys, so that operations meet each other; revisions of every kind; odd intervals."""
+"""Shared strategies: few keys, so that operations collide; revisions of every kind; unusual key ranges."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def chance(draw: Draw[Any], one_in: int) -> bool:
 
 
 def key(draw: Draw[Any]) -> bytes:
-    """Now and then there is none."""
+    """A key that is occasionally empty."""
     return b"" if chance(draw, 40) else draw(_keys)
 
 
@@ -77,7 +77,7 @@ def revision(draw: Draw[Any]) -> Any:
 
 
 def interval(draw: Draw[Any], single_one_in: int = 3) -> dict[str, Any]:
-    """key and range_end: single keys, prefixes, open ends, everything, and what is empty or the wrong way round."""
+    """key and range_end: single keys, prefixes, open-ended, whole, empty and reversed ranges."""
     kind = draw(_dice[8])
     if kind < 8 // single_one_in:
         return {"key": key(draw)}
@@ -90,6 +90,6 @@ def interval(draw: Draw[Any], single_one_in: int = 3) -> dict[str, Any]:
     return {"key": key(draw), "range_end": draw(_ends)}
 
 
-def some(draw: Draw[Any], values: Sequence[Any], most: int) -> list[Any]:
+def some(draw: Draw[Any], values: Sequence[Any], maximum: int) -> list[Any]:
     strategy = st.sampled_from(values)
-    return [draw(strategy) for _ in range(draw(_dice[most + 1]))]
+    return [draw(strategy) for _ in range(draw(_dice[maximum + 1]))]

@@ -19,7 +19,7 @@ _counts = st.integers(1, 3)
 def grant_op(draw: Draw[Any]) -> list[Op]:
     lease = 0 if chance(draw, 12) else draw(_ids)
     if lease and chance(draw, 4):
-        # Short ones are revoked at once: when one runs out is not the same moment on two servers.
+        # Short leases are revoked immediately, because they would not expire at the same time on both servers.
         return [
             Call("Lease.LeaseGrant", {"TTL": draw(_short_ttls), "ID": lease}, common.member(draw)),
             Call("Lease.LeaseRevoke", {"ID": lease}, common.member(draw)),
@@ -36,7 +36,7 @@ def revoke_op(draw: Draw[Any]) -> list[Op]:
     return [Call("Lease.LeaseRevoke", {"ID": common.lease(draw)}, common.member(draw))]
 
 
-def look_op(draw: Draw[Any]) -> list[Op]:
+def read_op(draw: Draw[Any]) -> list[Op]:
     if chance(draw, 3):
         return [Call("Lease.LeaseLeases", {}, common.member(draw))]
     return [Call("Lease.LeaseTimeToLive", {"ID": common.lease(draw), "keys": chance(draw, 2)}, common.member(draw))]

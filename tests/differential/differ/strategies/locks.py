@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from tests.differential.differ.ops import Call, Claim, LeaderRev, LeaseKey, Observe, Op
+from tests.differential.differ.ops import Acquire, Call, LeaderRev, LeaseKey, Observe, Op
 from tests.differential.differ.strategies import common
 from tests.differential.differ.strategies.common import LEASES, Draw, chance
 
 _lock_names = st.sampled_from((b"lock", b"lock", b"other", b"lo\xff"))
 _election_names = st.sampled_from((b"vote", b"vote", b"other"))
 _ALONE: Final = b"alone"
-"""Claimed with leases that the server chooses: beside other claims, their keys would not sort alike on two servers."""
+"""Used with server-chosen leases, whose keys would sort differently among other waiters on the two servers."""
 _leases = st.sampled_from(LEASES[:4] * 4 + (0x4242,))
 _values = st.sampled_from((b"one", b"two", b""))
 
@@ -24,7 +24,7 @@ def lease_op(draw: Draw[Any]) -> list[Op]:
 
 def lock_op(draw: Draw[Any]) -> list[Op]:
     fields = {"name": _ALONE} if chance(draw, 30) else {"name": draw(_lock_names), "lease": draw(_leases)}
-    return [Claim("Lock.Lock", fields, common.member(draw))]
+    return [Acquire("Lock.Lock", fields, common.member(draw))]
 
 
 def unlock_op(draw: Draw[Any]) -> list[Op]:
@@ -35,7 +35,7 @@ def unlock_op(draw: Draw[Any]) -> list[Op]:
 def campaign_op(draw: Draw[Any]) -> list[Op]:
     fields = {"name": _ALONE} if chance(draw, 30) else {"name": draw(_election_names), "lease": draw(_leases)}
     fields["value"] = draw(_values)
-    return [Claim("Election.Campaign", fields, common.member(draw))]
+    return [Acquire("Election.Campaign", fields, common.member(draw))]
 
 
 def _leader_key(draw: Draw[Any]) -> dict[str, Any]:

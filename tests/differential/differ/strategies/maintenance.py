@@ -10,15 +10,15 @@ from tests.differential.differ.ops import Call, ClusterVersion, MemberId, MoveLe
 from tests.differential.differ.strategies import common, kv, lease
 from tests.differential.differ.strategies.common import Draw, chance
 
-_look = st.sampled_from(("Maintenance.Status", "Maintenance.Status", "Maintenance.HashKV", "Maintenance.Alarm"))
+_reads = st.sampled_from(("Maintenance.Status", "Maintenance.Status", "Maintenance.HashKV", "Maintenance.Alarm"))
 _alarm_members = st.sampled_from((0, MemberId(0), MemberId(1), MemberId(9), 0x77))
 _alarm_types = st.sampled_from((0, 1, 1, 1, 2, 2))
 _get_types = st.sampled_from((0, 1, 2, 5))
 _few = st.integers(0, 5)
 
 
-def look_op(draw: Draw[Any]) -> list[Op]:
-    method = draw(_look)
+def read_op(draw: Draw[Any]) -> list[Op]:
+    method = draw(_reads)
     fields: dict[str, Any] = {}
     if method == "Maintenance.HashKV" and chance(draw, 2):
         fields = {"revision": common.revision(draw)}
@@ -33,17 +33,17 @@ _restricted = st.sampled_from(
 
 
 def alarm_op(draw: Draw[Any]) -> list[Op]:
-    """An alarm, what may still be done under it, and its end."""
+    """Raise an alarm, make some calls under it, and disarm it."""
     fields = {"memberID": draw(_alarm_members), "alarm": draw(_alarm_types)}
     ops: list[Op] = [Call("Maintenance.Alarm", {"action": 1, **fields}, common.member(draw))]
     for _ in range(draw(_few)):
         ops += draw(_restricted)(draw)
-    ops += look_op(draw)
+    ops += read_op(draw)
     return [*ops, Call("Maintenance.Alarm", {"action": 2, **fields}, common.member(draw))]
 
 
 def alarm_call_op(draw: Draw[Any]) -> list[Op]:
-    """One that ends nothing, or an action that there is not."""
+    """Disarm an alarm that is not raised, or send an unknown action."""
     action = draw(st.sampled_from((2, 2, 3)))
     fields = {"action": action, "memberID": draw(_alarm_members), "alarm": draw(_alarm_types)}
     return [Call("Maintenance.Alarm", fields, common.member(draw))]
@@ -52,7 +52,7 @@ def alarm_call_op(draw: Draw[Any]) -> list[Op]:
 def heavy_op(draw: Draw[Any]) -> list[Op]:
     kind = draw(st.sampled_from(("defragment", "snapshot", "hash")))
     if not chance(draw, 4):
-        return look_op(draw)
+        return read_op(draw)
     if kind == "snapshot":
         return [Snapshot(common.member(draw))]
     return [Call("Maintenance.Defragment" if kind == "defragment" else "Maintenance.Hash", {}, common.member(draw))]
@@ -71,6 +71,6 @@ _versions = st.sampled_from(
 
 
 def downgrade_op(draw: Draw[Any]) -> list[Op]:
-    """Never one that etcd would begin: its cluster would be another one afterwards."""
+    """Never a downgrade that etcd would start, since that would change its cluster version."""
     action = draw(st.sampled_from((0, 0, 1, 2, 3)))
     return [Call("Maintenance.Downgrade", {"action": action, "version": draw(_versions)}, common.member(draw))]

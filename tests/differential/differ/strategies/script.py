@@ -1,6 +1,6 @@
-"""One seed, one script. Joins the families and decides how much of each there is.
+"""Generates the script for a seed by mixing the families of operations.
 
-A seed gives the same script for as long as the strategies and the chosen families are the same; nothing else goes in.
+A seed gives the same script as long as the strategies and the chosen families are unchanged.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.differential.differ.ops import Call, Op, Script
 from tests.differential.differ.strategies import auth, cluster, kv, lease, locks, maintenance, watch
 from tests.differential.differ.strategies.common import Draw, chance
 
-Maker = Callable[[Draw[Any]], list[Op]]
+Generator = Callable[[Draw[Any]], list[Op]]
 
 MIN_OPS: Final = 50
 _MAX_OPS: Final = 60
@@ -27,10 +27,10 @@ _ENTROPY_BYTES: Final = 1 << 17
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """`makers`: makers of operations, as often as they are to be chosen. `needs`: calls that raftkv must know."""
+    """`generators`: operation generators, repeated by weight. `needs`: calls that raftkv must implement."""
 
     name: str
-    makers: tuple[Maker, ...]
+    generators: tuple[Generator, ...]
     needs: tuple[str, ...] = ()
     weight: int = 2
 
@@ -40,18 +40,18 @@ FAMILIES: Final = (
     Family("txn", (kv.txn_op,) * 4 + (kv.optimistic_op,), weight=5),
     Family("compact", (kv.compact_op,), weight=1),
     Family("watch", (watch.create_op,) * 3 + (watch.control_op,) * 3, weight=4),
-    Family("pieces", (watch.pieces_op,), weight=0),
+    Family("fragments", (watch.fragments_op,), weight=0),
     Family(
         "lease",
         (lease.grant_op,) * 3
         + (lease.use_op,) * 3
-        + (lease.revoke_op, lease.look_op, lease.look_op, lease.keep_alive_op, lease.expire_op),
+        + (lease.revoke_op, lease.read_op, lease.read_op, lease.keep_alive_op, lease.expire_op),
         weight=3,
     ),
     Family("cluster", (cluster.list_op, cluster.rejected_op, cluster.learner_op), weight=1),
     Family(
         "maintenance",
-        (maintenance.look_op,) * 2
+        (maintenance.read_op,) * 2
         + (maintenance.alarm_op, maintenance.alarm_call_op, maintenance.heavy_op, maintenance.move_leader_op),
         weight=1,
     ),
@@ -68,11 +68,11 @@ _BY_NAME: Final = {family.name: family for family in FAMILIES}
 
 
 class UnknownFamilyError(Exception):
-    """There is no family of this name. The text lists those there are."""
+    """There is no family with this name. The message lists the valid ones."""
 
 
 def chosen(names: Iterable[str] | None, absent: frozenset[str]) -> tuple[Family, ...]:
-    """The families of these names, or all; without those that raftkv has no calls for. Raises UnknownFamilyError."""
+    """The named families, or all, except those that need an absent call. Raises UnknownFamilyError."""
     wanted = list(_BY_NAME) if names is None else list(names)
     for name in wanted:
         if name not in _BY_NAME:
@@ -89,7 +89,7 @@ def script_of(seed: int, families: tuple[Family, ...]) -> Script:
     def take(script: Script) -> None:
         made.append(script)
 
-    # Hypothesis as a reader of random bytes: the way that it offers to fuzzers, and the only one without a search.
+    # Use Hypothesis only to decode random bytes. Its fuzzer entry point is the only one that does no search.
     take.hypothesis.fuzz_one_input(random.Random(seed).randbytes(_ENTROPY_BYTES))
     assert made, f"seed {seed} needs more than {_ENTROPY_BYTES} random bytes"
     return made[0]
@@ -100,20 +100,22 @@ _op_counts = st.integers(MIN_OPS, _MAX_OPS)
 
 @st.composite
 def _scripts(draw: Draw[Any], seed: int, families: tuple[Family, ...]) -> Script:
-    """Half of all scripts are about everything, the others mostly about one family beside the keys."""
+    """Half of the scripts mix all families. The others mostly use one family in addition to KV."""
     weights = {family.name: family.weight for family in families}
     if chance(draw, 2):
         theme = draw(st.sampled_from(families)).name
         weights = {name: 1 if weight and name != "kv" else weight // 2 for name, weight in weights.items()}
         weights[theme] += _THEME_WEIGHTS.get(theme, 10)
-    makers = st.sampled_from([maker for family in families for maker in _weighted(family, weights[family.name])])
+    generators = st.sampled_from(
+        [generator for family in families for generator in _weighted(family, weights[family.name])]
+    )
     ops: list[Op] = []
-    least = draw(_op_counts)
+    minimum = draw(_op_counts)
     session = False
-    while len(ops) < least:
-        # While authentication is on, every call has a user, and now and then it is turned off.
-        made = auth.disable_op(draw) if session and chance(draw, 24) else draw(makers)(draw)
-        ops += [auth.by_somebody(draw, op) for op in made] if session else made
+    while len(ops) < minimum:
+        # While authentication is enabled, every call has a user, and occasionally it is disabled.
+        made = auth.disable_op(draw) if session and chance(draw, 24) else draw(generators)(draw)
+        ops += [auth.as_random_user(draw, op) for op in made] if session else made
         session = _is_on_after(made, session)
     return Script(seed, tuple(ops), compact_at_end=not chance(draw, 3))
 
@@ -124,10 +126,10 @@ def _is_on_after(ops: list[Op], session: bool) -> bool:
     return (session or "Auth.AuthEnable" in methods) and "Auth.AuthDisable" not in methods
 
 
-_THEME_WEIGHTS: Final = {"compact": 3, "pieces": 1, "maintenance": 6, "cluster": 5, "downgrade": 4}
+_THEME_WEIGHTS: Final = {"compact": 3, "fragments": 1, "maintenance": 6, "cluster": 5, "downgrade": 4}
 
 
-def _weighted(family: Family, weight: int) -> list[Maker]:
-    """So many of its makers that the families stand to each other as their weights do."""
+def _weighted(family: Family, weight: int) -> list[Generator]:
+    """The family's generators, repeated in proportion to its weight."""
     share = 24
-    return [family.makers[place % len(family.makers)] for place in range(share * weight)]
+    return [family.generators[place % len(family.generators)] for place in range(share * weight)]

@@ -59,8 +59,8 @@ def control_op(draw: Draw[Any]) -> list[Op]:
 _blob_counts = st.integers(1, 4)
 
 
-def pieces_op(draw: Draw[Any]) -> list[Op]:
-    """More than 2 MiB to tell at once (W-80): large values, with what they replace, live and from history."""
+def fragments_op(draw: Draw[Any]) -> list[Op]:
+    """More than 2 MiB of events at once (W-80): large values with prev_kv, both live and from history."""
     key = common.good_key(draw)
     count = draw(_blob_counts)
     live = WatchCreate(draw(_slots), {"key": key, "prev_kv": True, "fragment": True})

@@ -1,4 +1,4 @@
-"""Restores from the files of an etcd that runs here, with large and long content, and compares all answers."""
+"""Restores from the files of a live etcd with large values and long keys, and compares the state."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.differential, pytest.mark.slow]
 
 
 def found(find: Callable[..., Any], *arguments: Any) -> Any:
-    """A program of etcd. Without it the test is skipped, and says why."""
+    """Find an etcd program, or skip the test."""
     try:
         return find(*arguments)
     except etcd_tools.ToolMissingError as missing:
@@ -52,7 +52,7 @@ def hashes(client: MemberClient, compacted: int, newest: int) -> list[int]:
     return [client.hash_kv(revision).hash for revision in range(compacted + 1, newest + 1)]
 
 
-def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server, tmp_path: Path) -> None:
+def test_member_restored_from_a_killed_etcd_has_the_same_state(etcd: Server, tmp_path: Path) -> None:
     client = MemberClient(etcd.endpoint)
     write_before_restart(client)
     early = tmp_path / "early"
@@ -62,7 +62,7 @@ def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server
     expected["hashes"] = hashes(client, expected["hash"][1], expected["revision"])
     version = client.status().version
     etcd.kill9()
-    shutil.copy(early, etcd.data_dir / "member" / "snap" / "db")  # so that much must come from the log
+    shutil.copy(early, etcd.data_dir / "member" / "snap" / "db")  # so that many entries must be replayed from the WAL
     made = restore(settings(tmp_path / "new"), etcd.data_dir)
     assert made.replayed is not None
     assert made.replayed.entries > 10
@@ -76,15 +76,15 @@ def test_a_killed_etcd_and_the_member_restored_from_it_answer_alike(etcd: Server
     assert changes(expected, actual, version) == []
 
 
-def test_a_snapshot_has_the_status_that_etcdutl_prints(etcd: Server, tmp_path: Path) -> None:
+def test_snapshot_status_equals_that_of_etcdutl(etcd: Server, tmp_path: Path) -> None:
     etcdutl = found(etcd_tools.program_of, VERSION, "etcdutl", tmp_path)
     client, path = MemberClient(etcd.endpoint), tmp_path / "snapshot.db"
     write_before_restart(client)
     for number in range(3):
         parts = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
         path.write_bytes(b"".join(part.blob for part in parts))
-        status, told = snapshot_status(path), subprocess.check_output([etcdutl, "snapshot", "status", path, "-wjson"])
-        assert json.loads(told) == {
+        status, output = snapshot_status(path), subprocess.check_output([etcdutl, "snapshot", "status", path, "-wjson"])
+        assert json.loads(output) == {
             "hash": status.hash,
             "revision": status.revision,
             "totalKey": status.total_keys,
@@ -95,13 +95,13 @@ def test_a_snapshot_has_the_status_that_etcdutl_prints(etcd: Server, tmp_path: P
         newest = client.hash_kv(0)
         assert snapshot_hash(path)[:3] == (newest.hash, newest.compact_revision, newest.header.revision)
         client.delete(b"/registry/pods/ns-%d/" % number, b"/registry/pods/ns-%d0" % number)
-        for turn in range(3 + number):
-            client.put(b"more/%d" % turn)
-            client.delete(b"more/%d" % (turn - 1))
+        for round_number in range(3 + number):
+            client.put(b"more/%d" % round_number)
+            client.delete(b"more/%d" % (round_number - 1))
         client.compact(client.revision() - number, physical=number > 0)
 
 
-def test_an_etcd_that_was_used_through_the_v2_api(tmp_path: Path) -> None:
+def test_etcd_with_only_v2_data_is_rejected(tmp_path: Path) -> None:
     """The result would be an empty store."""
     server = Server(found(etcd_tools.older_etcd_program, tmp_path), tmp_path / "etcd", ["--enable-v2"])
     try:

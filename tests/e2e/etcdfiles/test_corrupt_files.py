@@ -1,4 +1,4 @@
-"""Random damage to the files of etcd: they are refused with one kind of error, or read to their end."""
+"""Randomly corrupted etcd files are either rejected with a BackendError or read completely."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.e2e.etcdfiles.support import EtcdFiles, copied
 SEEDS = 120
 
 
-def damaged(raw: bytes, random: Random) -> bytes:
-    """A few bytes, most of them where there is something."""
+def corrupted(raw: bytes, random: Random) -> bytes:
+    """Change a few bytes, preferring non-zero ones."""
     changed = bytearray(raw)
     for _ in range(random.choice((1, 3, 30))):
         at = random.randrange(len(raw))
@@ -30,40 +30,40 @@ def damaged(raw: bytes, random: Random) -> bytes:
     return bytes(changed)
 
 
-def test_a_corrupt_database(files: EtcdFiles, tmp_path: Path) -> None:
-    sound, path, target = files.snapshot.read_bytes()[:-32], tmp_path / "db", tmp_path / "new"
-    refused = 0
+def test_corrupt_database(files: EtcdFiles, tmp_path: Path) -> None:
+    intact, path, target = files.snapshot.read_bytes()[:-32], tmp_path / "db", tmp_path / "new"
+    rejected = 0
     for seed in range(SEEDS):
-        path.write_bytes(damaged(sound, Random(seed)))
+        path.write_bytes(corrupted(intact, Random(seed)))
         try:
             with EtcdDatabase(path) as database:
                 database.summary()
                 database.voters()
                 convert(database, target)
         except BackendError:
-            refused += 1
+            rejected += 1
             assert not target.exists(), seed
         else:
             target.unlink()
-    assert refused
+    assert rejected
 
 
-def test_a_corrupt_log(files: EtcdFiles, tmp_path: Path) -> None:
+def test_corrupt_wal(files: EtcdFiles, tmp_path: Path) -> None:
     data_dir = copied(files, tmp_path).data_dir
     segment = next((data_dir / "member" / "wal").iterdir())
-    sound = segment.read_bytes().rstrip(b"\0") + bytes(4096)
-    refused = 0
+    intact = segment.read_bytes().rstrip(b"\0") + bytes(4096)
+    rejected = 0
     for seed in range(SEEDS):
-        segment.write_bytes(damaged(sound, Random(seed)))
+        segment.write_bytes(corrupted(intact, Random(seed)))
         try:
             EtcdDirectory(data_dir).close()
         except BackendError:
-            refused += 1
-    assert refused > SEEDS // 2
+            rejected += 1
+    assert rejected > SEEDS // 2
 
 
 @pytest.mark.parametrize("state", [b"[" * 100_000, b'{"voters": [1e999]}', b'{"voters": null}', b"7", b"\xff"])
-def test_a_corrupt_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Path) -> None:
+def test_corrupt_member_list(state: bytes, files: EtcdFiles, tmp_path: Path) -> None:
     with BboltReader(files.snapshot) as file:
         content = {name: dict(bucket.items()) for name, bucket in file.buckets()}
     content[b"meta"][b"confState"] = state
@@ -77,7 +77,7 @@ def test_a_corrupt_list_of_members(state: bytes, files: EtcdFiles, tmp_path: Pat
         database.voters()
 
 
-def test_buckets_that_share_their_pages(files: EtcdFiles, tmp_path: Path) -> None:
+def test_buckets_that_share_pages_are_rejected(files: EtcdFiles, tmp_path: Path) -> None:
     """Otherwise a small file could take hours to read."""
     with BboltReader(files.snapshot) as file:
         content = {name: list(bucket.items()) for name, bucket in file.buckets()}

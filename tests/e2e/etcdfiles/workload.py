@@ -1,4 +1,4 @@
-"""What the etcd of the archives was told. `first_part` is in its database, `second_part` only in its log."""
+"""The requests that produced the etcd archives. `first_part` is in the database, `second_part` only in the WAL."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ ROOT: Final = ("root", "r00t")
 def first_part(client: MemberClient) -> None:
     for lease in LEASES:
         client.grant(_DECADES_S, lease=lease)
-    for turn in range(3):
-        for number in range(turn, 12):
-            client.put(b"key/%02d" % number, b"%d of %d" % (turn, number), lease=LEASES[0] if number == 9 else 0)
+    for round_number in range(3):
+        for number in range(round_number, 12):
+            client.put(
+                b"key/%02d" % number, b"%d of %d" % (round_number, number), lease=LEASES[0] if number == 9 else 0
+            )
     client.delete(b"key/00")
     client.put(b"text", b"a large value " * 300)
     client.put(LONG, b"1")
@@ -36,7 +38,7 @@ def first_part(client: MemberClient) -> None:
 
 
 def second_part(client: MemberClient) -> None:
-    """One request of each kind, some of them refused. It ends with authentication on."""
+    """One request of each kind, some of which fail. Ends with authentication enabled."""
     client.put(b"key/04", b"after the start")
     client.put(b"gone")
     client.delete(b"gone")
@@ -79,8 +81,8 @@ def log_in(client: MemberClient, name: str, password: str) -> None:
     client.calls = Calls(ChannelWithMetadata(client.channel, (("token", token),)))
 
 
-def turn_authentication_off(client: MemberClient) -> None:
-    """So that everything can be asked without a token."""
+def disable_auth(client: MemberClient) -> None:
+    """So that the state can be dumped without a token."""
     log_in(client, *ROOT)
     AuthCalls(client.calls).disable()
     client.calls = Calls(client.channel)

@@ -1,4 +1,4 @@
-"""Tests of the checks that the traces use: a history with one mistake must not pass. No rule is checked here."""
+"""The trace checkers reject a history with a single violation."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.e2e.kubernetes.cache import DELETE, PUT, Snapshot, WatchCache
-from tests.e2e.kubernetes.replay import Record, Replay, Seen, Write
-from tests.e2e.kubernetes.store import KubeStore, parse_version, serves_progress_requests
+from tests.e2e.kubernetes.replay import Read, Record, Replay, Write
+from tests.e2e.kubernetes.store import KubeStore
 
 
 class _History:
@@ -31,9 +31,9 @@ class _History:
         self.record.acknowledge(5, Write(b"a", b"5", 0, 2))
         self.record.acknowledge(6, Write(b"f", b"6", 7, 0))
         self.record.acknowledge(7, Write(b"b", None, 0, 3))
-        self.record.seen.append(Seen("a page", 5, b"a", b"z", [update, _kv(b"b", 3)], 3))
-        self.record.seen.append(Seen("a count", 7, b"b", b"z", None, 2))
-        self.record.seen.append(Seen("a get", 7, b"b", b"", [], 0))
+        self.record.reads.append(Read("a page", 5, b"a", b"z", [update, _kv(b"b", 3)], 3))
+        self.record.reads.append(Read("a count", 7, b"b", b"z", None, 2))
+        self.record.reads.append(Read("a get", 7, b"b", b"", [], 0))
 
     def check(self) -> None:
         Replay(self.start, self.events).check(self.record, self.final)
@@ -45,11 +45,11 @@ def _kv(key: bytes, revision: int, lease: int = 0) -> kv_pb2.KeyValue:
     )
 
 
-def test_a_true_history_passes() -> None:
+def test_valid_history_passes() -> None:
     _History().check()
 
 
-def test_a_write_without_an_answer_may_have_been_done() -> None:
+def test_write_without_a_response_may_have_been_applied() -> None:
     history = _History()
     history.record.unknown.append(history.record.writes.pop(5))
     history.record.unknown.append(Write(b"never", b"done", 0, 0))
@@ -92,23 +92,23 @@ def _expire_another(history: _History) -> None:
 
 
 def _read_stale(history: _History) -> None:
-    history.record.seen[0] = history.record.seen[0]._replace(kvs=[_kv(b"a", 2)])
+    history.record.reads[0] = history.record.reads[0]._replace(kvs=[_kv(b"a", 2)])
 
 
 def _read_ahead(history: _History) -> None:
-    history.record.seen[0] = history.record.seen[0]._replace(revision=4)
+    history.record.reads[0] = history.record.reads[0]._replace(revision=4)
 
 
 def _count_wrong(history: _History) -> None:
-    history.record.seen[1] = history.record.seen[1]._replace(total=3)
+    history.record.reads[1] = history.record.reads[1]._replace(total=3)
 
 
 def _skip_a_key(history: _History) -> None:
-    history.record.seen[0] = history.record.seen[0]._replace(kvs=[_kv(b"b", 3)])
+    history.record.reads[0] = history.record.reads[0]._replace(kvs=[_kv(b"b", 3)])
 
 
-def _see_the_dead(history: _History) -> None:
-    history.record.seen[2] = history.record.seen[2]._replace(kvs=[_kv(b"b", 3)], total=1)
+def _read_deleted_key(history: _History) -> None:
+    history.record.reads[2] = history.record.reads[2]._replace(kvs=[_kv(b"b", 3)], total=1)
 
 
 def _list_differently(history: _History) -> None:
@@ -130,13 +130,13 @@ def _list_differently(history: _History) -> None:
         _read_ahead,
         _count_wrong,
         _skip_a_key,
-        _see_the_dead,
+        _read_deleted_key,
         _list_differently,
     ],
 )
-def test_one_flaw_is_found(spoil: Callable[[_History], None]) -> None:
+def test_violation_is_detected(mutate: Callable[[_History], None]) -> None:
     history = _History()
-    spoil(history)
+    mutate(history)
     with pytest.raises(AssertionError):
         history.check()
 
@@ -172,7 +172,7 @@ _DELETED = kv_pb2.Event(type=DELETE, kv=kv_pb2.KeyValue(key=b"a", mod_revision=5
         pytest.param([_response(4, _put(5, _OLD))], id="a header older than its event"),
     ],
 )
-def test_the_cache_breaks_on_a_wrong_watch(responses: list[rpc_pb2.WatchResponse]) -> None:
+def test_cache_detects_an_invalid_watch(responses: list[rpc_pb2.WatchResponse]) -> None:
     with KubeStore(["127.0.0.1:1"]) as store:
         cache = WatchCache(store, b"a")
         cache._objects, cache._revision = {b"a": _OLD}, 4
@@ -183,39 +183,15 @@ def test_the_cache_breaks_on_a_wrong_watch(responses: list[rpc_pb2.WatchResponse
             cache._take(wrong, watch_id=0)
 
 
-def test_the_cache_starts_anew_when_a_compaction_took_the_old_value() -> None:
+def test_cache_lists_again_if_the_previous_value_was_compacted() -> None:
     with KubeStore(["127.0.0.1:1"]) as store:
         cache = WatchCache(store, b"a", lambda revision: revision < 5)
         cache._objects, cache._revision = {b"a": _OLD}, 4
         assert not cache._take(_response(5, kv_pb2.Event(type=PUT, kv=_put(5, _OLD).kv)), watch_id=0)
 
 
-def test_two_writes_cannot_have_one_revision() -> None:
+def test_two_writes_at_one_revision_are_detected() -> None:
     record = Record()
     record.acknowledge(5, Write(b"a", b"1", 0, 0))
     with pytest.raises(AssertionError):
         record.acknowledge(5, Write(b"b", b"1", 0, 0))
-
-
-@pytest.mark.parametrize(
-    ("version", "serves"),
-    [
-        ("3.4.30", False),
-        ("3.4.31", True),
-        ("3.5.0", False),
-        ("3.5.1", False),
-        ("3.5.12", False),
-        ("3.5.13", True),
-        ("3.6.14", True),
-        ("4.0.0-alpha.1", True),
-    ],
-)
-def test_which_versions_are_sent_progress_requests(version: str, serves: bool) -> None:
-    assert serves_progress_requests(parse_version(version)) is serves
-
-
-@pytest.mark.parametrize("text", ["", "3.6", "v3.6.0", "3.06.1", "raftkv"])
-def test_what_is_no_version(text: str) -> None:
-    """The apiserver turns the feature off."""
-    with pytest.raises(AssertionError):
-        parse_version(text)

@@ -14,7 +14,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.state.etcdfiles.recognition import is_converted
 from raftkv.tools.snapshot.in_place import convert_in_place
 from tests.e2e.etcdfiles.support import crash_images, digests, settings
-from tests.e2e.etcdfiles.test_beside_etcd import found
+from tests.e2e.etcdfiles.test_live_etcd import found
 from tests.support import etcd_tools
 from tests.support.cluster import EXISTING, Cluster, Member
 from tests.support.processes import RAFTKV, Program, ServerNotServingError
@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
 
 CONVERTING = Program("raftkv", (*RAFTKV.command, "--convert-etcd-data"))
-FAST = ("--heartbeat-interval=50", "--election-timeout=500")
+FAST = ("--heartbeat-interval=50", "--election-timeout=1000")
 
 
 @pytest.fixture(params=[VERSION, "3.5.1"])
@@ -52,7 +52,7 @@ def restart(member: Member, program: Program) -> None:
     member.start()
 
 
-def test_the_way_there_and_back(etcd: Program, member: Member) -> None:
+def test_convert_and_roll_back(etcd: Program, member: Member) -> None:
     member.start()
     client = member.client
     client.put(b"key", b"of etcd", lease=client.grant(3600, lease=7))
@@ -94,7 +94,7 @@ def test_etcd_has_all_data_or_fails_after_a_kill_at_any_point(etcd: Program, mem
         assert member.wait_exit(60) != 0
         assert "failed to open database" in member.log_text()
         assert digests(image) == before
-    # Just before the commit point. What etcd writes now makes the files that were built obsolete.
+    # Just before the commit point. What etcd writes now makes the partly converted files obsolete.
     member.data_dir = early[-1] / "data"
     restart(member, etcd)
     assert member.client.value(b"key") == b"before"
@@ -103,7 +103,7 @@ def test_etcd_has_all_data_or_fails_after_a_kill_at_any_point(etcd: Program, mem
     assert member.client.value(b"key") == b"after"
 
 
-def test_etcd_fails_on_a_directory_that_raftkv_made(etcd: Program, member: Member) -> None:
+def test_etcd_fails_on_a_directory_created_by_raftkv(etcd: Program, member: Member) -> None:
     restart(member, CONVERTING)
     member.client.put(b"key", b"of raftkv")
     with pytest.raises(ServerNotServingError, match="failed to start"):
