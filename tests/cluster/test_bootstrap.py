@@ -64,7 +64,7 @@ def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
     cluster = new_cluster(2)
     member = cluster.members[0]
     member.state = EXISTING
-    _check_start_fails(member, _message(cluster, "could not retrieve cluster information", "answers"))
+    _check_start_fails(member, _message(cluster, "could not retrieve cluster information", "responded"))
     single = cluster.new_member("lone")
     single.state = EXISTING
     _check_start_fails(single, _message(cluster, "could not retrieve cluster information", "other member"))

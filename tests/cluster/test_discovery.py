@@ -107,7 +107,7 @@ def test_discovery_over_tls_with_auth(new_cluster: NewCluster, tmp_path: Path) -
         _clear_initial_cluster(cluster)
         outsider = cluster.members[0]
         for flag, text in (
-            ("--discovery-user=finder:wrong", "refuses: etcdserver: authentication failed"),
+            ("--discovery-user=finder:wrong", "rejected the request: etcdserver: authentication failed"),
             ("--discovery-cacert=", "TLS: self-signed certificate in certificate chain"),
         ):
             outsider.once = (flag,)

@@ -104,7 +104,7 @@ def _check_all_there(member: Member, acknowledged: dict[bytes, int]) -> None:
 @pytest.fixture
 def small_cluster(new_cluster: NewCluster, small_disk: Path) -> Cluster:
     """Three serving members, the last of them on the small disk."""
-    cluster = new_cluster(3)
+    cluster = new_cluster(3, "--election-timeout=3000")  # a start on a full disk waits for several timeouts
     cluster.members[2].data_dir = small_disk / "data"
     return cluster.start()
 

@@ -20,7 +20,7 @@ READY_TIMEOUT_S = 30.0
 def test_each_member_is_ready_before_the_next_one_starts(
     new_cluster: NewCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = new_cluster(3)
+    cluster = new_cluster(3, failover=True)  # readiness takes three election timeouts
     environment = processes.clean_environment()
     for member in cluster.members:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

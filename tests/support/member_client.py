@@ -18,7 +18,8 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls, connect
 from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
-TIMEOUT_S: Final = 20.0
+TIMEOUT_S: Final = 40.0
+"""Well above the request timeout of a member with a long election timeout."""
 HAS_LEADER: Final = (("hasleader", "true"),)
 """Metadata that makes a call require a leader (G-20)."""
 

@@ -116,7 +116,7 @@ def _list_differently(history: _History) -> None:
 
 
 @pytest.mark.parametrize(
-    "spoil",
+    "mutate",
     [
         _forget,
         _lose,
