@@ -65,7 +65,7 @@ def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
     member = cluster.members[0]
     member.state = EXISTING
     _check_start_fails(member, _message(cluster, "could not retrieve cluster information", "responded"))
-    single = cluster.new_member("lone")
+    single = cluster.new_member("single")
     single.state = EXISTING
     _check_start_fails(single, _message(cluster, "could not retrieve cluster information", "other member"))
 

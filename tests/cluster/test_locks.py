@@ -160,11 +160,11 @@ def test_lock_and_observe_without_a_quorum(new_cluster: Callable[..., Cluster]) 
     holder, other = (member.client.grant(_LONG_S) for _ in range(2))
     key = _lock(member, holder).key
     waiting = _start_lock(member, other)
-    with _observing(member, HAS_LEADER) as asking, _observing(member) as patient:
-        assert next(asking).kv.key == next(patient).kv.key == key
+    with _observing(member, HAS_LEADER) as strict, _observing(member) as lenient:
+        assert next(strict).kv.key == next(lenient).kv.key == key
         cluster.kill9(*gone)
         with pytest.raises(grpc.RpcError) as raised:
-            next(asking)
+            next(strict)
         assert rejection_of(raised.value) == NO_LEADER
         assert not waiting.done()
         with pytest.raises(grpc.RpcError) as raised:
@@ -177,4 +177,4 @@ def test_lock_and_observe_without_a_quorum(new_cluster: Callable[..., Cluster]) 
         _unlock(member, key)
         again = member.client.grant(_LONG_S)
         _lock(member, again)
-        assert next(patient).kv.key == _key(again)
+        assert next(lenient).kv.key == _key(again)

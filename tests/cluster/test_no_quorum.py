@@ -166,10 +166,10 @@ def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Clust
     before = client.hash_kv(revisions[-1])
     strict = WatchStream(client, b"a", metadata=HAS_LEADER).wait_created()
     strict_lease = Stream(client.calls.Lease.LeaseKeepAlive, HAS_LEADER)
-    patient = WatchStream(client, b"after").wait_created()
-    patient_lease = Stream(client.calls.Lease.LeaseKeepAlive)
-    with strict, strict_lease, patient, patient_lease:
-        for stream in (strict_lease, patient_lease):
+    lenient = WatchStream(client, b"after").wait_created()
+    lenient_lease = Stream(client.calls.Lease.LeaseKeepAlive)
+    with strict, strict_lease, lenient, lenient_lease:
+        for stream in (strict_lease, lenient_lease):
             stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             stream.wait("a keepalive succeeds", lambda stream=stream: stream.responses)  # type: ignore[misc]
         alone_since = time.monotonic()
@@ -201,13 +201,13 @@ def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Clust
             # Noticing the loss takes almost an election timeout. Then come three checks, one per timeout, of which
             # the first may be immediate (G-21).
             assert time.monotonic() - alone_since > 2.5 * election_s
-        assert patient.ended is None
-        assert patient_lease.ended is None
+        assert lenient.ended is None
+        assert lenient_lease.ended is None
 
         cluster.start()
         now = cluster.followers()[0].client.put(b"after").header.revision
-        assert [event.revision for event in patient.events_until(now)] == [now]
-        assert patient.ended is None
+        assert [event.revision for event in lenient.events_until(now)] == [now]
+        assert lenient.ended is None
 
 
 def test_write_lost_with_its_leader_times_out_with_that_reason(

@@ -133,7 +133,7 @@ def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: New
     missed = _miss_entries(cluster, "missed")
     _upgrade(cluster, away)
     _check_has(away, missed)
-    assert "installed snapshot from leader" in away.log_text(), "it was filled by the log: the test tests nothing"
+    assert "installed snapshot from leader" in away.log_text(), "it caught up from the log, not from a snapshot"
     cluster.wait_same_hash()
 
 

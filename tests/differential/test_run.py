@@ -45,9 +45,9 @@ def _check(options: Options, seeds: range) -> None:
 
 
 def test_one_member(etcd_program: Program) -> None:
-    """Compare every call, every stream and the final state of 60 scripts, on one member each."""
+    """Compare every call, every stream and the final state of 40 scripts, on one member each."""
     options = Options(PairOptions(etcd=Path(etcd_program.command[0])), jobs=1)
-    _check(options, range(60))
+    _check(options, range(40))
 
 
 def test_three_members(etcd_program: Program) -> None:

@@ -32,7 +32,7 @@ class BulkWorkload:
     def __init__(self, simulation: Simulation, stopped: Callable[[], bool]) -> None:
         self._simulation = simulation
         self._stopped = stopped
-        self._rng = simulation.world.rng("crowd")
+        self._rng = simulation.world.rng("crowd")  # an arbitrary label that is part of every seed
         self._lease = 0
         """The most recently granted lease. It may have expired."""
         self._next_revision = 0

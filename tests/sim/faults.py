@@ -124,9 +124,9 @@ class Nemesis:
 
     def schedule(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
-            self._world.at(fault.at_s, self._begin, getattr(self, fault.name), *fault.arguments)
+            self._world.at(fault.at_s, self._inject, getattr(self, fault.name), *fault.arguments)
 
-    def _begin(self, fault: Callable[..., None], *arguments: Any) -> None:
+    def _inject(self, fault: Callable[..., None], *arguments: Any) -> None:
         if not self._stopped:
             fault(*arguments)
 
@@ -239,7 +239,7 @@ class Nemesis:
         if is_deposed or self._world.now_s > until_s:
             self._reconnect(links)
             if then:
-                self._world.after(self._rng.uniform(0, 0.05), self._begin, getattr(old, then))
+                self._world.after(self._rng.uniform(0, 0.05), self._inject, getattr(old, then))
         else:
             self._world.after(POLL_S, self._await_successor, old, links, then, until_s)
 
@@ -291,7 +291,7 @@ class Nemesis:
     def restore_volume(self, name: str, age_s: float) -> None:
         """Restore a snapshot that is `age_s` old. The member loses everything it wrote since."""
         machine = self._machines[name]
-        self._world.after(age_s, self._begin, machine.restore_snapshot, machine.disk.copy())
+        self._world.after(age_s, self._inject, machine.restore_snapshot, machine.disk.copy())
 
     def ignore_syncs(self, name: str, duration_s: float) -> None:
         """The disk reports fsyncs as successful but keeps the data in a volatile cache."""

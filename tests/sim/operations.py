@@ -30,7 +30,7 @@ class Operator:
         """`jobs`: names from `scenario.OPERATIONS` and `scenario.INDEPENDENT_OPERATIONS`."""
         self._simulation = simulation
         self._process = simulation.clients
-        self._rng = simulation.world.rng("upkeep")
+        self._rng = simulation.world.rng("upkeep")  # an arbitrary label that is part of every seed
         self._channels: dict[str, Channel] = {}
         self._stopped = False
         repeated = {

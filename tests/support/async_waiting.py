@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-T = TypeVar("Answer")
+T = TypeVar("T")
 
 WAIT_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.002

@@ -117,7 +117,7 @@ def test_three_members(etcd: Program, version: str, member: Member, tmp_path: Pa
     cluster = Cluster(etcd, tmp_path / "cluster", flags=(*FAST, "--strict-reconfig-check=false"))
     try:
         first, *others = cluster.start().members
-        revision = first.client.put(b"key", b"of three").header.revision
+        revision = wait_until("a put succeeds", lambda: first.client.put(b"key", b"of three")).header.revision
         cluster_id, old_ids = first.client.members().header.cluster_id, [each.id for each in others]
         parts = first.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
         (tmp_path / "snapshot.db").write_bytes(b"".join(part.blob for part in parts))

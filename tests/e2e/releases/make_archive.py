@@ -24,7 +24,7 @@ def make(directory: Path) -> Path:
         write_before_kill(member.client)
         member.kill9()
         _pack(directory / "killed.tar", directory, "data")
-    dumped = directory / "asked"
+    dumped = directory / "dumped"
     dumped.mkdir()
     subprocess.run(["tar", "-C", dumped, "-xf", directory / "killed.tar"], check=True)
     _check_compaction_in_progress(dumped / "data" / "member" / "snap")

@@ -19,10 +19,10 @@ def renewal_forgotten() -> Iterator[Replacement]:
 
 @bug("a new leader gives leases half of their TTL", workloads="short-lease", operations="move_leader", faults="kill")
 def short_lease_after_election() -> Iterator[Replacement]:
-    begin = ExpiryClock.__init__
+    init = ExpiryClock.__init__
 
     def begin_late(clock: ExpiryClock, leases: Any, now_s: float, extend_s: float, interval_s: float) -> None:
-        begin(clock, leases, now_s - 1.5 - extend_s, extend_s, interval_s)
+        init(clock, leases, now_s - 1.5 - extend_s, extend_s, interval_s)
 
     yield ExpiryClock, "__init__", begin_late
 

@@ -71,8 +71,8 @@ def read_id_reused() -> Iterator[Replacement]:
 
 
 def _counted_from_one(part: Any) -> Iterator[Replacement]:
-    begin = part.__init__
-    yield part, "__init__", lambda self, owner, _first, *more: begin(self, owner, 1, *more)
+    init = part.__init__
+    yield part, "__init__", lambda self, owner, _first, *more: init(self, owner, 1, *more)
 
 
 @bug("a user who was once allowed to write a key may write it forever", workloads="permission")

@@ -34,7 +34,7 @@ ROWS = [
         2,  # PUT-02 to PUT-04
     ),
 ]
-STORIES = [Path(__file__).parent / "story.txt"]
+SCRIPTS = [Path(__file__).parent / "script.txt"]
 
 
 def check_more():
@@ -88,8 +88,8 @@ def test_functions_as_parameters(check):
     check()
 
 
-@pytest.mark.parametrize("story", STORIES, ids=lambda path: path.stem)
-def test_stories(story):
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
+def test_scripts(script):
     pass
 
 
@@ -150,7 +150,7 @@ _NAMED = {
     "test_rows[first]": {"PUT-01"},
     "test_rows[second]": {"PUT-02", "PUT-03", "PUT-04"},
     "test_functions_as_parameters[check_nothing]": {"L-12"},
-    "test_stories[story]": {"RF-01"},
+    "test_scripts[script]": {"RF-01"},
     "TestMachine::runTest": {"AU-01"},
     "test_client": set(),
 }
@@ -167,7 +167,7 @@ _OUTCOMES = {
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     (tmp_path / "test_sample.py").write_text(_SAMPLE)
-    (tmp_path / "story.txt").write_text("# RF-01\n")
+    (tmp_path / "script.txt").write_text("# RF-01\n")
     return tmp_path
 
 
