@@ -16,6 +16,8 @@ import signal
 import subprocess
 import sys
 import threading
+import time
+from contextlib import suppress
 
 DIRECTORY_FLAG = "--data-dir="
 """A process belongs to a directory if this flag names a path inside it."""
@@ -108,18 +110,13 @@ def _owns(directory: bytes, process: int) -> bool:
 
 
 def _kill_processes_of(directory: bytes) -> None:
-    for process in [int(name) for name in os.listdir("/proc") if name.isdigit()]:
-        if not _owns(directory, process):
-            continue
-        try:
-            descriptor = os.pidfd_open(process)
-            # Check again: the pid may have been reused before the descriptor was opened.
-            if _owns(directory, process):
-                signal.pidfd_send_signal(descriptor, signal.SIGKILL)
-                select.select([descriptor], [], [], _EXIT_TIMEOUT_S)
-            os.close(descriptor)
-        except ProcessLookupError:
-            pass
+    processes = [int(name) for name in os.listdir("/proc") if name.isdigit() and _owns(directory, int(name))]
+    for process in processes:
+        with suppress(ProcessLookupError):
+            os.kill(process, signal.SIGKILL)  # not by a pidfd: portable builds of Python, such as conda's, have none
+    deadline = time.monotonic() + _EXIT_TIMEOUT_S
+    while any(_owns(directory, process) for process in processes) and time.monotonic() < deadline:
+        time.sleep(0.01)
 
 
 def _main() -> None:

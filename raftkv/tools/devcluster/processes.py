@@ -1,7 +1,7 @@
 """Processes that outlive the command that started them, and how a later command recognises them.
 
 The kernel reuses pids. So the pid file also has the start time of the process and the id of the boot: together they
-identify one process. Signals go to a pidfd that was opened before the check, so they cannot reach another process.
+identify one process.
 """
 
 from __future__ import annotations
@@ -9,9 +9,11 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import time
 from collections.abc import Sequence
 from enum import Enum
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -42,6 +44,7 @@ class DetachedProcess:
 
     def __init__(self, pid_file: Path) -> None:
         self._pid_file = pid_file
+        self._child: subprocess.Popen[bytes] | None = None
 
     def start(self, command: Sequence[str], log: Path) -> int:
         """Starts it in its own session, so that it survives Ctrl-C and the exit of this command. Returns the pid.
@@ -50,25 +53,18 @@ class DetachedProcess:
         """
         environment = clean_environment(("ETCD_",))
         environment[SUPERVISOR_VARIABLE] = LOCAL
-        outputs = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-        pid = os.posix_spawn(
-            command[0],
-            list(command),
-            environment,
-            file_actions=(
-                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                (os.POSIX_SPAWN_OPEN, 1, str(log), outputs, 0o600),
-                (os.POSIX_SPAWN_DUP2, 1, 2),
-            ),
-            setsid=True,
-        )
+        with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
+            self._child = subprocess.Popen(
+                command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+            )
+        pid = self._child.pid
         # It is our child and not waited for, so its entry in /proc exists even if it has already exited.
         identity = _Identity(pid, _stat(pid)[1], _boot_id())
         try:
             self._write(identity)
         except OSError:
-            os.kill(pid, signal.SIGKILL)  # no later command could find it
-            os.waitpid(pid, 0)
+            self._child.kill()  # no later command could find it
+            self._child.wait()
             raise
         return pid
 
@@ -85,22 +81,13 @@ class DetachedProcess:
 
     def send(self, number: signal.Signals) -> bool:
         """False if it has exited, and no signal was sent. Raises PermissionError."""
-        identity = self._read()
-        if identity is None:
+        pid = self.pid
+        if pid is None:
             return False
         try:
-            descriptor = os.pidfd_open(identity.pid)
+            os.kill(pid, number)  # not by a pidfd: portable builds of Python, such as conda's, have none
         except ProcessLookupError:
             return False
-        try:
-            # Check after opening: from then on the descriptor can only refer to this process.
-            if _state(identity) is State.DEAD:
-                return False
-            signal.pidfd_send_signal(descriptor, number)
-        except ProcessLookupError:
-            return False
-        finally:
-            os.close(descriptor)
         return True
 
     def wait_for(self, state: State, timeout_s: float) -> bool:

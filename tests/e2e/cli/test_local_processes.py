@@ -141,17 +141,10 @@ def test_a_missing_program(tmp_path: Path) -> None:
 def test_a_process_without_a_pid_file_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a full disk, no later command could find and stop it."""
     (tmp_path / "p.pid").mkdir()  # so that no file can take its place
-    spawned: list[int] = []
-    really_spawn = os.posix_spawn
-
-    def spawn(*args: Any, **kwargs: Any) -> int:
-        spawned.append(really_spawn(*args, **kwargs))
-        return spawned[0]
-
-    monkeypatch.setattr(os, "posix_spawn", spawn)
+    process = DetachedProcess(tmp_path / "p.pid")
     with pytest.raises(IsADirectoryError):
-        DetachedProcess(tmp_path / "p.pid").start(SLEEP, tmp_path / "p.log")
-    assert not Path(f"/proc/{spawned[0]}").exists()
+        process.start(SLEEP, tmp_path / "p.log")
+    assert process._child.returncode == -signal.SIGKILL
 
 
 def _start_ticks(pid: int) -> int:
