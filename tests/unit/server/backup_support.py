@@ -1,4 +1,4 @@
-"""Members on disk for the tests of backups: log and store as a life of requests left them, and tables to compare."""
+"""Members on disk for the backup tests: a WAL and store with a history of requests, and table dumps to compare."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LEASE: Final = 0x1EA5E
 NAMES: Final = ("m1", "m2", "m3")
 
 Dump = dict[str, list[tuple[bytes, bytes]]]
-"""Table -> what is in it."""
+"""Table -> its records."""
 
 
 def config(
@@ -46,9 +46,9 @@ def put(number: int, **fields: Any) -> tuple[int, Message]:
 
 
 def requests(count: int) -> list[tuple[int, Message]]:
-    """A life: puts that overwrite each other, a lease, a long key, megabytes, a delete, a compaction, an alarm."""
-    life: list[tuple[int, Message]] = [put(number) for number in range(count)]
-    life += [
+    """A history: puts that overwrite each other, a lease, a long key, megabytes, a delete, a compaction, an alarm."""
+    history: list[tuple[int, Message]] = [put(number) for number in range(count)]
+    history += [
         (Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=600)),
         (Kind.PUT, rpc_pb2.PutRequest(key=b"leased", value=b"x", lease=LEASE)),
         (Kind.PUT, rpc_pb2.PutRequest(key=b"long" * 500, value=b"y" * (3 << 20))),
@@ -56,19 +56,19 @@ def requests(count: int) -> list[tuple[int, Message]]:
         (Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5)),
         (Kind.ALARM, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=9, alarm=rpc_pb2.NOSPACE)),
     ]
-    return life
+    return history
 
 
 def live(
-    settings: Config, life: list[tuple[int, Message]], *, applied: int | None = None, commit: int | None = None
+    settings: Config, history: list[tuple[int, Message]], *, applied: int | None = None, commit: int | None = None
 ) -> None:
-    """A member whose log has an entry for each request. Of those, `applied` are in its store, and `commit` are known
-    to be committed; all unless given."""
+    """Create a member whose log has an entry for each request. `applied` of them are in its store, and `commit` are
+    known to be committed; by default all."""
     member = boot(settings)
     base = member.applier.index
     log = [
         Entry(TERM, index, data=encode_batch(1, index, [(kind, request.SerializeToString())]))
-        for index, (kind, request) in enumerate(life, base + 1)
+        for index, (kind, request) in enumerate(history, base + 1)
     ]
     applied = len(log) if applied is None else applied
     commit = len(log) if commit is None else commit
@@ -81,7 +81,7 @@ def live(
 
 
 def dump_file(path: Path) -> Dump:
-    """Of a snapshot."""
+    """The tables of a snapshot file."""
     with SavedStore(path) as store:
         return {name: list(store.txn.cursor(table)) for name, table in zip(Tables._fields, store.tables, strict=True)}
 

@@ -1,7 +1,8 @@
-"""A member as its peers see it, made of memory: identity, members, and a record of what it was told."""
+"""In-memory fakes of a member as its peers see it: identity, members, and a record of what it received."""
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from typing import Any
 
@@ -9,49 +10,25 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
 from raftkv.server.transport import Identity, PeerService
+from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.server.transport.protocol import HANDSHAKE
 from raftkv.state.membership import Member
 
-CLUSTER, ME, PEER, GONE, STRANGER = 0xC1, 0xA, 0xB, 0xD, 0xE
+CLUSTER, ME, PEER, GONE, UNKNOWN = 0xC1, 0xA, 0xB, 0xD, 0xE
 MY_DATA, PEER_DATA = 0x111, 0x222
 
 MINE = Identity(CLUSTER, ME, MY_DATA)
 PEERS = Identity(CLUSTER, PEER, PEER_DATA)
 
 
-class FakeCall:
-    """Remembers how it was answered, and answers once. `metadata` as a peer sends it."""
+PEER_SERVER_LIMITS = PEER_LIMITS._replace(keepalive_min_time_s=0.0, drain_timeout_s=0.1)
 
-    peer = "192.0.2.1:4321"
-    cancelled = False
-    deadline: float | None = None
 
-    def __init__(self, metadata: Any = ()) -> None:
-        self._metadata = dict(metadata)
-        self.replies: list[bytes] = []
-        self.sent: list[bytes] = []
-        self.ended: tuple[Code, str] | None = None
-
-    def metadata(self, key: str) -> str | None:
-        value: str | None = self._metadata.get(key)
-        return value
-
-    def reply(self, message: bytes) -> None:
-        assert self.ended is None
-        self.replies.append(message)
-        self.ended = (Code.OK, "")
-
-    def send(self, message: bytes) -> bool:
-        assert self.ended is None
-        self.sent.append(message)
-        return True
-
-    def fail(self, code: Code, text: str) -> None:
-        if self.ended is None:
-            self.ended = (code, text)
-
-    def finish(self) -> None:
-        self.fail(Code.OK, "")
+def bound_socket(port: int = 0) -> socket.socket:
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock.bind(("127.0.0.1", port))
+    return sock
 
 
 class FakeMembers(dict[int, Member]):
@@ -70,17 +47,17 @@ class FakeMembers(dict[int, Member]):
 
 
 def no_inspection(call: Any, _request: peer_pb2.InspectRequest) -> None:
-    """In place of the API's handler."""
+    """Replaces the API's handler."""
     call.fail(Code.UNIMPLEMENTED, "this member has no API")
 
 
-def peer_service(host: Any, copies: Any) -> PeerService:
+def peer_service(host: Any, snapshots: Any) -> PeerService:
     """`host` is the inbox, too."""
-    return PeerService(host, host, copies)
+    return PeerService(host, host, snapshots)
 
 
 class FakeHost:
-    """What the peer service asks of a node. `bad`: messages of this term are none that a member would send."""
+    """The `Host` and `Inbox` of the peer service. Messages with BAD_TERM are rejected as invalid."""
 
     BAD_TERM = 666
 
@@ -92,22 +69,22 @@ class FakeHost:
         self.messages: list[Message] = []
         self.forwarded: list[peer_pb2.ForwardRequest] = []
         self.diverged: list[tuple[int, int, int]] = []
-        self.strangers: list[tuple[int, list[str] | None]] = []
+        self.unlisted: list[tuple[int, list[str] | None]] = []
         """(member, URLs) for each unknown member that connects, (member, None) when it disconnects."""
-        self.greeted: list[int] = []
+        self.connected: list[int] = []
 
     def accepts(self, peer_id: int, data_id: int) -> bool:
         member = self.members.get(peer_id)
         return member is None or not member.data_id or data_id in (member.data_id, 0)
 
     def on_member_connected(self, member_id: int, urls: Sequence[str]) -> None:
-        self.greeted.append(member_id)
+        self.connected.append(member_id)
 
     def on_unknown_member(self, member_id: int, urls: Sequence[str]) -> None:
-        self.strangers.append((member_id, list(urls)))
+        self.unlisted.append((member_id, list(urls)))
 
     def on_unknown_member_gone(self, member_id: int) -> None:
-        self.strangers.append((member_id, None))
+        self.unlisted.append((member_id, None))
 
     def on_peer_message(self, message: Message) -> None:
         if message.term == self.BAD_TERM:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.server.scheduler import MAX_SKIPPED, Job, Scheduler, Signal
-from tests.unit.server.support import FakeLoop
+from tests.support.fakes import FakeLoop
 
 
 def work(name: str, steps: int, log: list[str]) -> Job:
@@ -19,7 +19,7 @@ def work(name: str, steps: int, log: list[str]) -> Job:
 
 def broken() -> Job:
     yield None
-    raise RuntimeError("our mistake")
+    raise RuntimeError("a bug")
 
 
 def waiting(until: Signal | float | None, log: list[str]) -> Job:
@@ -45,7 +45,7 @@ def scheduler(loop: Any, failures: list[Exception]) -> Scheduler:
     return Scheduler(loop, failures.append)
 
 
-def test_tasks_take_turns_until_each_is_done(loop: FakeLoop, scheduler: Scheduler) -> None:
+def test_jobs_run_round_robin(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     for name, count in (("a", 3), ("b", 1), ("c", 2)):
         scheduler.add(work(name, count, log))
@@ -54,30 +54,30 @@ def test_tasks_take_turns_until_each_is_done(loop: FakeLoop, scheduler: Schedule
     assert (len(scheduler), loop.idle) == (0, True)
 
 
-def test_one_slice_in_a_turn_so_that_sockets_are_served_in_between(loop: FakeLoop, scheduler: Scheduler) -> None:
+def test_one_step_runs_per_loop_iteration(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     scheduler.add(work("a", 2, log))
     scheduler.add(work("b", 2, log))
     assert log == []
     for expected in ("a", "ab", "aba", "abab"):
-        loop.turn()
+        loop.run_once()
         assert "".join(log) == expected
 
 
 def test_a_newcomer_waits_for_one_round(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     scheduler.add(work("a", 9, log))
-    loop.turn()
+    loop.run_once()
     scheduler.add(work("b", 1, log))
-    loop.turn()
-    loop.turn()
+    loop.run_once()
+    loop.run_once()
     assert "".join(log) == "aab"
 
 
-def test_a_task_that_raises_ends_the_member(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
+def test_job_error_stops_the_member(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
     scheduler.add(broken())
     loop.run()
-    assert [str(failure) for failure in failures] == ["our mistake"]
+    assert [str(failure) for failure in failures] == ["a bug"]
 
 
 def test_nothing_is_done_after_the_stop(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
@@ -88,24 +88,24 @@ def test_nothing_is_done_after_the_stop(loop: FakeLoop, scheduler: Scheduler, fa
     assert (log, failures, len(scheduler)) == ([], [], 0)
 
 
-def test_urgent_work_goes_first_and_stops_nothing(loop: Any, failures: list[Exception]) -> None:
+def test_urgent_work_delays_but_does_not_starve_jobs(loop: Any, failures: list[Exception]) -> None:
     log: list[str] = []
     urgent = True
     scheduler = Scheduler(loop, failures.append, lambda: urgent)
     scheduler.add(work("a", 2, log))
     for _ in range(MAX_SKIPPED):
-        loop.turn()
+        loop.run_once()
     assert log == []
-    loop.turn()
+    loop.run_once()
     assert log == ["a"]
-    loop.turn()
+    loop.run_once()
     assert log == ["a"]
     urgent = False
-    loop.turn()
+    loop.run_once()
     assert log == ["a", "a"]
 
 
-def test_a_job_that_waits_for_a_signal_is_not_queued(loop: FakeLoop, scheduler: Scheduler) -> None:
+def test_job_waiting_for_signal_is_not_queued(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     signal = Signal()
     signal.notify()
@@ -118,19 +118,19 @@ def test_a_job_that_waits_for_a_signal_is_not_queued(loop: FakeLoop, scheduler: 
     assert log == ["continued", "released"]
 
 
-def test_a_job_that_sleeps_is_not_delayed_by_urgent_work(loop: Any, failures: list[Exception]) -> None:
+def test_sleeping_job_is_not_delayed_by_urgent_work(loop: Any, failures: list[Exception]) -> None:
     log: list[str] = []
     Scheduler(loop, failures.append, lambda: True).start(waiting(1.0, log))
     loop.advance(0.5)
     assert log == []
     loop.now += 0.5
-    loop.turn()
+    loop.run_once()
     assert log == ["continued", "released"]
 
 
 @pytest.mark.parametrize("state", ["queued", "waiting", "sleeping"])
 @pytest.mark.parametrize("stops", [False, True])
-def test_cancel_and_stop_close_a_job_at_once(loop: FakeLoop, scheduler: Scheduler, state: str, stops: bool) -> None:
+def test_cancel_and_stop_close_job_immediately(loop: FakeLoop, scheduler: Scheduler, state: str, stops: bool) -> None:
     log: list[str] = []
     signal = Signal()
     until: dict[str, Signal | float | None] = {"queued": None, "waiting": signal, "sleeping": 1.0}
@@ -145,7 +145,7 @@ def test_cancel_and_stop_close_a_job_at_once(loop: FakeLoop, scheduler: Schedule
     assert log == ["released"]
 
 
-def test_a_job_that_cancels_itself_is_closed_when_its_step_ends(
+def test_job_that_cancels_itself_is_closed_after_its_step(
     loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]
 ) -> None:
     log: list[str] = []

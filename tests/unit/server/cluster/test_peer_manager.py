@@ -1,0 +1,353 @@
+"""One member of three whose peers are down: snapshot offers, rejections, and divergence reports."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from raftkv.api.errors import status_of
+from raftkv.config import load
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
+from raftkv.rpc.codes import Code
+from raftkv.server import Node, boot
+from raftkv.server.cluster import divergence
+from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
+from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
+from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
+from raftkv.state.membership import Member
+
+TERM = 7
+
+
+class Harness:
+    """One of three members; the two others are `peer` and `other`. It is not started: nothing runs on its own."""
+
+    def __init__(self, directory: Path) -> None:
+        members = ",".join(f"{name}=http://127.0.0.1:{port}" for port, name in enumerate("abc", 1))
+        flags = ("--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", f"--initial-cluster={members}")
+        config = load([f"--data-dir={directory}", "--unsafe-no-fsync", *flags], {})
+        self.node = Node(asyncio.get_running_loop(), config, boot(config), status_of)
+        self.peer_manager, self.inbox = self.node.peer_manager, self.node.inbox
+        self.peer_manager.update_links()
+        self.peer, self.other = [each.id for each in self.node.members if each.id != self.node.member_id]
+        self.offers: list[tuple[Message, str]] = []
+        installer: Any = self.node.installer
+        installer.on_offer = lambda message, url: self.offers.append((message, url))
+
+    def offer(self, index: int = 40, *, sender: int = 0, term: int = TERM) -> Message:
+        snapshot = Snapshot(index, 3, ConfState(voters=self.node.applier.conf_state.voters))
+        message = Message(MessageType.SNAP, self.node.member_id, sender=sender or self.peer, term=term)
+        message.snapshot = snapshot
+        return message
+
+    def receive(self, message: Message) -> None:
+        self.inbox.on_peer_message(message)
+
+    def publish(self, member_id: int, data_id: int) -> None:
+        """That member has published itself."""
+        txn = self.node.backend.begin_write()
+        self.node.members.publish(txn, member_id, "m", (), data_id)
+
+    def proposed(self) -> list[tuple[int, bytes]]:
+        if not self.node.proposals.queued:
+            return []
+        return list(decode_batch(self.node.proposals.take_batch()[1]).requests)
+
+
+@pytest.fixture
+async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
+    harness = Harness(tmp_path)
+    yield harness
+    await harness.node.stop()
+
+
+# --- offers of snapshots ----------------------------------------------------------------------------------------------
+
+
+async def test_offer_counts_as_heartbeat_and_is_fetched_from_sender(harness: Harness) -> None:
+    """RF-45. The core learns who the leader is, but sees the snapshot only after it is fetched."""
+    message = harness.offer()
+    harness.receive(message)
+    [url] = [each.peer_urls[0] for each in harness.node.members if each.id == harness.peer]
+    assert harness.offers == [(message, url)]
+    status = harness.node.raft_status()
+    assert (status.term, status.lead, status.committed) == (TERM, harness.peer, 1)
+    assert harness.node.rawnode.pending_snapshot is None
+
+
+async def test_offer_of_committed_index_is_acknowledged_without_fetch(harness: Harness) -> None:
+    harness.receive(harness.offer(index=1))
+    assert harness.offers == []
+    responses = [each for each in harness.node.rawnode.ready().messages_after_sync if each.to == harness.peer]
+    assert [(each.type, each.index) for each in responses] == [(MessageType.APP_RESP, 1)]
+
+
+async def test_offer_from_old_term_is_ignored(harness: Harness) -> None:
+    harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.other, term=TERM + 1))
+    harness.receive(harness.offer())
+    assert harness.offers == []
+    assert harness.node.raft_status().lead == harness.other
+
+
+async def test_invalid_message_is_rejected(harness: Harness) -> None:
+    with pytest.raises(BadMessage):
+        harness.receive(Message(MessageType.HEARTBEAT, 999, sender=harness.peer, term=TERM))
+    assert harness.node.raft_status().term < TERM
+
+
+async def test_stopped_member_ignores_messages(harness: Harness) -> None:
+    harness.node.lifecycle.end(Removed("by the test"))
+    harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.peer, term=TERM))
+    harness.receive(harness.offer())
+    assert (harness.offers, harness.node.raft_status().lead) == ([], 0)
+
+
+async def test_snapshot_of_deposed_leader_is_used_under_next_leader(harness: Harness) -> None:
+    """RF-45. Committed entries stay committed. The response goes to the new leader."""
+    message = harness.offer()
+    harness.receive(message)
+    harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.other, term=TERM + 1))
+    assert harness.peer_manager.on_snapshot_ready(message)
+    status = harness.node.raft_status()
+    assert harness.node.rawnode.pending_snapshot is message.snapshot
+    assert (status.term, status.lead) == (TERM + 1, harness.other)
+    assert (message.sender, message.term) == (harness.other, TERM + 1)
+
+
+async def test_snapshot_of_deposed_leader_is_dropped_without_leader(harness: Harness) -> None:
+    message = harness.offer()
+    harness.receive(message)
+    vote = Message(
+        MessageType.VOTE, harness.node.member_id, sender=harness.other, term=TERM + 1, index=9, log_term=TERM
+    )
+    harness.node.rawnode._raft.lead = 0
+    harness.receive(vote)
+    assert (harness.node.raft_status().term, harness.node.raft_status().lead) == (TERM + 1, 0)
+    assert not harness.peer_manager.on_snapshot_ready(message)
+    assert harness.node.rawnode.pending_snapshot is None
+
+
+async def test_snapshot_behind_the_log_is_dropped(harness: Harness) -> None:
+    message = harness.offer(index=1)
+    assert not harness.peer_manager.on_snapshot_ready(message)
+
+
+# --- during a leadership transfer -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("held", [False, True])
+async def test_forwarded_proposal_waits_for_next_leader(harness: Harness, held: bool) -> None:
+    """A membership change that `Reconfiguration` holds is not held a second time."""
+    node: Any = harness.node
+    node.reconfiguration.hold = lambda _message, _retry: held
+    sent: list[Message] = []
+    node.peer_manager.links.send = sent.extend
+    own_id = harness.node.member_id
+    harness.receive(Message(MessageType.PROP, own_id, sender=harness.peer, entries=[Entry(0, 0, data=b"write")]))
+    harness.receive(Message(MessageType.HEARTBEAT, own_id, sender=harness.other, term=TERM))
+    await asyncio.sleep(0.05)
+    passed_on = [(each.to, each.entries[0].data) for each in sent if each.type is MessageType.PROP]
+    assert passed_on == ([] if held else [(harness.other, b"write")])
+
+
+@pytest.mark.parametrize("state", ["sound", "its disk is full", "it has ended"])
+async def test_held_proposal_gets_same_checks_as_new_one(harness: Harness, state: str) -> None:
+    node: Any = harness.node
+    harness.receive(
+        Message(MessageType.PROP, node.member_id, sender=harness.peer, entries=[Entry(0, 0, data=b"write")])
+    )
+    node.rawnode._raft.become_candidate()
+    node.rawnode._raft.become_leader()
+    if state == "its disk is full":
+        node.log_writer.accepts = lambda _entries: False
+    elif state == "it has ended":
+        node.lifecycle.end(Removed("by the test"))
+    last_index = node.rawnode.last_index
+    await asyncio.sleep(0.05)
+    assert (node.rawnode.last_index > last_index) == (state == "sound")
+
+
+# --- unlisted members -------------------------------------------------------------------------------------------------
+
+UNKNOWN = 999
+
+
+async def test_unlisted_member_has_link_for_responses(harness: Harness) -> None:
+    """Thesis §4.1: a leader that was added while this member was down."""
+    harness.peer_manager.on_unknown_member(UNKNOWN, ["http://127.0.0.1:9"])
+    message = harness.offer(sender=UNKNOWN)
+    harness.receive(message)
+    assert harness.offers == [(message, "http://127.0.0.1:9")]
+    assert harness.node.raft_status().lead == UNKNOWN
+    link = harness.peer_manager.links.get(UNKNOWN)
+    assert link is not None
+    assert dict(link._metadata)["raftkv-urls"] == "http://127.0.0.1:1", "so that it can respond"
+    harness.peer_manager.update_links()
+    harness.peer_manager.on_unknown_member_gone(UNKNOWN)
+    assert harness.peer_manager.links.get(UNKNOWN) is None
+
+
+async def test_offer_from_unlisted_member_without_urls_is_rejected(harness: Harness) -> None:
+    with pytest.raises(BadMessage, match="3e7"):
+        harness.receive(harness.offer(sender=UNKNOWN))
+    assert harness.offers == []
+
+
+# --- rejections -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("rejection", "reason", "text"),
+    [
+        (RejectedAsRemoved, Removed, "raftkv member add"),
+        (RejectedWithOtherData, DataDirectoryMismatch, "raftkv member remove"),
+    ],
+)
+async def test_permanent_rejection_stops_the_member(
+    harness: Harness, rejection: type[Rejected], reason: type[Exception], text: str
+) -> None:
+    """CL-34, RF-72."""
+    harness.peer_manager.on_rejected(harness.peer, rejection(Code.FAILED_PRECONDITION, "no"))
+    ended = harness.node.stopped.result()
+    assert isinstance(ended, reason)
+    assert f"{harness.node.member_id:x}" in str(ended)
+    assert text in str(ended)
+
+
+async def test_other_rejections_are_logged_periodically(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    now = 1000.0
+    clock: Any = SimpleNamespace(time=lambda: now)
+    harness.peer_manager._loop = clock
+    for _ in range(3):
+        harness.peer_manager.on_rejected(
+            harness.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch")
+        )
+    harness.peer_manager.on_rejected(harness.other, Rejected(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
+    now += 31.0
+    harness.peer_manager.on_rejected(harness.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
+    logged = [record.__dict__["kv"] for record in caplog.records if "rejected by peer" in record.getMessage()]
+    assert [each["peer"] for each in logged] == [f"{harness.peer:x}", f"{harness.other:x}", f"{harness.peer:x}"]
+    assert "--initial-cluster" in logged[0]["hint"]
+    assert not harness.node.stopped.done()
+
+
+async def test_peer_is_rejected_only_for_known_different_data_id(harness: Harness) -> None:
+    """RF-72."""
+    accepts = harness.peer_manager.accepts
+    assert accepts(harness.peer, 4), "it has not published its data ID yet"
+    harness.publish(harness.peer, 5)
+    assert [accepts(harness.peer, data_id) for data_id in (5, 6, 0)] == [True, False, True]
+    assert accepts(999, 6)
+
+
+async def test_connected_peers_are_rechecked_when_member_list_changes(harness: Harness) -> None:
+    """RF-72."""
+    checked: list[object] = []
+    service = harness.node.peer_service
+    stream = Mock(check=lambda: checked.append(service))
+    service._streams[stream] = None
+    for link in harness.peer_manager.links:
+        link.check = functools.partial(checked.append, link)  # type: ignore[method-assign]
+    await asyncio.sleep(0)
+    everything = [service, *harness.peer_manager.links]
+    assert checked == everything
+    harness.peer_manager.update_links()
+    await asyncio.sleep(0)
+    assert checked == everything
+    harness.publish(harness.peer, 5)
+    harness.peer_manager.update_links()
+    await asyncio.sleep(0)
+    assert checked == 2 * everything
+
+
+# --- divergence reports -----------------------------------------------------------------------------------------------
+
+
+def diverged(member_id: int) -> peer_pb2.DivergedRequest:
+    return peer_pb2.DivergedRequest(member_id=member_id, index=3)
+
+
+async def test_peer_reporting_its_own_divergence_raises_alarm(harness: Harness) -> None:
+    """AL-11."""
+    harness.inbox.on_diverged(harness.peer, diverged(harness.peer))
+    [(kind, message)] = harness.proposed()
+    alarm = rpc_pb2.AlarmRequest.FromString(message)
+    assert (kind, alarm.action, alarm.memberID, alarm.alarm) == (
+        Kind.ALARM,
+        rpc_pb2.AlarmRequest.ACTIVATE,
+        harness.peer,
+        CORRUPT,
+    )
+
+
+async def test_alarm_is_retried_if_proposal_is_lost(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    """AL-11. The diverged member may be the leader, and stop with the request in its log."""
+    monkeypatch.setattr(divergence, "ALARM_RETRY_S", 0.0)
+    harness.inbox.on_diverged(harness.peer, diverged(harness.peer))
+    first = harness.proposed()
+    assert len(first) == 1
+    harness.node.proposals.fail_in_flight(TimedOutByLeaderFailure())
+    await asyncio.sleep(0.001)
+    assert harness.proposed() == first
+    harness.node.applier.apply([Entry(2, 2, data=encode_batch(1, 1, first))])
+    harness.node.proposals.fail_in_flight(TimedOutByLeaderFailure())
+    await asyncio.sleep(0.001)
+    assert harness.proposed() == [], "another has raised it meanwhile"
+
+
+async def test_only_accused_member_investigates_a_report(harness: Harness) -> None:
+    investigations: list[tuple[int, int]] = []
+    node: Any = harness.node
+    node.divergence.investigate = lambda *about: investigations.append(about)
+    harness.inbox.on_diverged(harness.other, diverged(harness.peer))
+    assert (harness.proposed(), investigations) == ([], [])
+    harness.inbox.on_diverged(harness.other, diverged(harness.node.member_id))
+    assert (harness.proposed(), investigations) == ([], [(harness.other, 3)])
+
+
+# --- the first election -----------------------------------------------------------------------------------------------
+
+
+async def test_first_connection_fast_forwards_election_timer_once(harness: Harness) -> None:
+    """RF-09."""
+    raft = harness.node.rawnode._raft
+    for _ in range(3):
+        harness.peer_manager.on_link_up(harness.peer)
+    assert raft.election_elapsed == harness.node.config.election_ticks - 2
+    assert raft.role.value == "follower"
+
+
+async def test_election_timer_is_not_advanced_with_known_leader(harness: Harness) -> None:
+    harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.other, term=TERM))
+    harness.peer_manager.on_link_up(harness.peer)
+    assert harness.node.rawnode._raft.election_elapsed == 0
+
+
+# --- member information -----------------------------------------------------------------------------------------------
+
+
+async def test_known_members_include_data_ids(harness: Harness) -> None:
+    """F-72."""
+    harness.publish(harness.peer, 5)
+    known = harness.peer_manager.known_members()
+    assert known.cluster_id == harness.node.cluster_id
+    assert [Member.from_record(each) for each in known.members] == list(harness.node.members)
+    assert {each.ID: each.data_id for each in known.members}[harness.peer] == 5
+    assert (known.committed, known.leader, list(known.removed)) == (1, 0, [])
+    probed = harness.inbox.probed()
+    assert (probed.leader, probed.term) == (0, harness.node.raft_status().term)
+
+
+async def test_state_hashes_are_served(harness: Harness) -> None:
+    harness.node.applier.hashes.note(2, 77)
+    logged = harness.inbox.state_hashes(0, 9)
+    assert (logged.first, list(logged.hashes)[-1]) == (1, 77)
+    assert list(harness.inbox.state_hashes(50, 60).hashes) == []

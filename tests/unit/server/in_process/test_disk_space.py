@@ -1,0 +1,100 @@
+"""Quotas and full disks on individual members of a cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import randbytes
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
+from tests.support.async_waiting import until
+from tests.unit.server.in_process.support import InProcessCluster, InProcessMember
+
+
+async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluster) -> None:
+    """AL-24, AL-25."""
+    small = (await cluster.followers())[0]
+    await small.stop()
+    await cluster.restart(small, "--quota-backend-bytes=200000")
+    leader = await cluster.leader()
+    assert leader is not small
+    with suppress(NoSpaceAlarm):
+        for number in range(20):
+            await leader.put(b"%d" % number, randbytes(40_000))  # zeros would be compressed
+    own_alarm = [(small.id, NOSPACE)]
+    await until(
+        lambda: all(member.node.alarms.active() == own_alarm for member in cluster.members), "the alarm everywhere"
+    )
+    with pytest.raises(NoSpaceAlarm):
+        await leader.put(b"late")
+    assert leader.node.quota.headroom_bytes > 1 << 30
+    await cluster.converged()
+    disarm = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=small.id, alarm=NOSPACE)
+    await leader.apply(Kind.ALARM, disarm)
+    # A request without cost does not raise it again, but one with a cost does (AL-28).
+    await leader.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"0"))
+    assert await cluster.converged()
+    assert leader.node.alarms.active() == []
+    await leader.put(b"again", bytes(300))
+    await until(lambda: leader.node.alarms.active() == own_alarm, "the alarm again")
+
+
+# --- full disks -------------------------------------------------------------------------------------------------------
+
+
+class FullDisk:
+    """Limits the blocks that a member's store can reserve, until `end`."""
+
+    def __init__(self, member: InProcessMember, left_bytes: int = 0) -> None:
+        self._reservation = member.node.backend._space._reservation
+        self._was = self._reservation.reserved_bytes, self._reservation._limit_bytes
+        self._reservation.reserved_bytes = self._reservation._limit_bytes = member.node.backend.size_bytes + left_bytes
+
+    def end(self) -> None:
+        self._reservation.reserved_bytes, self._reservation._limit_bytes = self._was
+
+
+async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster) -> None:
+    leader, (victim, _) = await cluster.leader(), await cluster.followers()
+    await leader.put(b"before")
+    await cluster.converged()
+    disk = FullDisk(victim)
+    for number in range(5):
+        await leader.put(b"%d" % number, bytes(10_000))
+    await until(lambda: victim.node.space.is_left_behind, "it knows that it lags")
+    await until(lambda: not victim.node.quota.allows(300), "it refuses what its clients want to write")
+    victim.node.space.raise_alarm()
+    await leader.put(b"late")
+    assert (victim.read_local(b"before"), victim.read_local(b"late")) == (b"v", None)
+    assert leader.node.alarms.active() == []
+    disk.end()
+    await cluster.converged()
+    assert victim.read_local(b"late") == b"v"
+    await until(lambda: victim.node.quota.allows(300), "it takes writes again")
+
+
+async def test_leader_with_full_disk_transfers_leadership(cluster: InProcessCluster) -> None:
+    victim = await cluster.leader()
+    disk = FullDisk(victim)
+    await until(lambda: not victim.node.is_leader, "another one leads")
+    leader = await cluster.leader()
+    assert leader is not victim
+    await leader.put(b"k")
+    assert leader.node.alarms.active() == []
+    disk.end()
+    await cluster.converged()
+
+
+async def test_full_majority_rejects_writes_until_space_is_freed(cluster: InProcessCluster) -> None:
+    """AL-25, AL-27."""
+    leader, victims = await cluster.leader(), await cluster.followers()
+    disks = [FullDisk(each, left_bytes=2 << 20) for each in victims]
+    await leader.put(b"noticed in time")
+    await until(lambda: leader.node.alarms.active() == [(leader.id, NOSPACE)], "the alarm")
+    with pytest.raises(NoSpaceAlarm):
+        await leader.put(b"k")
+    disks[0].end()
+    await until(lambda: not leader.node.alarms.active(), "the alarm ends")
+    await leader.put(b"k")

@@ -1,0 +1,219 @@
+"""Deleting compacted revisions in steps: CMP-05, CMP-06."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
+from raftkv.server.scheduler import Scheduler
+from raftkv.storage.backend import NoSpaceError
+from tests.support.fakes import FakeLoop
+
+EVENTS_PER_STEP = 5
+PAUSE_S = 0.01
+
+
+class Harness:
+    """Acts as the store and the backend, with `steps_left` steps left to delete."""
+
+    def __init__(self) -> None:
+        self.loop = FakeLoop()
+        self.compaction = self
+        self.compacted_revision = 9
+        self.unhashed = None
+        self.steps_left = 0
+        self.done = 0
+        self.no_space = False
+        self.is_held = False
+        self.failure: Exception | None = None
+        self.fatal: list[Exception] = []
+        self.reserved: list[tuple[int, int]] = []
+        self.commit_due = False
+        self.commits = 0
+        self.poisoned: list[Exception] = []
+        this: Any = self
+        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, EVENTS_PER_STEP, PAUSE_S)
+
+    @property
+    def pending(self) -> bool:
+        return self.steps_left > 0
+
+    def remove_batch(self, _txn: object, max_events: int) -> None:
+        assert max_events == EVENTS_PER_STEP
+        if self.failure is not None:
+            raise self.failure
+        self.steps_left -= 1
+        self.done += 1
+
+    def begin_write(self) -> object:
+        return object()
+
+    def reserve_batch(self, value_bytes: int, pages: int) -> None:
+        if self.no_space:
+            raise NoSpaceError("full")
+        self.reserved.append((value_bytes, pages))
+
+    def commit(self) -> None:
+        self.commits += 1
+
+    def poison(self, failure: Exception) -> None:
+        self.poisoned.append(failure)
+
+
+@pytest.fixture
+def harness() -> Harness:
+    return Harness()
+
+
+def test_steps_are_paced_and_reserve_pages(harness: Harness) -> None:
+    """CMP-05."""
+    harness.steps_left = 3
+    harness.compactor.wake()
+    harness.loop.run()
+    assert harness.done == 1
+    harness.loop.advance(PAUSE_S)
+    assert harness.done == 2
+    harness.loop.advance(PAUSE_S)
+    assert (harness.done, harness.loop.idle) == (3, True)
+    assert harness.reserved == [(0, PAGES_PER_EVENT * EVENTS_PER_STEP)] * 3
+
+
+def test_each_compaction_is_logged(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    for revision in (9, 12):
+        harness.compacted_revision, harness.steps_left = revision, 2
+        harness.compactor.wake()
+        harness.loop.run()
+        harness.loop.advance(PAUSE_S)
+    assert [record.getMessage() for record in caplog.records] == ["finished compaction"] * 2
+    assert [record.__dict__["kv"]["revision"] for record in caplog.records] == [9, 12]
+
+
+def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
+    harness.steps_left = 2
+    for _ in range(3):
+        harness.compactor.wake()
+    harness.loop.run()
+    harness.compactor.wake()
+    harness.loop.run()
+    assert harness.done == 1
+
+
+def test_nothing_to_do_costs_nothing(harness: Harness) -> None:
+    harness.compactor.wake()
+    assert harness.loop.idle
+
+
+def test_callbacks_run_when_compaction_finishes(harness: Harness) -> None:
+    """CMP-06."""
+    called: list[str] = []
+    harness.compactor.when_finished(lambda: called.append("at once"))
+    assert called == ["at once"]
+    harness.steps_left = 2
+    harness.compactor.when_finished(lambda: called.append("a"))
+    harness.compactor.when_finished(lambda: called.append("b"))
+    harness.loop.run()
+    assert called == ["at once"]
+    harness.loop.advance(PAUSE_S)
+    assert called == ["at once", "a", "b"]
+    harness.steps_left = 1
+    harness.compactor.wake()
+    harness.loop.run()
+    assert called == ["at once", "a", "b"], "each once"
+
+
+def test_callback_may_wait_for_next_compaction(harness: Harness) -> None:
+    called: list[str] = []
+
+    def again() -> None:
+        harness.steps_left = 1
+        harness.compactor.when_finished(lambda: called.append("second"))
+
+    harness.steps_left = 1
+    harness.compactor.when_finished(again)
+    harness.loop.run()
+    assert called == ["second"]
+
+
+def test_paused_compactor_writes_nothing_until_resumed(harness: Harness) -> None:
+    called: list[str] = []
+    harness.steps_left = 3
+    harness.compactor.when_finished(lambda: called.append("done"))
+    harness.loop.run()
+    harness.compactor.pause()
+    harness.loop.advance(10)
+    assert harness.done == 1
+    harness.compactor.resume()
+    harness.compactor.pause()
+    harness.loop.run()
+    assert harness.done == 1
+    harness.compactor.resume()
+    harness.loop.run()
+    assert harness.done == 2
+    harness.compactor.pause()
+    harness.compactor.resume()
+    harness.loop.advance(PAUSE_S)
+    assert (harness.done, called, harness.loop.idle) == (3, ["done"], True)
+
+
+def test_work_that_comes_in_a_pause_is_done_after_it(harness: Harness) -> None:
+    harness.compactor.pause()
+    harness.steps_left = 1
+    harness.compactor.wake()
+    harness.loop.run()
+    assert harness.done == 0
+    harness.compactor.resume()
+    harness.loop.run()
+    assert harness.done == 1
+
+
+def test_compaction_waits_for_disk_space(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    """Other writes in the open transaction are not rolled back."""
+    harness.steps_left, harness.no_space = 1, True
+    harness.compactor.wake()
+    harness.loop.run()
+    assert "compaction is waiting for disk space" in caplog.text
+    harness.no_space = False
+    harness.loop.run()
+    assert harness.done == 0
+    harness.loop.advance(RETRY_S)
+    assert (harness.done, harness.fatal, harness.poisoned) == (1, [], [])
+
+
+def test_other_failure_stops_member_and_poisons_backend(harness: Harness) -> None:
+    """RF-53."""
+    harness.steps_left, harness.failure = 1, OSError("disk")
+    harness.compactor.wake()
+    harness.loop.run()
+    assert (harness.fatal, harness.poisoned, harness.loop.idle) == ([harness.failure], [harness.failure], True)
+
+
+def test_long_deletion_commits_periodically(harness: Harness) -> None:
+    harness.steps_left, harness.commit_due = 2, True
+    harness.compactor.wake()
+    harness.loop.run()
+    assert harness.commits == 1
+    harness.commit_due = False
+    harness.loop.advance(PAUSE_S)
+    assert (harness.done, harness.commits) == (2, 1)
+
+
+def test_callbacks_run_after_commit(harness: Harness) -> None:
+    """CMP-06. So a crash cannot undo what the client was told."""
+    commits: list[int] = []
+    harness.steps_left = 1
+    harness.compactor.when_finished(lambda: commits.append(harness.commits))
+    harness.loop.run()
+    assert commits == [1]
+
+
+def test_compaction_waits_for_long_entry(harness: Harness) -> None:
+    harness.steps_left, harness.is_held = 1, True
+    harness.compactor.wake()
+    harness.loop.advance(1)
+    assert harness.done == 0
+    harness.is_held = False
+    harness.loop.advance(1)
+    assert harness.done == 1

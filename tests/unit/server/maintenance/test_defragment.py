@@ -1,0 +1,224 @@
+"""Defragmentation: what is paused, what it waits for, and that a failure is harmless."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.server.maintenance import defragment as module
+from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRejected
+from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
+
+
+class Harness:
+    """A real store with free pages. Also acts as a writer that is paused and rebound."""
+
+    def __init__(self, directory: Path) -> None:
+        self.backend = Backend.open(directory, map_size_bytes=64 << 20, reserve_step_bytes=64 << 10)
+        for value in (b"x" * 200_000, b"small"):
+            self.put(b"k", value)
+        self.log: list[str] = []
+        self.fatal: list[Exception] = []
+        self.tables = self.backend.tables
+        self.swap_lock = asyncio.Lock()
+        self.defragmenter = Defragmenter(self.backend, (self,), (self,), self.fatal.append, self.swap_lock)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self.backend.begin_write().put(key, value, db=self.backend.tables.current)
+        self.backend.commit()
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.backend.read().get(key, db=self.tables.current)
+
+    def pause(self) -> None:
+        self.log.append("pause")
+
+    async def settled(self) -> None:
+        self.log.append("settled")
+
+    def resume(self) -> None:
+        self.log.append("resume")
+
+    def rebind(self, tables: Any) -> None:
+        self.log.append("rebind")
+        self.tables = tables
+
+    def assert_usable(self) -> None:
+        """Readable, writable, and ready for another try."""
+        assert self.get(b"k") == b"small"
+        self.put(b"k2", b"v2")
+        assert self.get(b"k2") == b"v2"
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    harness = Harness(tmp_path)
+    yield harness
+    harness.backend.close()
+
+
+async def test_file_shrinks_and_writers_resume(harness: Harness) -> None:
+    """MT-30."""
+    before = harness.backend.size_bytes
+    await harness.defragmenter.run()
+    assert harness.backend.size_bytes < before
+    assert harness.log == ["pause", "settled", "rebind", "resume"]
+    harness.assert_usable()
+    await harness.defragmenter.run()
+    harness.assert_usable()
+
+
+async def test_reads_continue_during_copy(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[bytes | None] = []
+    loop, run = asyncio.get_running_loop(), Defragmentation.run
+
+    def run_during_a_read(job: Defragmentation) -> None:
+        read = asyncio.run_coroutine_threadsafe(_read(), loop)
+        read.result(10)
+        run(job)
+
+    async def _read() -> None:
+        seen.append(harness.get(b"k"))
+
+    monkeypatch.setattr(Defragmentation, "run", run_during_a_read)
+    await harness.defragmenter.run()
+    assert seen == [b"small"]
+
+
+async def test_swap_waits_for_long_reads(harness: Harness) -> None:
+    pin = harness.backend.pin()
+    run = asyncio.ensure_future(harness.defragmenter.run())
+    while "settled" not in harness.log:
+        await asyncio.sleep(0)
+    assert pin.txn.get(b"k", db=harness.tables.current) == b"small"
+    asyncio.get_running_loop().call_later(0.01, pin.close)
+    await run
+    harness.assert_usable()
+
+
+async def test_defragmentation_is_rejected_if_readers_do_not_finish(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """MT-31."""
+    monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 0.0)
+    pin = harness.backend.pin()
+    with pytest.raises(DefragmentRejected, match="long reads"):
+        await harness.defragmenter.run()
+    assert pin.txn.get(b"k", db=harness.tables.current) == b"small"
+    assert harness.log == ["pause", "settled", "resume"]
+    assert harness.fatal == []
+    harness.assert_usable()
+    pin.close()
+    await harness.defragmenter.run()
+    harness.assert_usable()
+
+
+async def test_swap_does_not_wait_for_snapshot_transfer(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A backup or a new member may take hours. The transfer continues from the old file."""
+    monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 0.0)
+    snapshot = harness.backend.begin_snapshot()
+    read_bytes = len(snapshot.read(0, 4096))
+    await harness.defragmenter.run()
+    harness.assert_usable()
+    while chunk := snapshot.read(read_bytes, 64 << 10):
+        read_bytes += len(chunk)
+    assert read_bytes == snapshot.size_bytes
+    snapshot.close()
+
+
+async def test_concurrent_defragmentation_is_rejected(harness: Harness) -> None:
+    first = asyncio.ensure_future(harness.defragmenter.run())
+    await asyncio.sleep(0)
+    with pytest.raises(DefragmentRejected, match="in progress"):
+        await harness.defragmenter.run()
+    await first
+    assert harness.log == ["pause", "settled", "rebind", "resume"]
+    harness.assert_usable()
+
+
+async def test_defragmentation_is_rejected_during_snapshot_install(harness: Harness) -> None:
+    """MT-30, RF-45. Concurrent swaps would resume each other's writers."""
+    async with harness.swap_lock:
+        with pytest.raises(DefragmentRejected, match="snapshot is being installed"):
+            await harness.defragmenter.run()
+        assert (harness.log, harness.fatal, harness.swap_lock.locked()) == ([], [], True)
+    await harness.defragmenter.run()
+    harness.assert_usable()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_snapshot_install_waits_for_defragmentation(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    def fail(_job: Defragmentation) -> None:
+        raise NoSpaceError("no room for a copy")
+
+    if fails:
+        monkeypatch.setattr(Defragmentation, "run", fail)
+    running = asyncio.ensure_future(harness.defragmenter.run())
+    await asyncio.sleep(0)
+    async with harness.swap_lock:
+        harness.log.append("replace")
+    await asyncio.gather(running, return_exceptions=True)
+    assert harness.log == ["pause", "settled", *([] if fails else ["rebind"]), "resume", "replace"]
+
+
+@pytest.mark.parametrize("copied", [False, True])
+async def test_stopping_member_does_not_wait_for_defragmentation(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, copied: bool
+) -> None:
+    """Copying a large store takes minutes, and a supervisor kills a process that does not stop in time."""
+    copying, given_up = threading.Event(), threading.Event()
+
+    def run_until_given_up(_job: Defragmentation) -> None:
+        copying.set()
+        if not copied:
+            assert given_up.wait(10)
+            raise BackendError("the copy was given up")
+
+    monkeypatch.setattr(Defragmentation, "run", run_until_given_up)
+    monkeypatch.setattr(Defragmentation, "cancel", lambda _job: given_up.set())
+    pin = harness.backend.pin()
+    running = asyncio.ensure_future(harness.defragmenter.run())
+    while not copying.is_set():
+        await asyncio.sleep(0)
+    harness.defragmenter.halt()
+    await asyncio.wait_for(harness.defragmenter.settled(), 3)
+    with pytest.raises((DefragmentRejected, BackendError), match="this member is stopping" if copied else "given up"):
+        await running
+    assert "resume" not in harness.log
+    pin.close()
+    harness.assert_usable()
+
+
+async def test_failed_copy_leaves_store_unchanged(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(_job: Defragmentation) -> None:
+        raise NoSpaceError("no room for a copy")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Defragmentation, "run", fail)
+        with pytest.raises(NoSpaceError):
+            await harness.defragmenter.run()
+    assert harness.log == ["pause", "settled", "resume"]
+    assert harness.fatal == []
+    harness.assert_usable()
+    await harness.defragmenter.run()
+    harness.assert_usable()
+
+
+async def test_failed_swap_stops_the_member(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old store may already be closed, so nothing more may be acknowledged."""
+
+    def fail(_backend: Backend, _job: Defragmentation) -> None:
+        raise PinsOpenError("in the middle of the swap")
+
+    monkeypatch.setattr(Backend, "finish_defragment", fail)
+    with pytest.raises(PinsOpenError) as failure:
+        await harness.defragmenter.run()
+    assert harness.fatal == [failure.value]
+    assert "rebind" not in harness.log

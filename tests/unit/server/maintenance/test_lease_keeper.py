@@ -1,0 +1,258 @@
+"""Lease expiry: the leader revokes expired leases through the log, at a limited rate (L-14, L-15)."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import pytest
+
+from raftkv.pb import peer_pb2
+from raftkv.server.errors import RequestTimedOut
+from raftkv.server.maintenance.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
+from raftkv.state.apply import Kind, Response
+from raftkv.state.lease import LeaseExpired
+
+EXTEND_S = 1.5
+LATE_S = 5.0
+
+
+class Lessor:
+    """Reports each of `out` once."""
+
+    def __init__(self) -> None:
+        self.out: list[int] = []
+        self.due: list[tuple[int, int]] = []
+        self.left_s: dict[int, int] = {}
+        self.calls: list[tuple[Any, ...]] = []
+        self.is_primary = False
+
+    def promote(self, now: float, extend_s: float) -> None:
+        self.is_primary = True
+        self.calls.append(("promote", now, extend_s))
+
+    def demote(self) -> None:
+        self.is_primary = False
+        self.calls.append(("demote",))
+
+    def expired(self, now: float, limit: int) -> list[int]:
+        self.calls.append(("expired", now, limit))
+        found, self.out = self.out[:limit], self.out[limit:]
+        return found
+
+    def due_checkpoints(self, _now: float) -> list[tuple[int, int]]:
+        due, self.due = self.due, []
+        return due
+
+    def renew(self, lease_id: int, _now: float, suspended_s: float) -> int:
+        self.calls.append(("renew", suspended_s))
+        if lease_id not in self.left_s:
+            raise LeaseExpired
+        return 600
+
+    def has_checkpoint(self, lease_id: int) -> bool:
+        return self.left_s[lease_id] > 0
+
+
+class Leader:
+    def __init__(self, *, checkpoints: bool = False) -> None:
+        self.lessor = Lessor()
+        self.checkpoints: list[list[tuple[int, int]]] = []
+        self.proposed: list[int] = []
+        self.terms: list[int] = []
+        """The term of each proposal."""
+        self.waiting: list[tuple[Any, Any]] = []
+        self.term = 3
+        lessor: Any = self.lessor
+        self.has_space = True
+        self.keeper = LeaseKeeper(
+            lessor,
+            self._propose,
+            lambda: self.term,
+            EXTEND_S,
+            LATE_S,
+            lambda _kind, _message: self.has_space,
+            checkpoints=checkpoints,
+        )
+
+    def _propose(self, kind: int, message: bytes, finish: Any, context: Any) -> None:
+        if kind == Kind.LEASE_CHECKPOINT:
+            request = peer_pb2.LeaseCheckpoints.FromString(message)
+            self.terms.append(request.term)
+            self.checkpoints.append([(lease.ID, lease.remaining_s) for lease in request.leases])
+            self.waiting.append((finish, context))
+            return
+        assert kind == Kind.LEASE_EXPIRE
+        expiry = peer_pb2.LeaseExpiry.FromString(message)
+        self.terms.append(expiry.term)
+        self.proposed.append(expiry.ID)
+        self.waiting.append((finish, context))
+
+    def complete(self, count: int, result: Any) -> None:
+        for _ in range(count):
+            finish, context = self.waiting.pop(0)
+            finish(context, result)
+
+
+@pytest.fixture
+def leader() -> Leader:
+    leader = Leader()
+    leader.keeper.promote(100.0)
+    return leader
+
+
+def test_new_leader_extends_leases_by_election_timeout(leader: Leader) -> None:
+    """L-51."""
+    assert leader.keeper.primary
+    assert leader.lessor.calls == [("promote", 100.0, EXTEND_S)]
+
+
+def test_only_primary_revokes(leader: Leader) -> None:
+    """L-52."""
+    leader.lessor.out = [1]
+    leader.keeper.demote()
+    leader.keeper.on_tick(200.0)
+    assert (leader.proposed, leader.keeper.primary) == ([], False)
+    leader.keeper.promote(201.0)
+    leader.keeper.on_tick(201.0)
+    assert leader.proposed == [1]
+
+
+def test_deposed_leader_proposes_with_its_own_term() -> None:
+    """L-52. The new leader's message and a tick can arrive in one loop iteration. With the new term, the proposal would
+    revoke leases that the new leader has renewed."""
+    leader = Leader(checkpoints=True)
+    leader.keeper.promote(100.0)
+    leader.lessor.out, leader.lessor.due, leader.lessor.left_s = [1], [(7, 250)], {7: 0}
+    leader.term += 1
+    leader.keeper.on_tick(100.0)
+    renew(leader, 7)
+    assert leader.terms == [3, 3, 3]
+
+
+def test_expiry_waits_for_disk_space(leader: Leader) -> None:
+    """In the log it would block all later entries."""
+    leader.lessor.out = [1]
+    leader.has_space = False
+    leader.keeper.on_tick(100.0)
+    assert leader.proposed == []
+    leader.lessor.out = list(range(1, MAX_IN_FLIGHT + 10))
+    leader.has_space = True
+    leader.keeper.on_tick(100.0 + SCAN_INTERVAL_S)
+    assert len(leader.proposed) == MAX_IN_FLIGHT
+
+
+def test_scans_keep_their_distance(leader: Leader) -> None:
+    for now in (100.0, 100.1, 100.0 + SCAN_INTERVAL_S, 100.2 + SCAN_INTERVAL_S):
+        leader.keeper.on_tick(now)
+    scans = [call[1] for call in leader.lessor.calls if call[0] == "expired"]
+    assert scans == [100.0, 100.0 + SCAN_INTERVAL_S]
+
+
+def test_revokes_in_flight_are_limited(leader: Leader) -> None:
+    """L-15."""
+    leader.lessor.out = list(range(1, MAX_IN_FLIGHT + 10))
+    leader.keeper.on_tick(100.0)
+    leader.keeper.on_tick(101.0)
+    assert leader.proposed == list(range(1, MAX_IN_FLIGHT + 1))
+    leader.complete(3, Response(7))
+    leader.complete(2, RequestTimedOut())
+    leader.keeper.on_tick(102.0)
+    assert leader.proposed[MAX_IN_FLIGHT:] == list(range(MAX_IN_FLIGHT + 1, MAX_IN_FLIGHT + 6))
+
+
+def test_only_revoked_leases_are_counted(leader: Leader) -> None:
+    leader.lessor.out = [1, 2, 3]
+    leader.keeper.on_tick(100.0)
+    leader.complete(2, Response(7))
+    leader.complete(1, RequestTimedOut())
+    assert leader.keeper.expired == 2
+
+
+def test_suspended_leader_reads_renewals_before_expiring(leader: Leader) -> None:
+    """L-14. They arrived during the suspension and are waiting in its sockets."""
+    leader.lessor.out = [1]
+    leader.keeper.on_tick(100.0 + LATE_S + 0.1)
+    assert leader.proposed == []
+    leader.keeper.on_tick(100.0 + LATE_S + 0.1 + SCAN_INTERVAL_S)
+    assert leader.proposed == [1]
+
+
+def test_lease_that_expired_during_suspension_is_renewable_until_next_scan(leader: Leader) -> None:
+    """L-16."""
+    leader.lessor.left_s = {7: 0}
+    late, scan = 100.0 + LATE_S + 0.1, 100.0 + LATE_S + 0.1 + SCAN_INTERVAL_S
+    for now, suspended_s in ((100.0, math.inf), (late, 100.0)):
+        leader.keeper.renew(7, now, lambda *_: None, None)
+        assert leader.lessor.calls[-1] == ("renew", suspended_s)
+    for tick, suspended_s in ((late, 100.0), (scan, math.inf)):
+        leader.keeper.on_tick(tick)
+        leader.keeper.renew(7, tick, lambda *_: None, None)
+        assert leader.lessor.calls[-1] == ("renew", suspended_s)
+
+
+def test_leader_that_is_always_late_still_expires_leases(leader: Leader) -> None:
+    leader.lessor.out = [1]
+    for tick in range(1, 3):
+        leader.keeper.on_tick(100.0 + tick * (LATE_S + 0.1))
+    assert leader.proposed == [1]
+
+
+# --- checkpoints (L-54) -----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("on", [True, False], ids=["gate on", "gate off"])
+def test_remaining_ttls_are_checkpointed_in_one_request(on: bool) -> None:
+    leader = Leader(checkpoints=on)
+    leader.keeper.promote(100.0)
+    leader.lessor.due = [(7, 250), (8, 260)]
+    leader.keeper.on_tick(101.0)
+    leader.keeper.on_tick(102.0)
+    assert leader.checkpoints == ([[(7, 250), (8, 260)]] if on else [])
+
+
+def renew(leader: Leader, lease_id: int) -> list[Any]:
+    """Returns a list that receives the result, possibly later."""
+    results: list[Any] = []
+    leader.keeper.renew(lease_id, 100.0, lambda _context, result: results.append(result), None)
+    return results
+
+
+def test_renewal_resets_checkpoint_before_responding(leader: Leader) -> None:
+    """Also with the gate off: it may have been on under the previous leader."""
+    leader.lessor.left_s = {7: 250, 8: 0}
+    first, second = renew(leader, 7), renew(leader, 8)
+    assert (first, second) == ([], [600])
+    assert leader.checkpoints == [[(7, 0)]]
+    leader.complete(1, Response(7))
+    assert first == [600]
+
+
+def test_renewal_fails_if_checkpoint_reset_fails(leader: Leader) -> None:
+    leader.lessor.left_s = {7: 250}
+    results = renew(leader, 7)
+    leader.complete(1, RequestTimedOut())
+    assert [type(each) for each in results] == [RequestTimedOut]
+
+
+@pytest.mark.parametrize("outcome", [Response(7), RequestTimedOut()], ids=["saved", "unknown"])
+def test_renewal_resets_checkpoint_in_flight(outcome: Any) -> None:
+    leader = Leader(checkpoints=True)
+    leader.keeper.promote(100.0)
+    leader.lessor.left_s = {7: 0}
+    leader.lessor.due = [(7, 250)]
+    leader.keeper.on_tick(100.0)
+    early = renew(leader, 7)
+    assert (leader.checkpoints, early) == ([[(7, 250)], [(7, 0)]], [])
+    leader.complete(1, outcome)
+    late = renew(leader, 7)
+    assert late == ([600] if isinstance(outcome, Response) else [])
+    leader.complete(1, Response(7))
+    assert early == [600]
+    assert renew(leader, 7) == [600]
+
+
+def test_what_has_run_out_is_not_renewed(leader: Leader) -> None:
+    with pytest.raises(LeaseExpired):
+        renew(leader, 7)
+    assert leader.checkpoints == []
