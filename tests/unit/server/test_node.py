@@ -104,7 +104,7 @@ async def test_sync_failure_during_stop_is_reported(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.sources
-@pytest.mark.parametrize("what", ["what waits for a flush", "the last record", "the store"])
+@pytest.mark.parametrize("what", ["staged entries", "the last record", "the store"])
 async def test_disk_failure_during_final_writes_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
@@ -115,7 +115,7 @@ async def test_disk_failure_during_final_writes_is_reported(
         raise failure
 
     node = await _start(tmp_path)
-    if what == "what waits for a flush":
+    if what == "staged entries":
         monkeypatch.setattr(node.log_writer, "_staged", [Ready()])
         monkeypatch.setattr(Wal, "sync", fail)
     else:
@@ -131,7 +131,7 @@ async def _lose_next_segment(node: Node) -> None:
     pool = node._wal._pool
     pool.close()
     (node.config.wal_dir / "next.tmp").unlink()
-    pool.failed = pool._gave_up = True
+    pool.failed = pool._paused = True
 
 
 async def test_writes_are_rejected_until_next_wal_segment_is_allocated(tmp_path: Path) -> None:
@@ -161,7 +161,7 @@ async def test_deletion_without_disk_space_is_rejected_before_proposing(
     """Once in the log it must be applied, and a full disk would kill the process at every start."""
 
     def full(*_: object) -> None:
-        raise NoSpaceError("no room")
+        raise NoSpaceError("no space")
 
     node = await _start(tmp_path)
     everything = rpc_pb2.DeleteRangeRequest(key=b"a", range_end=b"\x00")

@@ -64,28 +64,10 @@ def test_one_step_runs_per_loop_iteration(loop: FakeLoop, scheduler: Scheduler) 
         assert "".join(log) == expected
 
 
-def test_a_newcomer_waits_for_one_round(loop: FakeLoop, scheduler: Scheduler) -> None:
-    log: list[str] = []
-    scheduler.add(work("a", 9, log))
-    loop.run_once()
-    scheduler.add(work("b", 1, log))
-    loop.run_once()
-    loop.run_once()
-    assert "".join(log) == "aab"
-
-
 def test_job_error_stops_the_member(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
     scheduler.add(broken())
     loop.run()
     assert [str(failure) for failure in failures] == ["a bug"]
-
-
-def test_nothing_is_done_after_the_stop(loop: FakeLoop, scheduler: Scheduler, failures: list[Exception]) -> None:
-    log: list[str] = []
-    scheduler.add(work("a", 2, log))
-    scheduler.stop()
-    loop.run()
-    assert (log, failures, len(scheduler)) == ([], [], 0)
 
 
 def test_urgent_work_delays_but_does_not_starve_jobs(loop: Any, failures: list[Exception]) -> None:

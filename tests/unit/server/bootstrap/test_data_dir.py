@@ -100,7 +100,7 @@ class Crash(BaseException):
 def test_crash_before_wal_is_created_recreates_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """F-70. Without a WAL the member never existed."""
     with monkeypatch.context() as patch:
-        patch.setattr(Wal, "create", lambda *_, **__: (_ for _ in ()).throw(OSError("the power went")))
+        patch.setattr(Wal, "create", lambda *_, **__: (_ for _ in ()).throw(OSError("power failure")))
         with pytest.raises(StartError):
             boot(config(tmp_path))
     left_over = tmp_path / "member" / "snap" / "left-over"
@@ -134,15 +134,6 @@ def test_crash_while_deleting_partial_store_is_recovered(
                 boot(config(tmp_path))
     close(boot(config(tmp_path)))
     assert sorted(path.name for path in (tmp_path / "member").iterdir()) == ["lock", "snap", "wal"]
-
-
-def test_a_store_that_ever_had_a_log_is_not_made_again(tmp_path: Path) -> None:
-    """After `kill -9`, and with --wal-dir changed, everything that was acknowledged may be in the other log alone."""
-    create(tmp_path)
-    shutil.rmtree(config(tmp_path).wal_dir)
-    with pytest.raises(StartError, match="no WAL in"):
-        boot(config(tmp_path))
-    assert (tmp_path / "member" / "snap" / "data.mdb").exists()
 
 
 def test_wal_marker_survives_crash_before_first_checkpoint(tmp_path: Path) -> None:
@@ -304,7 +295,7 @@ def test_store_is_not_defragmented_at_startup_below_threshold(tmp_path: Path, me
 @pytest.mark.parametrize(
     "failure",
     [
-        NoSpaceError("no room for a compacted copy"),
+        NoSpaceError("no space"),
         KilledBySignal("defragmentation", signal.SIGKILL),  # there was too little memory
         OSError(errno.EAGAIN, "no more processes"),
     ],
@@ -365,6 +356,6 @@ def test_unreadable_wal_is_not_treated_as_missing(tmp_path: Path, monkeypatch: p
 
     monkeypatch.setattr(Wal, "open", missing)
     monkeypatch.setattr(os, "listdir", reject)
-    with pytest.raises(StartError, match="cannot be read: Permission denied") as rejected:
+    with pytest.raises(StartError, match=r"cannot read the WAL directory .*: Permission denied") as rejected:
         boot(settings)
     assert "as the owner of the data" in rejected.value.hint

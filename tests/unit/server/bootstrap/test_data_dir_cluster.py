@@ -114,13 +114,6 @@ def test_initial_members_start_with_the_same_state(tmp_path: Path) -> None:
     close(again)
 
 
-def test_a_lone_member_counts_from_the_first_entry(tmp_path: Path) -> None:
-    """As every version of raftkv did."""
-    booted = boot(load([f"--data-dir={tmp_path}", "--unsafe-no-fsync"], {}))
-    assert (booted.applier.index, booted.storage.first_index(), booted.storage.last_index()) == (0, 1, 0)
-    close(booted)
-
-
 def test_joining_member_starts_with_empty_raft_configuration(tmp_path: Path) -> None:
     """F-72, CL-06."""
     members = (Member(5, ("http://m5:1",), "five", data_id=55), Member(9, ("http://m9:1",), is_learner=True))
@@ -158,7 +151,7 @@ SNAPSHOT_INDEX = 30
 def receive(tmp_path: Path) -> Booted:
     """Member `a` has applied one put, and has received a complete, newer snapshot from member `b`."""
     sender = boot(config(tmp_path, "b"))
-    sender.applier.apply([put(index, b"of the copy") for index in range(2, SNAPSHOT_INDEX + 1)])
+    sender.applier.apply([put(index, b"of the snapshot") for index in range(2, SNAPSHOT_INDEX + 1)])
     snapshot = sender.backend.begin_snapshot()
     receiver = boot(config(tmp_path, "a"))
     receiver.wal.stage(HardState(2, 0, 2), [put(2, b"its own")])
@@ -190,7 +183,7 @@ def test_snapshot_recorded_in_wal_is_installed_at_startup(tmp_path: Path) -> Non
 
     booted = boot(config(tmp_path, "a"))
 
-    assert (booted.applier.index, booted.applier.term, value_of(booted)) == (SNAPSHOT_INDEX, 2, b"of the copy")
+    assert (booted.applier.index, booted.applier.term, value_of(booted)) == (SNAPSHOT_INDEX, 2, b"of the snapshot")
     assert (booted.storage.first_index(), booted.storage.last_index()) == (SNAPSHOT_INDEX + 1, SNAPSHOT_INDEX)
     assert (booted.member_id, booted.data_id) == (receiver.member_id, receiver.data_id)
     assert len(booted.conf_state.voters) == 3

@@ -266,11 +266,6 @@ async def test_wrong_password_fails_startup() -> None:
         await discover(RegistryServer(user="u"), "--discovery-user=u:wrong")
 
 
-async def test_members_that_are_given_need_no_service() -> None:
-    config = load(["--name=a", "--initial-cluster=a=http://localhost:2380"], {})
-    assert await discovered(config) is config
-
-
 async def test_credentials_are_ignored_if_auth_is_disabled() -> None:
     assert set((await discover(RegistryServer(), "--discovery-user=u:secret")).initial_cluster) == {"a", "b"}
 

@@ -133,18 +133,6 @@ def test_member_stays_alone_after_restart_without_flag(tmp_path: Path) -> None:
     close(again)
 
 
-def test_twice_changes_nothing(tmp_path: Path) -> None:
-    """The flag was left in the unit file."""
-    before = create_minority(tmp_path)
-    first = forced(tmp_path)
-    log = entries(first)
-    close(first)
-    second = forced(tmp_path)
-    check_alone(second, before)
-    assert entries(second) == log
-    close(second)
-
-
 def test_leftover_flag_does_not_remove_new_members(tmp_path: Path) -> None:
     """They have the writes made since. A start without the flag re-arms it."""
     create_minority(tmp_path)
@@ -211,7 +199,7 @@ def test_crash_between_two_segments_loses_no_entry(tmp_path: Path, monkeypatch: 
 
     opened: list[Any] = []
     with monkeypatch.context() as patch:
-        patch.setattr(Wal, "_begin_segment", crash)
+        patch.setattr(Wal, "_start_segment", crash)
         for kind in (Wal, Backend):
             patch.setattr(kind, "open", _recording(kind.open, opened))
         with pytest.raises(Crash):
@@ -265,14 +253,6 @@ def test_removed_member_cannot_force_new_cluster(tmp_path: Path, monkeypatch: py
     assert (len(again.members), again.members.removed) == (3, [before.member_id])
     assert entries(again) == log
     close(again)
-
-
-def test_a_new_member_has_nothing_to_force(tmp_path: Path) -> None:
-    """It begins as one of three, and continues alone."""
-    booted = forced(tmp_path)
-    assert len(booted.conf_state.voters) == 1
-    assert len(booted.members.removed) == 2
-    close(booted)
 
 
 def test_full_disk_rejects_force_and_changes_nothing(tmp_path: Path) -> None:

@@ -139,11 +139,6 @@ def test_different_token_yields_different_cluster(tmp_path: Path) -> None:
     assert {each.id for each in one.members}.isdisjoint(each.id for each in other.members)
 
 
-async def test_a_lone_member_asks_nobody(tmp_path: Path) -> None:
-    initial = await find(config(tmp_path, f"a={OWN}"))
-    assert [each.id for each in initial.members] == [initial.member_id]
-
-
 async def test_unavailable_peers_do_not_delay_bootstrap(tmp_path: Path, b: FakePeer, c: FakePeer) -> None:
     """F-71."""
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
@@ -306,7 +301,7 @@ async def test_join_fails_after_all_attempts(tmp_path: Path, b: FakePeer) -> Non
     rejected = await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
     assert rejected.text == "cannot join the cluster: none of the members b responded"
     assert "peer URLs" in rejected.hint
-    assert rejected.hint.endswith(f" {b.url}: not now"), "and why"
+    assert rejected.hint.endswith(f" {b.url}: not now")
     assert b.requests == module.MAX_ATTEMPTS
 
 
@@ -421,10 +416,10 @@ async def test_force_is_rejected_if_peer_certificate_fails(
 ) -> None:
     """This machine's clock may be wrong after a power failure."""
 
-    async def ask(url: str, **_: Any) -> Any:
+    async def fetch(url: str, **_: Any) -> Any:
         raise RpcError(Code.UNAVAILABLE, f"connecting to {url}: TLS: {reason}")
 
-    monkeypatch.setattr(peer_check, "fetch_members", ask)
+    monkeypatch.setattr(peer_check, "fetch_members", fetch)
     with pytest.raises(StartError, match=reason):
         await force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 

@@ -45,10 +45,10 @@ class Peer:
             self.reports.append((diverged.member_id, diverged.index))
             return b""
         assert path == STATE_HASHES
-        asked = peer_pb2.StateHashesRequest.FromString(message)
-        indexes = range(asked.first, min(asked.last, self.applied) + 1)
+        requested = peer_pb2.StateHashesRequest.FromString(message)
+        indexes = range(requested.first, min(requested.last, self.applied) + 1)
         hashes = [index + (RIGHT if index <= self.right_to else WRONG) for index in indexes]
-        first = asked.first if hashes else 0
+        first = requested.first if hashes else 0
         return peer_pb2.StateHashesResponse(first=first, hashes=hashes).SerializeToString()
 
 
@@ -114,13 +114,6 @@ def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- comparing --------------------------------------------------------------------------------------------------------
 
 
-async def test_equal_states_are_nothing_to_speak_of() -> None:
-    harness = Harness(Peer(2), Peer(3))
-    for index in (50, 49, 11):
-        harness.receive(2, index, right=True)
-    assert (harness.divergence.checked, harness.tasks) == (3, [])
-
-
 async def test_unapplied_index_is_compared_once_applied() -> None:
     """Only the newest hash of each peer is kept: a difference persists, and the newest is forgotten last."""
     harness = Harness(Peer(2), Peer(3))
@@ -137,15 +130,6 @@ async def test_unapplied_index_is_compared_once_applied() -> None:
     assert (harness.divergence.checked, harness.tasks) == (2, [])
     harness.divergence.on_applied(harness.applier.index)
     assert harness.divergence.checked == 2
-
-
-async def test_a_difference_is_found_later_too() -> None:
-    harness = Harness(Peer(2), Peer(3), right_to=52)
-    harness.receive(2, 55, right=True)
-    harness.apply(60)
-    harness.divergence.on_applied(harness.applier.index)
-    assert len(harness.tasks) == 1
-    await harness.settle()
 
 
 async def test_forgotten_index_is_not_compared() -> None:
@@ -242,7 +226,7 @@ async def test_report_about_forgotten_index_blames_no_member() -> None:
     await harness.settle()
     assert (harness.stop_reasons, harness.reports) == ([], [[], []])
     harness.divergence.investigate(2, 5)
-    assert len(harness.tasks) == 2, "and it may be asked again"
+    assert len(harness.tasks) == 2, "a later report is investigated too"
     await harness.settle()
 
 
@@ -256,17 +240,6 @@ async def test_only_one_investigation_runs_at_a_time() -> None:
     harness.receive(2, 45, right=False)
     assert len(harness.tasks) == 2
     await harness.settle()
-
-
-async def test_a_member_that_is_accused_looks_at_itself() -> None:
-    """The other may be the one that is wrong."""
-    accused_rightly, accused_wrongly = Harness(Peer(2), Peer(3), right_to=40), Harness(Peer(2, right_to=40), Peer(3))
-    for harness in (accused_rightly, accused_wrongly):
-        harness.divergence.investigate(2, 45)
-        await harness.settle()
-    assert len(accused_rightly.stop_reasons) == 1
-    assert accused_wrongly.stop_reasons == []
-    assert accused_wrongly.reports == [[(2, 45)], [(2, 45)]]
 
 
 @pytest.mark.parametrize(

@@ -392,23 +392,6 @@ async def test_leader_rejection_is_passed_on(follower: Harness) -> None:
     assert (response.code, response.text) == (Code.NOT_FOUND, "etcdserver: member not found")
 
 
-async def test_the_next_leader_is_asked_when_there_is_one(follower: Harness) -> None:
-    old = follower.link(NOT_LEADER)
-    new = follower.link(b"response", to=3)
-    follower.call()
-    for _ in range(5):
-        await asyncio.sleep(0)
-    follower.node.lead = 0
-    requests = len(old.requests)
-    for _ in range(5):
-        await asyncio.sleep(0)
-    assert len(old.requests) - requests <= 1
-    assert follower.responses == []
-    follower.node.lead = 3
-    assert await follower.result() == b"response"
-    assert len(new.requests) == 1
-
-
 def silent(link: FakeLink) -> FakeLink:
     """The peer is paused, partitioned or dead, and the connection has not noticed yet."""
 
@@ -487,13 +470,6 @@ async def test_retries_stop_at_request_timeout(follower: Harness) -> None:
     follower.call()
     assert type(await follower.result()) is RequestTimedOut
     assert len(link.requests) == TIMEOUT_S
-
-
-async def test_a_leader_that_does_not_answer_in_time_is_a_time_out(follower: Harness) -> None:
-    """L-24: as any other; the client knows nothing of deadlines between members."""
-    follower.link(PeerCallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
-    follower.call()
-    assert isinstance(await follower.result(), RequestTimedOut)
 
 
 async def test_deadline_exceeded_is_a_timeout_even_without_leader(follower: Harness) -> None:

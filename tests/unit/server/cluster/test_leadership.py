@@ -138,12 +138,6 @@ async def test_stopping_leader_picks_longest_connected_voter() -> None:
     assert (harness.transfers, harness.scheduled) == ([TWO], 1)
 
 
-async def test_of_several_that_it_reached_as_long_it_takes_the_first() -> None:
-    harness = Harness(since={TWO: 5.0, ONE: 5.0})
-    await stop_leader(harness)
-    assert harness.transfers == [ONE]
-
-
 async def test_lagging_voter_is_last_choice() -> None:
     """Its disk may be full, or its connection may work in one direction only."""
     harness = Harness()

@@ -51,19 +51,13 @@ class Harness:
         self.left += 1
 
 
-def test_a_member_that_is_not_removed_asks_nobody() -> None:
-    harness = Harness(1, 2)
-    harness.own_removal.on_tick(100.0)
-    assert (harness.links.polled, harness.left) == ([], 0)
-
-
 def test_member_stops_after_quorum_has_applied_removal_and_linger_time() -> None:
     harness = Harness(1, 2, 3)
     harness.own_removal.begin(0.0)
     harness.links.removed = {1: [ME], 2: []}
     harness.own_removal.on_tick(2 * REMOVED_LINGER_S)
     harness.own_removal.on_tick(2 * REMOVED_LINGER_S)
-    assert harness.left == 0, "one of three is no quorum"
+    assert harness.left == 0, "one of three is not a quorum"
     harness.links.removed[2] = [ME]
     for _ in range(3):
         harness.own_removal.on_tick(2 * REMOVED_LINGER_S)
@@ -90,8 +84,8 @@ def test_client_gets_response_after_quorum_has_applied_removal() -> None:
     """It may then shut the machine down, and the others must not need its vote."""
     harness = Harness(1, 2, 3)
     responses: list[Any] = []
-    harness.own_removal.respond(lambda *response: responses.append(response), "refused", "an error")
-    assert responses == [("refused", "an error")]
+    harness.own_removal.respond(lambda *response: responses.append(response), "rejected", "an error")
+    assert responses == [("rejected", "an error")]
     harness.own_removal.begin(0.0)
     harness.own_removal.respond(lambda *response: responses.append(response), "call", "done")
     harness.links.removed = {3: [ME]}

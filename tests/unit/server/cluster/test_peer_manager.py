@@ -65,6 +65,7 @@ class Harness:
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
     harness = Harness(tmp_path)
+    await asyncio.sleep(0)  # the first check of the links
     yield harness
     await harness.node.stop()
 
@@ -158,7 +159,7 @@ async def test_forwarded_proposal_waits_for_next_leader(harness: Harness, held: 
     assert passed_on == ([] if held else [(harness.other, b"write")])
 
 
-@pytest.mark.parametrize("state", ["sound", "its disk is full", "it has ended"])
+@pytest.mark.parametrize("state", ["healthy", "its disk is full", "it has stopped"])
 async def test_held_proposal_gets_same_checks_as_new_one(harness: Harness, state: str) -> None:
     node: Any = harness.node
     harness.receive(
@@ -168,11 +169,11 @@ async def test_held_proposal_gets_same_checks_as_new_one(harness: Harness, state
     node.rawnode._raft.become_leader()
     if state == "its disk is full":
         node.log_writer.accepts = lambda _entries: False
-    elif state == "it has ended":
+    elif state == "it has stopped":
         node.lifecycle.end(Removed("by the test"))
     last_index = node.rawnode.last_index
     await asyncio.sleep(0.05)
-    assert (node.rawnode.last_index > last_index) == (state == "sound")
+    assert (node.rawnode.last_index > last_index) == (state == "healthy")
 
 
 # --- unlisted members -------------------------------------------------------------------------------------------------
@@ -256,16 +257,13 @@ async def test_connected_peers_are_rechecked_when_member_list_changes(harness: H
     service._streams[stream] = None
     for link in harness.peer_manager.links:
         link.check = functools.partial(checked.append, link)  # type: ignore[method-assign]
-    await asyncio.sleep(0)
-    everything = [service, *harness.peer_manager.links]
-    assert checked == everything
     harness.peer_manager.update_links()
     await asyncio.sleep(0)
-    assert checked == everything
+    assert checked == []
     harness.publish(harness.peer, 5)
     harness.peer_manager.update_links()
     await asyncio.sleep(0)
-    assert checked == 2 * everything
+    assert checked == [service, *harness.peer_manager.links]
 
 
 # --- divergence reports -----------------------------------------------------------------------------------------------

@@ -107,7 +107,7 @@ def test_started_learner_is_promoted_automatically_if_enabled() -> None:
     harness.is_leader = True
     harness.tick(101.0)
     harness.tick(101.0 + CHECK_INTERVAL_S / 2)
-    assert (harness.tried, harness.promotions.failed) == ([LEARNER], {}), "it is not ready, and that is no failure"
+    assert (harness.tried, harness.promotions.failed) == ([LEARNER], {}), "not being ready is not a failure"
     harness.result = DONE
     harness.tick(101.0 + CHECK_INTERVAL_S)
     assert (harness.tried, harness.promotions.promoted) == ([LEARNER] * 2, 1)

@@ -135,7 +135,7 @@ async def test_published_member_with_full_disk_serves_old_data() -> None:
 
 async def test_member_with_different_data_directory_stops() -> None:
     """RF-72. The last check, if no peer has rejected it before."""
-    node = FakeNode(DataDirectoryChanged("told apart"))
+    node = FakeNode(DataDirectoryChanged("mismatch"))
     with pytest.raises(DataDirectoryMismatch):
         await publish(node)
 

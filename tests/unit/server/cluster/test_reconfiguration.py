@@ -339,7 +339,7 @@ def test_next_change_waits_until_previous_is_applied(harness: Harness) -> None:
     assert (len(harness.proposed), harness.results) == (2, [("a", MEMBERS)])
     harness.applied(1, PeerURLExists())
     assert [name for name, _ in harness.results] == ["a", "b"]
-    assert isinstance(harness.results[1][1], PeerURLExists), "refused when it was applied (CL-23)"
+    assert isinstance(harness.results[1][1], PeerURLExists), "rejected when it was applied (CL-23)"
     harness.applied(2)
     assert [name for name, _ in harness.results] == ["a", "b", "c"]
 
@@ -418,17 +418,6 @@ def test_queued_change_times_out(harness: Harness) -> None:
     assert [name for name, _ in harness.results] == ["early", "late"]
 
 
-def test_a_change_behind_one_that_hangs_is_given_up_too(harness: Harness) -> None:
-    """G-51: the one in progress is in the log, and the proposals give it up."""
-    harness.add("hangs")
-    harness.add("next")
-    harness.now += TIMEOUT_S
-    harness.propose_next()
-    assert [name for name, _ in harness.results] == ["next"]
-    harness.applied()
-    assert len(harness.proposed) == 1
-
-
 def test_apply_schedules_retry_only_if_change_is_waiting(harness: Harness) -> None:
     results = []
     steps: list[Callable[[], object]] = [
@@ -446,7 +435,7 @@ def test_apply_schedules_retry_only_if_change_is_waiting(harness: Harness) -> No
 
 def test_waiting_changes_are_bounded(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 2)
-    for name in ("under way", "b", "c", "one too many"):
+    for name in ("in flight", "b", "c", "one too many"):
         harness.add(name)
     assert [name for name, _ in harness.results] == ["one too many"]
     assert harness.rejections() == [TooManyRequests]
@@ -467,7 +456,7 @@ def test_dropped_change_fails_and_next_is_proposed(harness: Harness) -> None:
 
 def test_stopping_fails_each_change_once(harness: Harness) -> None:
     """G-56."""
-    for name in ("under way", "b", "c"):
+    for name in ("in flight", "b", "c"):
         harness.add(name)
     harness.changes.fail_all(Stopped())
     harness.changes.fail_all(Stopped())

@@ -120,10 +120,10 @@ class Harness:
         must_sync: bool,
     ) -> None:
         if snapshot is not None:
-            self.events.append(("restart the log", snapshot.index))
+            self.events.append(("restart the WAL", snapshot.index))
         self._note("stage", entries)
 
-    def flush(self) -> None:
+    def sync(self) -> None:
         self.syncs += 1
 
     def retry_preallocation(self) -> None:

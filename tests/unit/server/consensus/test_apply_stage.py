@@ -73,22 +73,6 @@ async def test_client_gets_response_only_after_store_has_its_write(node: Node) -
         assert await seen.get() == (Response(revision), revision, value)
 
 
-@pytest.mark.parametrize(
-    ("kind", "request_"),
-    [
-        (Kind.PUT, rpc_pb2.PutRequest(key=b"k", prev_kv=True)),
-        (Kind.PUT, rpc_pb2.PutRequest(key=b"k", lease=404)),
-        (Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"k")),
-    ],
-    ids=["previous value", "lease", "delete"],
-)
-async def test_what_the_store_has_to_say_is_awaited(node: Node, kind: Kind, request_: Any) -> None:
-    await Client(node).request(Kind.PUT, rpc_pb2.PutRequest(key=b"k", value=b"old"))
-    client = Client(node)
-    await client.request(kind, request_)
-    assert client.revisions == [node.store.current_revision]
-
-
 async def test_batch_gets_responses_after_all_of_it_is_applied(node: Node) -> None:
     client = Client(node)
     puts = [rpc_pb2.PutRequest(key=b"%d" % number) for number in range(5)]

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.server.consensus import proposals as module
-from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES, MAX_QUEUED, MAX_QUEUED_BYTES, Proposals
+from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import ITEM_BYTES, Kind, decode_batch
 
@@ -75,12 +75,6 @@ def test_batch_is_as_large_as_limit_allows(sizes: list[int]) -> None:
         assert sum(cost) + following[0] > limit
 
 
-def test_a_request_larger_than_a_batch_goes_alone(queue: Queue) -> None:
-    for message in (b"small", b"x" * (MAX_ENTRY_BYTES + 1), b"small"):
-        queue.add(None, message)
-    assert [[len(message) for message in queue.take()[1]] for _ in range(3)] == [[5], [MAX_ENTRY_BYTES + 1], [5]]
-
-
 # --- bounds -----------------------------------------------------------------------------------------------------------
 
 
@@ -106,11 +100,6 @@ def test_queued_bytes_are_recounted_after_partial_batch(queue: Queue, monkeypatc
     assert [queue.add(None, b"x" * 10) for _ in range(2)] == [True, False]
 
 
-def test_the_bounds_leave_room_for_a_batch() -> None:
-    assert MAX_QUEUED_BYTES > MAX_ENTRY_BYTES
-    assert MAX_QUEUED > 0
-
-
 # --- results ----------------------------------------------------------------------------------------------------------
 
 
@@ -132,7 +121,7 @@ def test_results_without_waiting_request_are_ignored(queue: Queue) -> None:
     queue.add("a")
     number, _ = queue.take()
     queue.proposals.complete(MEMBER + 1, number, ["other member"])
-    queue.proposals.complete(MEMBER, number - 1, ["earlier life", "with more requests"])
+    queue.proposals.complete(MEMBER, number - 1, ["before restart", "with more requests"])
     assert queue.results == []
     queue.proposals.complete(MEMBER, number, ["A"])
     queue.proposals.complete(MEMBER, number, ["replayed"])

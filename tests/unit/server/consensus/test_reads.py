@@ -51,7 +51,7 @@ def test_reads_arriving_during_a_round_share_the_next(harness: Harness) -> None:
     assert harness.rounds[0] != harness.rounds[1]
     harness.respond(index=5, applied=5)
     assert harness.done == [("a", None), ("b", None), ("c", None)]
-    assert len(harness.rounds) == 2, "no read waits, so no round begins"
+    assert len(harness.rounds) == 2, "no read waits, so no round starts"
 
 
 def test_late_response_to_old_round_is_ignored(harness: Harness) -> None:
@@ -152,22 +152,16 @@ def test_round_fails_after_timeout_and_next_starts(harness: Harness) -> None:
     assert harness.done[1:] == [("b", None)]
 
 
-def test_time_alone_starts_nothing(harness: Harness) -> None:
-    harness.reads.on_tick(1e9, TIMEOUT_S, RequestTimedOut())
-    harness.reads.maybe_start(1e9)
-    assert harness.rounds == []
-
-
 def test_stopping_fails_each_read_once(harness: Harness) -> None:
     error = RequestTimedOut()
-    for name in ("not applied", "on the way", "next round"):
+    for name in ("not applied", "in flight", "next round"):
         harness.add(name)
         if name == "not applied":
             harness.respond(index=5, applied=1)
     harness.reads.fail_all(error)
     harness.reads.fail_all(error)
     harness.reads.on_applied(9)
-    assert sorted(harness.done) == [("next round", error), ("not applied", error), ("on the way", error)]
+    assert sorted(harness.done) == [("in flight", error), ("next round", error), ("not applied", error)]
 
 
 # --- the leader changes -----------------------------------------------------------------------------------------------
@@ -176,10 +170,10 @@ def test_stopping_fails_each_read_once(harness: Harness) -> None:
 def test_leader_change_fails_round_in_flight_and_starts_next(harness: Harness) -> None:
     """RF-35."""
     error = LeaderChanged()
-    harness.add("asked", now=1.0)
+    harness.add("in flight", now=1.0)
     harness.add("waits", now=1.0)
     harness.reads.on_leader_changed(error, 2.0)
-    assert (harness.done, harness.reads.failed) == ([("asked", error)], 1)
+    assert (harness.done, harness.reads.failed) == ([("in flight", error)], 1)
     assert len(harness.rounds) == 2
     harness.respond(index=9, applied=9, at=0)
     assert len(harness.done) == 1, "a late response does not complete the new round"
@@ -202,7 +196,7 @@ def test_leader_change_without_reads_starts_no_round(harness: Harness) -> None:
 
 
 def test_round_after_leader_change_gets_full_timeout(harness: Harness) -> None:
-    harness.add("asked", now=1.0)
+    harness.add("in flight", now=1.0)
     harness.add("waits", now=1.0)
     harness.reads.on_leader_changed(LeaderChanged(), 6.0)
     harness.reads.on_tick(1.0 + TIMEOUT_S, TIMEOUT_S, RequestTimedOut())

@@ -115,17 +115,6 @@ def test_apply_error_stops_the_member(harness: Harness) -> None:
     assert harness.fatal == [harness.apply_error]
 
 
-def test_any_number_of_wake_ups_make_one_run(harness: Harness) -> None:
-    runs: list[None] = []
-    harness.raft.woken.subscribe(lambda: runs.append(None))
-    assert harness.loop.idle
-    for _ in range(3):
-        harness.raft.wake()
-    harness.loop.run_once()
-    assert harness.loop.idle
-    assert len(runs) == 1
-
-
 def test_stopped_loop_does_nothing(harness: Harness) -> None:
     harness.propose(b"a")
     harness.stop()

@@ -121,8 +121,8 @@ def test_votes_wait_for_fsync(follower: Harness) -> None:
         rawnode.tick()  # the leader is silent, so votes may be granted (RF-03)
     follower.raft.wake()
     follower.loop.run()
-    asked = follower.sent_of(MessageType.PRE_VOTE)
-    assert asked, "pre-votes do not wait for the disk"
+    pre_votes = follower.sent_of(MessageType.PRE_VOTE)
+    assert pre_votes, "pre-votes do not wait for the disk"
     assert not follower.syncer.busy
     follower.receive(Message(MessageType.VOTE, ME, sender=OTHER, term=TERM + 2, index=9, log_term=TERM))
     assert follower.sent_of(MessageType.VOTE_RESP) == []
@@ -211,9 +211,9 @@ def test_commit_index_is_sent_before_apply(leader: Harness) -> None:
 def test_snapshot_is_in_wal_before_it_is_installed(follower: Harness) -> None:
     """RF-46. The WAL record decides after a crash. The core, and so the leader, learns of it last."""
     follower.receive(offer(40))
-    assert follower.events == [("restart the log", 40)]
+    assert follower.events == [("restart the WAL", 40)]
     follower.complete_sync()
-    assert follower.events == [("restart the log", 40), ("install", 40)]
+    assert follower.events == [("restart the WAL", 40), ("install", 40)]
     assert follower.core.pending_snapshot is not None
     assert follower.sent_of(MessageType.APP_RESP) == []
     assert follower.installed is not None
@@ -232,7 +232,7 @@ def test_entries_after_snapshot_wait_until_it_is_installed(follower: Harness) ->
     follower.complete_sync()
     assert not follower.syncer.busy
     assert follower.sent_of(MessageType.APP_RESP) == []
-    assert [what for what, *_ in follower.events] == ["restart the log", "stage", "install", "stage"]
+    assert [what for what, *_ in follower.events] == ["restart the WAL", "stage", "install", "stage"]
     assert follower.installed is not None
     follower.installed()
     follower.loop.run()

@@ -60,7 +60,7 @@ def test_request_that_arrived_under_a_leader_counts_as_accepted() -> None:
     assert harness.error(proposed=False) is RequestTimedOut
     harness.timeout_errors.on_leader(ONE, STARTED_S - 2.0)
     harness.timeout_errors.on_leader(NOBODY, STARTED_S - 1.0)
-    assert harness.error(proposed=False) is NoLeaderInTime, "it was lost before this one came"
+    assert harness.error(proposed=False) is NoLeaderInTime, "the leader was lost before this request arrived"
 
 
 def test_unproposed_request_with_leader_times_out_normally() -> None:

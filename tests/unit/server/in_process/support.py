@@ -123,7 +123,6 @@ class InProcessMember:
         return self.read_local(key)
 
     def read_local(self, key: bytes) -> bytes | None:
-        """A local read."""
         state = self.node.store.get(self.node.backend.read(), key)
         return None if state is None else state.value
 
@@ -159,9 +158,9 @@ class InProcessCluster:
         return self.members[-1]
 
     def _use_initial_cluster(self, members: list[InProcessMember], state: str) -> None:
-        members = ",".join(f"{each.name}={each.url}" for each in self.members)
+        listed = ",".join(f"{each.name}={each.url}" for each in self.members)
         for each in members:
-            each.settings = (*self.flags, f"--initial-cluster={members}", f"--initial-cluster-state={state}")
+            each.settings = (*self.flags, f"--initial-cluster={listed}", f"--initial-cluster-state={state}")
 
     async def start(self) -> InProcessCluster:
         joining = [await each.start() for each in self.members]

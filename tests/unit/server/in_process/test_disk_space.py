@@ -8,6 +8,7 @@ from random import randbytes
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.server.maintenance import full_members, space_watch
 from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import InProcessCluster, InProcessMember
@@ -44,6 +45,12 @@ async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluste
 # --- full disks -------------------------------------------------------------------------------------------------------
 
 
+@pytest.fixture(autouse=True)
+def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(space_watch, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(full_members, "COLLECT_REPORTS_S", 0.1)
+
+
 class FullDisk:
     """Limits the blocks that a member's store can reserve, until `end`."""
 
@@ -64,7 +71,7 @@ async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster) -> N
     for number in range(5):
         await leader.put(b"%d" % number, bytes(10_000))
     await until(lambda: victim.node.space.is_left_behind, "it knows that it lags")
-    await until(lambda: not victim.node.quota.allows(300), "it refuses what its clients want to write")
+    await until(lambda: not victim.node.quota.allows(300), "it rejects its clients' writes")
     victim.node.space.raise_alarm()
     await leader.put(b"late")
     assert (victim.read_local(b"before"), victim.read_local(b"late")) == (b"v", None)
@@ -87,7 +94,9 @@ async def test_leader_with_full_disk_transfers_leadership(cluster: InProcessClus
     await cluster.converged()
 
 
-async def test_full_majority_rejects_writes_until_space_is_freed(cluster: InProcessCluster) -> None:
+async def test_full_majority_rejects_writes_until_space_is_freed(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """AL-25, AL-27."""
     leader, victims = await cluster.leader(), await cluster.followers()
     disks = [FullDisk(each, left_bytes=2 << 20) for each in victims]
@@ -96,5 +105,6 @@ async def test_full_majority_rejects_writes_until_space_is_freed(cluster: InProc
     with pytest.raises(NoSpaceAlarm):
         await leader.put(b"k")
     disks[0].end()
-    await until(lambda: not leader.node.alarms.active(), "the alarm ends")
+    monkeypatch.setattr(full_members, "REPORT_TTL_S", 0.3)
+    await until(lambda: not leader.node.alarms.active(), "the alarm is disarmed")
     await leader.put(b"k")

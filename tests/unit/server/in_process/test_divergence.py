@@ -43,7 +43,7 @@ async def test_diverged_follower_stops_and_alarm_is_raised(cluster: InProcessClu
         assert not member.node.stopped.done()
         assert member.read_local(b"shows it") == b"v"
     with pytest.raises(CorruptAlarm):
-        await other.put(b"refused")
+        await other.put(b"rejected")
 
 
 async def test_diverged_leader_stops_and_alarm_is_raised(cluster: InProcessCluster) -> None:

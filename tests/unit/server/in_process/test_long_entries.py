@@ -134,7 +134,7 @@ async def test_defragmentation_waits_for_long_entry(make_cluster: MakeCluster) -
     gate = Gate(member, lambda gate: is_open or not gate.steps)
     deleting = asyncio.create_task(member.apply(Kind.DELETE_RANGE, DELETE_ALL))
     await until(lambda: gate.steps)
-    assert await member.get(KEYS[0]) == b"v", "no client was told that it is deleted"
+    assert await member.get(KEYS[0]) == b"v", "the delete is not acknowledged yet"
     defragmenting = asyncio.create_task(member.node.defragment())
     await asyncio.sleep(0)
     is_open = True

@@ -39,9 +39,7 @@ async def test_partitioned_member_does_not_form_quorum_with_one_that_lost_its_di
     await asyncio.gather(await first.start(), await lost.start())
     await until(lambda: all(partitioned.node.peer_manager.links.reaches(each.id) for each in (first, lost)))
     await first.put(b"k", b"acknowledged")
-    assert not any(each.data_id for each in cluster.member_list(partitioned)), (
-        "it has not heard of their data directories"
-    )
+    assert not any(each.data_id for each in cluster.member_list(partitioned)), "it does not know their data directories"
 
     await first.stop(kill=True)
     await lost.stop(kill=True)

@@ -295,7 +295,7 @@ async def test_member_catches_up_if_snapshot_acknowledgement_is_lost(make_cluste
     peer_manager, snapshots = lagging.node.peer_manager, leader.node.peer_manager.snapshots
     installer: Any = lagging.node.installer
     finish, gate = installer._finish, threading.Event()
-    installer._finish = lambda *copy: (gate.wait(TIMEOUT_S), finish(*copy))
+    installer._finish = lambda *args: (gate.wait(TIMEOUT_S), finish(*args))
     lagging.reconnect()
     await until(
         lambda: snapshots.sent and snapshots._expected, "it is offered another snapshot before it has used the first"
@@ -389,7 +389,7 @@ async def test_new_voter_starts_empty_and_gets_snapshot(cluster: InProcessCluste
     await newcomer.stop(kill=True)
     await cluster.restart(newcomer)
     assert len(newcomer.node.applier.conf_state.voters) == 4
-    assert newcomer.node.installer.installed == 0, "it has a log of its own by now"
+    assert newcomer.node.installer.installed == 0, "it has its own log by now"
 
 
 async def test_joining_member_serves_as_soon_as_it_has_snapshot(cluster: InProcessCluster) -> None:
@@ -522,9 +522,7 @@ def _add_learner(member: InProcessMember, urls: list[str], done: Any) -> None:
 def _ignore_ticks(member: InProcessMember) -> None:
     """Keep this member's ticks from proposing membership changes."""
     node = member.node
-    changes: Any = node.reconfiguration
-    propose_next = changes.propose_next
-    changes.propose_next = lambda now: None if now == node._last_tick_s else propose_next(now)
+    node._ticked._listeners.remove(node.reconfiguration.propose_next)
 
 
 # --- removal ----------------------------------------------------------------------------------------------------------

@@ -137,7 +137,7 @@ async def test_forwarded_write_survives_leadership_transfer(cluster: InProcessCl
     inbox.on_peer_message = deliver
     deliver(held[0])
     await moving
-    assert await write == 2, "and once"
+    assert await write == 2, "applied exactly once"
     await cluster.converged()
     assert target.node.store.current_revision == 2
 
@@ -151,7 +151,7 @@ async def test_leadership_moves_right_after_membership_change(cluster: InProcess
     deliver, received = inbox.on_peer_message, []
     inbox.on_peer_message = lambda message: (deliver(message), received.append(message.type))
     moving = _begin_move(leader, target)
-    await until(lambda: MessageType.TIMEOUT_NOW in received, "it was told to take over")
+    await until(lambda: MessageType.TIMEOUT_NOW in received, "it has received TimeoutNow")
     target.resume_apply()
     await moving
     assert await cluster.leader() is target
@@ -165,7 +165,7 @@ async def test_timeout_now_is_ignored_after_transfer_was_abandoned(cluster: InPr
     term = leader.node.rawnode.term
     leader.node.rawnode.transfer_leader(target.id)
     leader.node.raft.wake()
-    await until(lambda: leader.node.raft_status().lead_transferee == NOBODY, "the move was given up")
+    await until(lambda: leader.node.raft_status().lead_transferee == NOBODY, "the transfer was abandoned")
     await leader.put(b"k")
     await until(lambda: target.node.rawnode.last_index == leader.node.rawnode.last_index, "no TimeoutNow is in flight")
     target.resume_apply()

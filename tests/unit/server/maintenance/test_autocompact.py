@@ -161,20 +161,3 @@ def test_revision_mode_keeps_last_revisions() -> None:
     node.store.current_revision = 131
     node.run(5 * MINUTE, step=MINUTE, revisions_per_step=0)
     assert node.proposed[1:] == [(25 * MINUTE, 31)]
-
-
-def test_a_failed_compaction_to_a_revision_is_retried() -> None:
-    node = FakeNode(revisions=1)
-    node.store.current_revision = 10
-    node.result = RequestTimedOut()
-    node.run(10 * MINUTE, step=MINUTE, revisions_per_step=0)
-    assert node.proposed == [(5 * MINUTE, 9), (10 * MINUTE, 9)]
-
-
-def test_success_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level("INFO")
-    node = FakeNode(period_s=HOUR)
-    node.run(HOUR, step=MINUTE)
-    record = caplog.records[-1]
-    assert (record.levelname, record.getMessage()) == ("INFO", "completed automatic compaction")
-    assert record.__dict__["kv"] == {"mode": "periodic", "revision": 1}

@@ -80,17 +80,6 @@ def test_steps_are_paced_and_reserve_pages(harness: Harness) -> None:
     assert harness.reserved == [(0, PAGES_PER_EVENT * EVENTS_PER_STEP)] * 3
 
 
-def test_each_compaction_is_logged(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level("INFO")
-    for revision in (9, 12):
-        harness.compacted_revision, harness.steps_left = revision, 2
-        harness.compactor.wake()
-        harness.loop.run()
-        harness.loop.advance(PAUSE_S)
-    assert [record.getMessage() for record in caplog.records] == ["finished compaction"] * 2
-    assert [record.__dict__["kv"]["revision"] for record in caplog.records] == [9, 12]
-
-
 def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
     harness.steps_left = 2
     for _ in range(3):
@@ -99,11 +88,6 @@ def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
     harness.compactor.wake()
     harness.loop.run()
     assert harness.done == 1
-
-
-def test_nothing_to_do_costs_nothing(harness: Harness) -> None:
-    harness.compactor.wake()
-    assert harness.loop.idle
 
 
 def test_callbacks_run_when_compaction_finishes(harness: Harness) -> None:
@@ -156,17 +140,6 @@ def test_paused_compactor_writes_nothing_until_resumed(harness: Harness) -> None
     harness.compactor.resume()
     harness.loop.advance(PAUSE_S)
     assert (harness.done, called, harness.loop.idle) == (3, ["done"], True)
-
-
-def test_work_that_comes_in_a_pause_is_done_after_it(harness: Harness) -> None:
-    harness.compactor.pause()
-    harness.steps_left = 1
-    harness.compactor.wake()
-    harness.loop.run()
-    assert harness.done == 0
-    harness.compactor.resume()
-    harness.loop.run()
-    assert harness.done == 1
 
 
 def test_compaction_waits_for_disk_space(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:

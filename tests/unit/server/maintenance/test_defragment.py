@@ -156,7 +156,7 @@ async def test_snapshot_install_waits_for_defragmentation(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     def fail(_job: Defragmentation) -> None:
-        raise NoSpaceError("no room for a copy")
+        raise NoSpaceError("no space")
 
     if fails:
         monkeypatch.setattr(Defragmentation, "run", fail)
@@ -173,23 +173,23 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, copied: bool
 ) -> None:
     """Copying a large store takes minutes, and a supervisor kills a process that does not stop in time."""
-    copying, given_up = threading.Event(), threading.Event()
+    copying, cancelled = threading.Event(), threading.Event()
 
-    def run_until_given_up(_job: Defragmentation) -> None:
+    def run_until_cancelled(_job: Defragmentation) -> None:
         copying.set()
         if not copied:
-            assert given_up.wait(10)
-            raise BackendError("the copy was given up")
+            assert cancelled.wait(10)
+            raise BackendError("the copy was cancelled")
 
-    monkeypatch.setattr(Defragmentation, "run", run_until_given_up)
-    monkeypatch.setattr(Defragmentation, "cancel", lambda _job: given_up.set())
+    monkeypatch.setattr(Defragmentation, "run", run_until_cancelled)
+    monkeypatch.setattr(Defragmentation, "cancel", lambda _job: cancelled.set())
     pin = harness.backend.pin()
     running = asyncio.ensure_future(harness.defragmenter.run())
     while not copying.is_set():
         await asyncio.sleep(0)
     harness.defragmenter.halt()
     await asyncio.wait_for(harness.defragmenter.settled(), 3)
-    with pytest.raises((DefragmentRejected, BackendError), match="this member is stopping" if copied else "given up"):
+    with pytest.raises((DefragmentRejected, BackendError), match="this member is stopping" if copied else "cancelled"):
         await running
     assert "resume" not in harness.log
     pin.close()
@@ -198,7 +198,7 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
 
 async def test_failed_copy_leaves_store_unchanged(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_job: Defragmentation) -> None:
-        raise NoSpaceError("no room for a copy")
+        raise NoSpaceError("no space")
 
     with monkeypatch.context() as patch:
         patch.setattr(Defragmentation, "run", fail)

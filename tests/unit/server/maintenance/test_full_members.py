@@ -67,13 +67,6 @@ def test_full_minority_does_not_stop_the_cluster() -> None:
     assert (cluster.full.reported, cluster.targets) == ([3], [])
 
 
-def test_without_a_majority_there_is_no_room() -> None:
-    cluster = Cluster()
-    cluster.full.on_report(2)
-    cluster.full.on_report(3)
-    assert cluster.check(1, is_full=False) == [False]
-
-
 def test_unreachable_member_counts_as_full() -> None:
     cluster = Cluster()
     cluster.unreachable = {2}

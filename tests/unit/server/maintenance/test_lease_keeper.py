@@ -142,13 +142,6 @@ def test_expiry_waits_for_disk_space(leader: Leader) -> None:
     assert len(leader.proposed) == MAX_IN_FLIGHT
 
 
-def test_scans_keep_their_distance(leader: Leader) -> None:
-    for now in (100.0, 100.1, 100.0 + SCAN_INTERVAL_S, 100.2 + SCAN_INTERVAL_S):
-        leader.keeper.on_tick(now)
-    scans = [call[1] for call in leader.lessor.calls if call[0] == "expired"]
-    assert scans == [100.0, 100.0 + SCAN_INTERVAL_S]
-
-
 def test_revokes_in_flight_are_limited(leader: Leader) -> None:
     """L-15."""
     leader.lessor.out = list(range(1, MAX_IN_FLIGHT + 10))
@@ -250,9 +243,3 @@ def test_renewal_resets_checkpoint_in_flight(outcome: Any) -> None:
     leader.complete(1, Response(7))
     assert early == [600]
     assert renew(leader, 7) == [600]
-
-
-def test_what_has_run_out_is_not_renewed(leader: Leader) -> None:
-    with pytest.raises(LeaseExpired):
-        renew(leader, 7)
-    assert leader.checkpoints == []

@@ -146,7 +146,7 @@ def test_stalled_client_is_disconnected_while_others_wait(recorder: Recorder) ->
     budget.on_tick(0.0)
     slow.release(MIN_PROGRESS_BYTES)
     budget.on_tick(STALLED_S)
-    assert recorder.disconnected == [], "no reply waits"
+    assert recorder.disconnected == [], "no response is waiting"
     recorder.acquire(budget, "waits", size)
     budget.on_tick(STALLED_S + 0.5)
     assert recorder.disconnected == [], "checked too recently"
@@ -230,8 +230,8 @@ class Model(RuleBasedStateMachine):
 
     @invariant()
     def only_the_oldest_exceeds_the_limit(self) -> None:
-        asked = [share for share in self.open if share.granted and share.held_bytes and share not in self.counted]
-        largest = max((share.held_bytes for share in asked), default=0)
+        requested = [share for share in self.open if share.granted and share.held_bytes and share not in self.counted]
+        largest = max((share.held_bytes for share in requested), default=0)
         counted = sum(share.held_bytes for share in self.counted & set(self.open))
         assert self.budget.in_flight_bytes <= self.LIMIT + largest + counted
 
@@ -240,7 +240,7 @@ class Model(RuleBasedStateMachine):
         if self.budget.waiting:
             held = [share for share in self.open if share.granted and share.held_bytes]
             assert held, "all wait, and none can continue"
-            assert any(not share.wanted_bytes for share in held), "all that have begun wait for each other"
+            assert any(not share.wanted_bytes for share in held), "deadlock among granted shares"
 
     def teardown(self) -> None:
         for share in list(self.open):

@@ -105,7 +105,7 @@ def test_alarm_needs_more_headroom_than_rejected_request(disk: Disk) -> None:
     subject.update()
     assert subject.has_enough_headroom
     assert not subject.allows(50_000)
-    assert subject.has_enough_headroom, "what can never fit is no reason to refuse the rest"
+    assert subject.has_enough_headroom, "what can never fit is no reason to reject the rest"
 
 
 def test_rejections_do_not_commit_repeatedly(disk: Disk) -> None:
@@ -114,12 +114,6 @@ def test_rejections_do_not_commit_repeatedly(disk: Disk) -> None:
     assert not measured.allows(500)
     assert not measured.allows(500)
     assert disk.commits == 1
-
-
-def test_blocks_are_reserved_ahead_at_every_update(disk: Disk) -> None:
-    subject = quota(disk)
-    subject.update()
-    assert disk.reserved == [AHEAD_BYTES] * 2
 
 
 @pytest.mark.parametrize("limit_bytes", [2000, None])

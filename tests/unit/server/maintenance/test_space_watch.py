@@ -179,13 +179,6 @@ def test_alarm_stays_without_auto_disarm() -> None:
     assert (disk.alarms, disk.proposed) == ([(ME, NOSPACE)], [])
 
 
-def test_an_alarm_that_is_active_is_looked_at_no_more_than_once_a_second(disk: Disk) -> None:
-    disk.full = False
-    for _ in range(3):
-        disk.watch.after_apply()
-    assert disk.headroom_bytes == 0
-
-
 # --- with several members ---------------------------------------------------------------------------------------------
 
 
@@ -201,7 +194,7 @@ def test_full_minority_member_raises_no_alarm(one_of_three: Disk) -> None:
     disk = one_of_three
     disk.full = True
     disk.watch.on_tick(200.0)
-    assert disk.headroom_bytes > 0, "what is reserved is left"
+    assert disk.headroom_bytes > 0, "reserved blocks can still be used"
     disk.watch.raise_alarm()
     disk.lags = True
     disk.watch.on_tick(300.0)

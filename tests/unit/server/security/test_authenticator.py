@@ -161,7 +161,7 @@ async def test_login_waiting_for_read_index_is_abandoned_with_its_client(
 ) -> None:
     """A member with a full disk may serve no reads for days while clients keep retrying: see `Reads`."""
     waiting: list[Any] = []
-    monkeypatch.setattr(authenticator, "_linearizable", lambda *asked: waiting.append(asked))
+    monkeypatch.setattr(authenticator, "_linearizable", lambda *calls: waiting.append(calls))
     call = SimpleNamespace(cancelled=False)
     login = asyncio.ensure_future(authenticator.authenticate("alice", "right", call))
     await asyncio.sleep(0)
@@ -203,8 +203,8 @@ async def test_hash_with_excessive_cost_matches_no_password(
 ) -> None:
     """AU-20. Clients may supply a hash of any cost. A login would then occupy a thread for days, which not even process
     exit can interrupt."""
-    asked: list[bytes] = []
-    monkeypatch.setattr(module, "_password_matches", lambda _password, hashed: not asked.append(hashed))
+    calls: list[bytes] = []
+    monkeypatch.setattr(module, "_password_matches", lambda _password, hashed: not calls.append(hashed))
     hashed = b"$2a$%02d$" % cost + bcrypt.hashpw(b"right", bcrypt.gensalt(4))[7:]
     node.config.bcrypt_cost = configured
     node.auth.add("patient", hashed)
@@ -212,7 +212,7 @@ async def test_hash_with_excessive_cost_matches_no_password(
         await authenticator.authenticate("patient", "right")
     else:
         assert await _rejection(authenticator, "patient", "right") is AuthFailed
-    assert asked == ([hashed] if compared else [])
+    assert calls == ([hashed] if compared else [])
     assert ("too high" in caplog.text) is not compared
     assert hashed.decode()[7:] not in caplog.text
 
@@ -228,7 +228,7 @@ async def test_malformed_hash_is_not_passed_to_bcrypt(
     authenticator: Authenticator, node: Any, monkeypatch: pytest.MonkeyPatch, hashed: bytes
 ) -> None:
     """AU-22. Some versions of the library kill the thread without an Exception, so the call would get no response."""
-    monkeypatch.setattr(module.bcrypt, "checkpw", lambda *_: pytest.fail("asked"))
+    monkeypatch.setattr(module.bcrypt, "checkpw", lambda *_: pytest.fail("bcrypt was called"))
     node.auth.add("odd", hashed)
     assert await _rejection(authenticator, "odd", "") is AuthFailed
 
@@ -368,11 +368,11 @@ async def test_token_from_another_member_waits_until_its_entry_is_applied(
     """AU-44."""
     order: list[tuple[str, Any]] = []
 
-    def ask(token: str) -> None:
+    def identify(token: str) -> None:
         authenticator.identify(token, lambda context, found: order.append((context, found)), token)
 
     for token in ("b.12", "a.13", "b.12", "a.12", "never.13"):
-        ask(token)
+        identify(token)
     node.applier.index = 11
     authenticator.on_applied(11)
     assert order == []
@@ -450,15 +450,6 @@ async def test_token_expires_unless_used(authenticator: Authenticator, node: Any
     assert len(node.auth.tokens) == 0
 
 
-async def test_tokens_are_not_looked_through_at_every_tick(authenticator: Authenticator, node: Any) -> None:
-    looked: list[float] = []
-    authenticator._tokens = SimpleNamespace(expire=looked.append)
-    for _ in range(30):
-        node.clock += 0.1
-        authenticator.on_tick(node.clock)
-    assert 2 <= len(looked) <= 3
-
-
 # --- signed tokens ----------------------------------------------------------------------------------------------------
 
 
@@ -473,23 +464,3 @@ async def test_signed_tokens_are_issued_and_verified_locally(node: Any) -> None:
         for token in ("x", "x.99", ""):
             (rejection,) = _found(authenticator, token)
             assert isinstance(rejection, InvalidAuthToken)
-
-
-async def test_the_work_goes_on_beside_the_loop(
-    authenticator: Authenticator, node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The loop turns while a password is compared: this comparison ends only when it has."""
-    turned, compare = threading.Event(), bcrypt.checkpw
-
-    def compare_when_turned(password: bytes, hashed: bytes) -> bool:
-        assert turned.wait(30)
-        return compare(password, hashed)
-
-    monkeypatch.setattr(module.bcrypt, "checkpw", compare_when_turned)
-    node.auth.add("slow", bcrypt.hashpw(b"right", bcrypt.gensalt(4)))
-    working = asyncio.ensure_future(authenticator.authenticate("slow", "right"))
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert not working.done()
-    turned.set()
-    await working

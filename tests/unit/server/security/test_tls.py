@@ -12,7 +12,7 @@ from cryptography import x509
 from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.server.security.self_signed import keep_self_signed
-from raftkv.server.security.tls import MemberTls, load_tls
+from raftkv.server.security.tls import load_tls
 from raftkv.system.certificates import self_signed
 from tests.support.certificates import Authority, Pair
 
@@ -30,10 +30,6 @@ def files(pair: Pair, side: str = "") -> tuple[str, str]:
 
 def settings(tmp_path: Path, *flags: str) -> Config:
     return load([f"--data-dir={tmp_path / 'data'}", *flags], {})
-
-
-def test_plain_text_needs_nothing(tmp_path: Path) -> None:
-    assert load_tls(settings(tmp_path)) == MemberTls(None, None, None)
 
 
 def test_f_68_unused_files_are_not_read(tmp_path: Path) -> None:

@@ -49,7 +49,7 @@ def test_startup_removes_obsolete_markers(tmp_path: Path, members: list[Member])
     (tmp_path / f"met-{UNKNOWN:x}-5").touch()
     (tmp_path / "lock").touch()
     known(tmp_path, *members)
-    assert markers(tmp_path) == ["lock", f"met-{UNKNOWN:x}-5"], "the log may bring a member that is not listed yet"
+    assert markers(tmp_path) == ["lock", f"met-{UNKNOWN:x}-5"], "replaying the log may add an unlisted member"
 
 
 def test_legacy_data_id_zero_is_distinguished_from_new_id(tmp_path: Path) -> None:

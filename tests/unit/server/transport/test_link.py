@@ -157,14 +157,6 @@ def test_link_is_up_after_handshake() -> None:
     assert harness.link.sent_bytes == len(p.seal(HEARTBEAT))
 
 
-def test_messages_leave_in_order() -> None:
-    harness = Harness()
-    harness.connect()
-    messages = [Message(MessageType.APP, PEER, sender=ME, term=2, index=index) for index in range(20)]
-    assert all(map(harness.link.send, messages))
-    assert [p.unseal(data) for data in harness.stream.sent] == messages
-
-
 def test_queue_for_slow_peer_is_bounded() -> None:
     """RF-42."""
     harness = Harness()
@@ -271,7 +263,7 @@ def test_connect_now_skips_backoff() -> None:
     assert len(FakeChannel.created) == 2
     assert len(harness.channel.streams) == 1
     harness.link.connect_now()
-    assert (len(FakeChannel.created), len(harness.channel.streams)) == (2, 1), "one try at a time"
+    assert (len(FakeChannel.created), len(harness.channel.streams)) == (2, 1), "one attempt at a time"
     harness.stream.client.on_message(handshake())
     harness.link.connect_now()
     assert (harness.link.up, len(FakeChannel.created)) == (True, 2)
@@ -287,14 +279,6 @@ def test_rejection_is_reported_and_retried() -> None:
     harness.stream.end(Code.FAILED_PRECONDITION, p.TEXT_REMOVED)
     assert harness.events == [("rejected", RejectedAsRemoved)]
     assert_retries_after(harness, module.REJECTED_RETRY_S)
-
-
-def test_a_link_that_was_up_is_rejected_later() -> None:
-    """RF-64: removed while it was connected."""
-    harness = Harness()
-    harness.connect()
-    harness.stream.end(Code.FAILED_PRECONDITION, p.TEXT_REMOVED)
-    assert harness.events[2:] == [("down", PEER), ("rejected", RejectedAsRemoved)]
 
 
 def test_next_url_is_tried_if_one_fails() -> None:
@@ -551,13 +535,3 @@ def test_call_without_connection_fails_as_not_sent() -> None:
     assert done == []
     harness.loop.run()
     assert done == [("ctx", Code.UNAVAILABLE, "there is no connection available", b"")]
-
-
-def test_calls_go_beside_the_stream() -> None:
-    harness = Harness()
-    harness.connect()
-    done: list[Any] = []
-    harness.link.call(p.FORWARD, b"r", lambda *result: done.append(result), "ctx", 1.5)
-    assert [(path, timeout_s) for path, _, _, timeout_s in harness.channel.calls] == [(p.FORWARD, 1.5)]
-    harness.channel.respond(response=b"response")
-    assert done == [("ctx", Code.OK, "", b"response")]

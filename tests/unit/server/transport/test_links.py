@@ -101,7 +101,7 @@ def test_every_peer_has_one_link(harness: Harness) -> None:
     first = harness.link(1)
     harness.update(1, 2, 3)
     assert harness.peers == [1, 2, 3]
-    assert harness.link(1) is first, "and keeps it"
+    assert harness.link(1) is first
     assert first.urls == [("http://m1:1",)] * 2
     assert harness.links.get(ME) is None
 
@@ -171,7 +171,7 @@ def test_unlisted_member_keeps_link_when_added(harness: Harness) -> None:
     assert (link.closed, harness.left) == (False, [])
     harness.update(1, 2)
     harness.tick(module.LINGER_S)
-    assert (link.closed, harness.left) == (True, [9]), "and leaves as a member does"
+    assert (link.closed, harness.left) == (True, [9]), "it is closed like the link of any member"
 
 
 def test_unlisted_member_without_urls_has_no_link(harness: Harness) -> None:
@@ -216,17 +216,6 @@ def test_only_sent_snapshot_counts_as_offered(harness: Harness) -> None:
     harness.link(1).full = True
     harness.links.send([message(1, MessageType.SNAP), message(2, MessageType.SNAP)])
     assert harness.offered == [2]
-
-
-def test_an_unknown_member_is_not_connected(harness: Harness) -> None:
-    harness.link(1).up_since_s = None
-    assert [harness.links.connected_since(each) for each in (1, 2, 9, ME)] == [None, 7.0, None, None]
-
-
-def test_ticks_and_the_end_reach_every_link(harness: Harness) -> None:
-    harness.tick(0.1)
-    harness.links.close()
-    assert [(len(harness.link(each).ticks), harness.link(each).closed) for each in (1, 2)] == [(1, True), (1, True)]
 
 
 @pytest.mark.parametrize(

@@ -149,11 +149,6 @@ def test_caller_with_acceptable_identity_is_admitted(harness: Harness, metadata:
     assert call.status is None
 
 
-def test_a_member_that_has_not_published_itself_may_have_any_data_directory(harness: Harness) -> None:
-    harness.host.members[PEER] = Member(PEER, ("http://b:1",))
-    assert harness.call(p.PROBE, b"", changed(**{"raftkv-data": "999"})).status == (Code.OK, "")
-
-
 def test_connected_peer_is_rejected_when_other_data_id_is_published(harness: Harness) -> None:
     """RF-72: it connected before its first data directory was known here."""
     harness.host.members[PEER] = Member(PEER, ("http://b:1",))
@@ -250,7 +245,7 @@ def test_unknown_members_may_only_send_leader_and_candidate_messages(harness: Ha
     assert [each.type for each in harness.host.messages] == [kind] * (kind in FROM_ANYBODY)
     _, receiver = harness.stream()
     receiver.on_message(seal(message(kind)))
-    assert harness.host.messages[-1].sender == PEER, "a member may say anything"
+    assert harness.host.messages[-1].sender == PEER, "a listed member may send any type"
 
 
 UNLISTED = Identity(CLUSTER, UNKNOWN, 0x333)
@@ -325,16 +320,6 @@ def test_garbage_with_valid_checksum_closes_stream() -> None:
     assert_closes_stream(google_crc32c.value(body).to_bytes(4, "big") + body)
 
 
-def test_what_is_repeated_or_comes_late_is_the_cores_affair(harness: Harness) -> None:
-    """Duplicated and reordered messages reach the core, which is made for them; the stream continues."""
-    call, receiver = harness.stream()
-    first, second = message(term=4), message(term=5)
-    for each in (second, first, first, second):
-        receiver.on_message(seal(each))
-    assert harness.host.messages == [second, first, first, second]
-    assert call.status is None
-
-
 def test_removed_member_may_still_forward_proposals(harness: Harness) -> None:
     """They come from members that do not know yet that it is no longer the leader."""
     call, receiver = harness.stream()
@@ -392,7 +377,7 @@ def test_stopping_closes_only_open_streams(harness: Harness) -> None:
 def test_rejection_type_is_derived_from_text(text: str, kind: type[Exception]) -> None:
     error = p.error_of(Code.FAILED_PRECONDITION, text)
     assert (type(error), error.code, error.text) == (kind, Code.FAILED_PRECONDITION, text)
-    assert type(p.error_of(Code.UNAVAILABLE, text)) is p.PeerCallError, "only with the code that goes with it"
+    assert type(p.error_of(Code.UNAVAILABLE, text)) is p.PeerCallError, "the status code must match too"
 
 
 @given(

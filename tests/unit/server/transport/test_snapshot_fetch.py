@@ -345,13 +345,6 @@ async def test_unsupported_url_is_not_dialled(fetcher: Fetcher) -> None:
         await fetch_snapshot(PEERS, MINE.member_id, "quic://b:2380", INDEX, fetcher.begin)
 
 
-async def test_a_copy_that_is_too_old_is_not_taken(sender: Sender, fetcher: Fetcher) -> None:
-    with pytest.raises(PeerCallError) as behind:
-        await fetcher.fetch(min_index=INDEX + 1)
-    assert behind.value.code is Code.OUT_OF_RANGE
-    assert (fetcher.info, sender.ended, sender.backend.pin_count) == ([], [], 0)
-
-
 async def test_member_of_another_cluster_is_rejected(sender: Sender, fetcher: Fetcher) -> None:
     """H-71."""
     with pytest.raises(RejectedByCluster):

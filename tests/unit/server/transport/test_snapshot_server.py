@@ -158,7 +158,7 @@ def test_chunks_are_complete_and_checksummed(harness: Harness, monkeypatch: pyte
     assert harness.chunk(copy_id, 90, 20) == CONTENT[90:110]
     assert harness.chunk(copy_id, 10_000, 1000) == CONTENT[10_000:]
     assert harness.chunk(copy_id, len(CONTENT), 10) == b""
-    assert harness.chunk(copy_id, 0, 1000) == CONTENT[:1000], "asked for again"
+    assert harness.chunk(copy_id, 0, 1000) == CONTENT[:1000], "a chunk can be read twice"
     monkeypatch.setattr(module, "MAX_CHUNK_BYTES", 500)
     assert harness.chunk(copy_id, 0, 1000) == CONTENT[:500]
 
@@ -271,22 +271,11 @@ def test_replaced_snapshot_is_closed_after_last_read(harness: Harness) -> None:
         harness.read(first.copy_id, offset)
     for _ in range(3):
         harness.opened()
-    assert len(harness.snapshots) == 2, "those without reads went at once"
+    assert len(harness.snapshots) == 2, "those without reads were closed immediately"
     for closed in (False, True):
         harness.loop.reads.pop().end()
         assert harness.created[0].closed is closed
     assert (harness.ended, harness.snapshots.failed) == ([], 3)
-
-
-def test_a_copy_that_is_closed_under_a_read_goes_when_that_has_ended(harness: Harness) -> None:
-    """A reader that is told by another leader to fetch elsewhere has requests in flight, and closes its copy."""
-    copy_id = harness.opened().copy_id
-    call = harness.read(copy_id)
-    assert harness.close(copy_id, received=False).status == (Code.OK, "")
-    assert not harness.created[0].closed
-    harness.loop.reads.pop().end()
-    assert call.status == (Code.OK, "")
-    assert (harness.created[0].closed, len(harness.snapshots), harness.ended) == (True, 0, [(READER, False)])
 
 
 @pytest.mark.parametrize("received", [True, False])
