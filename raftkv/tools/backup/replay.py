@@ -155,8 +155,7 @@ def _replayed(
             if point.last_index is None:
                 _check_reached(replay, found)
             if found.generation.is_format_1 and replay.checked.last_index < replay.index:
-                # The last entries may belong to another history. Only the next hash, after the restore point, shows
-                # that.
+                # The last entries may belong to another history, which only the next hash reveals.
                 replay_from(target, found.generation, found.base, None, scratch, proves=replay.index)
             return replay.save(path)._replace(history=found.generation.name)
 

@@ -1,5 +1,4 @@
-"""Checks a whole backup: the checksum of every file, that the files form one history, and optionally that they
-restore."""
+"""Checks the checksums of a backup, that its files form one history, and optionally that they restore."""
 
 from __future__ import annotations
 

@@ -105,8 +105,7 @@ class OnlineSave:
         raise self._error()
 
     async def _sources(self) -> AsyncGenerator[_Source]:
-        """Best first. All members are queried concurrently, so that one that hangs does not use up the time of the
-        others."""
+        """Best first. All members are queried concurrently, so that one that hangs does not delay the others."""
         checks = [asyncio.ensure_future(self._confirm(target)) for target in self._targets]
         try:
             while checks:

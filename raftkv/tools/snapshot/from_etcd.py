@@ -1,7 +1,6 @@
 """Restores from etcd's own files: a snapshot, a copy of its database, or the data directory of a stopped member.
 
-The database is converted to a raftkv store. For a data directory, the entries that are only in the WAL are then
-applied.
+The database is converted to a raftkv store. For a data directory, the WAL is then replayed.
 """
 
 from __future__ import annotations

@@ -128,10 +128,10 @@ def test_members_that_are_restored_one_by_one_have_the_same_state(
     revision = client.put("k", "v").revision
     backup.wait_for(revision)
     for flags in ((), (f"--to={revision}",)):
-        rejected = restore(1, f"--data-dir={tmp_path / 'refused'}", *flags)
+        rejected = restore(1, f"--data-dir={tmp_path / 'rejected'}", *flags)
         assert rejected.returncode == 1, rejected.stdout
         assert "--snapshot=" in rejected.stderr
-        assert not (tmp_path / "refused").exists()
+        assert not (tmp_path / "rejected").exists()
 
     written = client.time_of(revision)
     assert written is not None

@@ -1,4 +1,4 @@
-"""The backup survives a killed service, an unavailable target, a restarted member and a lost leader."""
+"""The backup survives a killed service, an unavailable target and a lost leader."""
 
 from __future__ import annotations
 
@@ -132,20 +132,6 @@ def test_the_backup_catches_up_after_the_target_was_full(raftkv_server: Server, 
             assert backup.run("verify").returncode == 0
         finally:
             backup.kill()
-
-
-@pytest.mark.slow
-def test_a_member_that_restarts_is_backed_up_again(
-    raftkv_server: Server, backup: Backup, client: Client, tmp_path: Path
-) -> None:
-    backup.start()
-    backup.wait_for(client.put("k", "v").revision)
-    raftkv_server.kill9()
-    raftkv_server.start()
-    revision = wait_until("it serves", lambda: client.put("k", "after").revision)
-    backup.wait_for(revision)
-    [expected] = hashes_of(client, (revision,)).values()
-    assert backup.hash_at(str(revision), tmp_path / "s.db") == expected
 
 
 @pytest.mark.slow

@@ -104,9 +104,7 @@ def test_status_while_members_fail(cli: ForkedCli, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", ["tls", "earlier release", "etcd"])
-def test_a_lost_quorum_is_reported_although_nobody_can_log_in(
-    setup: str, cli: ForkedCli, tmp_path: Path, request
-) -> None:
+def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, cli: ForkedCli, tmp_path: Path, request) -> None:
     flags, tls = [], {}
     if setup == "tls":
         cluster = SecureCluster(RAFTKV, tmp_path)

@@ -32,7 +32,7 @@ OTHER_PROGRAMS = {
 """Supervisor -> what may be suggested besides raftkv."""
 
 
-def troubled(supervisor: str | None, scheme: str) -> list[ClusterView]:
+def unhealthy_views(supervisor: str | None, scheme: str) -> list[ClusterView]:
     """A cluster for each finding that suggests a command."""
     third = (
         down(3),
@@ -96,7 +96,7 @@ def check(line: str, supervisor: str | None) -> None:
 def test_every_suggested_command_is_valid(supervisor: str | None, scheme: str) -> None:
     caller = Caller(flags=FLAGS, service="n1")
     lines = set()
-    for state in troubled(supervisor, scheme):
+    for state in unhealthy_views(supervisor, scheme):
         found = findings(state, NOW_S, caller)
         suggested = {line for each in found for line in (each.command, *re.findall("`(.*?)`", each.remedy)) if line}
         assert all(line in as_text(state, found) for line in suggested), "no command is wrapped"

@@ -32,8 +32,7 @@ _LOCATION: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))
 TIMEOUT: Final = "60s"
 """For a whole request with its response."""
 RANGE_BYTES: Final = 16 << 20
-"""A large file is fetched in ranges of this size: each request must finish in time, and only a failed one is
-retried."""
+"""A large file is fetched in ranges of this size, so that no request times out and a retry is cheap."""
 PART_BYTES: Final = 5 << 20
 """A large file is uploaded in parts of this size, for the same reasons. It is the minimum that S3 accepts."""
 MAX_CONCURRENT_PARTS: Final = 2
