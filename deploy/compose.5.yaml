@@ -1,6 +1,6 @@
 # Five members: docker compose -f deploy/compose.5.yaml up
 # Extends compose.yaml. Clients reach the fourth and fifth member at 127.0.0.1:42379 and :52379.
-# Its own project, so that the data of a cluster with three members is not touched.
+# A separate project, so that the data of a cluster with three members is not touched.
 name: raftkv5
 
 x-cluster: &cluster

@@ -1,9 +1,9 @@
 # Adds TLS for clients and between members to compose.yaml:
 #   docker compose -f deploy/compose.yaml -f deploy/compose.tls.yaml up
 # The service `certificates` creates the certificates once, in volumes. Each member sees only its own pair, and no member
-# sees the key of the authority. To get the pair of a client:
+# sees the CA's key. To get a client's certificate:
 #   docker compose -f deploy/compose.yaml -f deploy/compose.tls.yaml cp certificates:/certificates/client client
-# Its own project: members remember their URLs, so a cluster with TLS cannot use the data of one without.
+# A separate project: members remember their URLs, so a cluster with TLS cannot use the data of one without.
 name: raftkv-tls
 
 x-tls: &tls
@@ -26,7 +26,7 @@ x-tls: &tls
   ETCD_PEER_TRUSTED_CA_FILE: /etc/raftkv/ca.pem
   ETCD_PEER_CLIENT_CERT_AUTH: "true"
 
-x-made: &made
+x-certificates: &certificates
   certificates: {condition: service_completed_successfully}
 
 services:
@@ -41,7 +41,7 @@ services:
       - node2=node2,node2.peer.internal,localhost,127.0.0.1
       - node3=node3,node3.peer.internal,localhost,127.0.0.1
       - client
-    # Root, to make the user of the members the owner of each pair. It has no other rights of root.
+    # Runs as root to chown the files to the members' user. All other capabilities are dropped.
     user: "0:0"
     cap_drop: [ALL]
     cap_add: [CHOWN, DAC_OVERRIDE]
@@ -57,7 +57,7 @@ services:
       - tls-client:/certificates/client
 
   node1:
-    depends_on: *made
+    depends_on: *certificates
     environment:
       <<: *tls
       ETCD_ADVERTISE_CLIENT_URLS: https://${RAFTKV_ADDRESS_1:-127.0.0.1:${RAFTKV_PORT_1:-2379}}
@@ -65,7 +65,7 @@ services:
     volumes: ["tls1:/etc/raftkv:ro"]
 
   node2:
-    depends_on: *made
+    depends_on: *certificates
     environment:
       <<: *tls
       ETCD_ADVERTISE_CLIENT_URLS: https://${RAFTKV_ADDRESS_2:-127.0.0.1:${RAFTKV_PORT_2:-22379}}
@@ -73,7 +73,7 @@ services:
     volumes: ["tls2:/etc/raftkv:ro"]
 
   node3:
-    depends_on: *made
+    depends_on: *certificates
     environment:
       <<: *tls
       ETCD_ADVERTISE_CLIENT_URLS: https://${RAFTKV_ADDRESS_3:-127.0.0.1:${RAFTKV_PORT_3:-32379}}

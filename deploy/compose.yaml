@@ -29,7 +29,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   depends_on:
     toxiproxy: {condition: service_healthy}
-  # Ready: the member has a leader and answers reads. The check of the image only tests whether it is alive.
+  # Ready: the member has a leader and serves reads. The image's own check only tests liveness.
   healthcheck:
     test: ["CMD", "python3", "-I", "-S", "/opt/raftkv/share/healthcheck.py", "/readyz"]
     interval: 5s
@@ -46,7 +46,7 @@ x-cluster: &cluster
   ETCD_INITIAL_CLUSTER_STATE: "${RAFTKV_CLUSTER_STATE:-}"
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
-  # So that `raftkv status` suggests commands of Compose.
+  # So that `raftkv status` suggests Compose commands.
   RAFTKV_SUPERVISOR: compose:${COMPOSE_PROJECT_NAME:-raftkv}
 
 services:

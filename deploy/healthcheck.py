@@ -14,7 +14,7 @@ _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def member_flags(command: list[str]) -> list[str]:
-    """The words after `serve` or `etcd` in a command, which may begin with an init or an interpreter."""
+    """The words after `serve` or `etcd` in a command, which may start with an init or an interpreter."""
     at = next((at for at, word in enumerate(command) if os.path.basename(word) in ("serve", "etcd")), len(command))
     return command[at + 1 :]
 
@@ -26,8 +26,8 @@ def problem_of(page: str, flags: list[str]) -> str:
 
     try:
         config = load(flags, os.environ)
-    except StartError as why:
-        return str(why)
+    except StartError as error:
+        return str(error)
     urls = (*config.listen_metrics_urls, *config.listen_client_http_urls, *config.listen_client_urls)
     url = next((each for each in urls if each.scheme == "http"), None)
     if url is None:

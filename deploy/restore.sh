@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Restores a backup in all members of a Compose project.
+# Restores a backup to all members of a Compose project.
 #
 #   deploy/restore.sh backup.db [FLAGS OF docker compose]
 #   deploy/restore.sh backup.db -f deploy/compose.5.yaml      without flags: -f deploy/compose.yaml
@@ -27,7 +27,7 @@ in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory
 
 # The backup comes through a pipe, because the user in the container may not be able to read the file.
 # shellcheck disable=SC2016
-MAKE='set -e
+PREPARE='set -e
 cd "${ETCD_DATA_DIR:-.}"
 umask 077
 trap "rm -f restored.db" EXIT
@@ -48,8 +48,8 @@ rm -r restored'
 [ -r "$BACKUP" ] || { echo "restore: $BACKUP cannot be read" >&2; exit 1; }
 MEMBERS=$(compose config --services | grep -E '^node[0-9]+$' | sort)
 for member in $MEMBERS; do
-  in_volume "$member" "$MAKE" <"$BACKUP" || {
-    for made in $MEMBERS; do in_volume "$made" "$CLEAN" </dev/null || true; done
+  in_volume "$member" "$PREPARE" <"$BACKUP" || {
+    for prepared in $MEMBERS; do in_volume "$prepared" "$CLEAN" </dev/null || true; done
     echo "restore: $member cannot restore the backup. Nothing was changed, and the cluster keeps running." >&2
     exit 1
   }

@@ -28,7 +28,7 @@ for word in "$@"; do
     *) sed -n '2,/^set /s/^# \{0,1\}//p' smoke.sh; exit 2 ;;
   esac
 done
-PATIENCE_S=${SMOKE_PATIENCE_S:-60}
+TIMEOUT_S=${SMOKE_PATIENCE_S:-60}
 BASE_PORT=${SMOKE_BASE_PORT:-24790}
 PROJECT=raftkv-smoke
 export COMPOSE_PROFILES=${COMPOSE_PROFILES-monitoring}
@@ -43,7 +43,7 @@ for ((i = 1; i <= SIZE; i++)); do
 done
 export RAFTKV_TOXIPROXY_PORT=$((BASE_PORT + 6)) RAFTKV_PROMETHEUS_PORT=$((BASE_PORT + 7)) RAFTKV_GRAFANA_PORT=$((BASE_PORT + 8))
 
-say() { printf '[%4d s] %s\n' $((SECONDS - STARTED)) "$*"; }
+log() { printf '[%4d s] %s\n' $((SECONDS - STARTED)) "$*"; }
 cannot() { echo "smoke: cannot run here: $*" >&2; exit 2; }
 fail() { echo "$*" >"$WORK/reason"; exit 1; } # `finish` prints it, as the last line
 
@@ -56,105 +56,105 @@ for file in ${SMOKE_FILES:-}; do FILES+=(-f "$file"); done
 compose() { ${COMPOSE:-docker compose} -p $PROJECT "${FILES[@]}" "$@"; }
 docker() { command ${DOCKER:-docker} "$@"; }
 
-docker info >/dev/null 2>&1 || cannot "no Docker daemon answers (docker info)"
+docker info >/dev/null 2>&1 || cannot "no Docker daemon responds (docker info)"
 command -v curl >/dev/null || cannot "curl is missing"
-compose config -q || cannot "Compose is missing, or refuses the files"
+compose config -q || cannot "Compose is missing, or rejects the files"
 SERVICES=" $(compose config --services | tr '\n' ' ') "
 
 # --- clients ---------------------------------------------------------------------------------------------------------
-# PLACE is the index of a member in ENDPOINTS, from 0. Each function works with etcdctl and with the JSON gateway.
+# INDEX is the index of a member in ENDPOINTS, from 0. Each function works with etcdctl and with the JSON gateway.
 
 CLIENT_TIMEOUT_S=3
 ETCDCTL=${ETCDCTL-$(command -v etcdctl || true)}
 CURL=(curl -sS --noproxy '*' --max-time "$CLIENT_TIMEOUT_S")
 SECRETS=()
 
-ctl() { # PLACE WORDS...
+ctl() { # INDEX WORDS...
   env -i ETCDCTL_API=3 "$ETCDCTL" --endpoints="$SCHEME://${ENDPOINTS[$1]}" --dial-timeout=${CLIENT_TIMEOUT_S}s \
     --command-timeout=${CLIENT_TIMEOUT_S}s "${SECRETS[@]}" "${@:2}"
 }
-gateway() { # PLACE PATH JSON
+gateway() { # INDEX PATH JSON
   "${CURL[@]}" --fail "${SECRETS[@]}" "$SCHEME://${ENDPOINTS[$1]}$2" -d "$3"
 }
 in_base64() { printf %s "$1" | base64 -w0; }
 
-put() { # PLACE KEY VALUE
+put() { # INDEX KEY VALUE
   if [ "$ETCDCTL" ]; then ctl "$1" put "$2" "$3"; else
     gateway "$1" /v3/kv/put "{\"key\":\"$(in_base64 "$2")\",\"value\":\"$(in_base64 "$3")\"}"
   fi >/dev/null 2>>"$WORK/client.log"
 }
-dump() { # PLACE: all keys of this member itself, in sorted lines of key, tab, value
+dump() { # INDEX: all keys in this member's local store, in sorted lines of key, tab, value
   if [ "$ETCDCTL" ]; then ctl "$1" get smoke/ --prefix --consistency=s | paste - -; else
     gateway "$1" /v3/kv/range "{\"key\":\"$(in_base64 smoke/)\",\"range_end\":\"$(in_base64 smoke0)\",\"serializable\":true}" |
       grep -oE '"(key|value)":"[^"]*"' | cut -d'"' -f4 | while read -r word; do base64 -d <<<"$word"; echo; done | paste - -
   fi 2>>"$WORK/client.log" | sort
 }
-status() { # PLACE: lines "leader 123"
+status() { # INDEX: lines "leader 123"
   if [ "$ETCDCTL" ]; then ctl "$1" endpoint status -w fields | sed -n 's/^"\([A-Za-z]*\)" : /\1 /p'; else
     gateway "$1" /v3/maintenance/status '{}' | tr '{,' '\n\n' | sed -n 's/^"\([a-z_A-Z]*\)":"\{0,1\}\([^"}]*\).*/\1 \2/p'
   fi 2>>"$WORK/client.log" | tr A-Z a-z | sed 's/^member_id/memberid/'
 }
 field() { awk -v name="$2" '$1 == name { print $2; exit }' <<<"$1"; }
-hash_of() { # PLACE
+hash_of() { # INDEX
   if [ "$ETCDCTL" ]; then ctl "$1" endpoint hashkv | awk '{ print $2 }'; else
     gateway "$1" /v3/maintenance/hashkv '{}' | grep -oE '"hash":"?[0-9]+' | grep -oE '[0-9]+'
   fi 2>>"$WORK/client.log"
 }
-reached_by_their_own_addresses() { # number of members that answer at their advertised client URLs
+count_reachable_members() { # number of members that respond at their advertised client URLs
   if [ "$ETCDCTL" ]; then ctl 0 endpoint status --cluster; else
     gateway 0 /v3/cluster/member/list '{}' | grep -oE "$SCHEME://127\.0\.0\.1:[0-9]+" | sort -u | while read -r url; do
       "${CURL[@]}" --fail "${SECRETS[@]}" "$url/version" && echo
     done
   fi 2>>"$WORK/client.log" | wc -l
 }
-leader() { # the PLACE of the leader
-  local place answer
-  for place in "${!NODES[@]}"; do
-    answer=$(status "$place") || continue
-    [ -n "$answer" ] && [ "$(field "$answer" leader)" = "$(field "$answer" memberid)" ] && echo "$place" && return
+leader() { # the INDEX of the leader
+  local index response
+  for index in "${!NODES[@]}"; do
+    response=$(status "$index") || continue
+    [ -n "$response" ] && [ "$(field "$response" leader)" = "$(field "$response" memberid)" ] && echo "$index" && return
   done
   return 1
 }
 
-# --- waiting and judging ---------------------------------------------------------------------------------------------
+# --- waiting and checking --------------------------------------------------------------------------------------------
 
 await() { # WHAT COMMAND...
-  local until=$((SECONDS + PATIENCE_S))
+  local until=$((SECONDS + TIMEOUT_S))
   while ! "${@:2}"; do
-    ((SECONDS < until)) || fail "after $PATIENCE_S s still not: $1"
+    ((SECONDS < until)) || fail "timed out after $TIMEOUT_S s waiting until $1"
     sleep 0.5
   done
 }
 acknowledged() { wc -l <"$WORK/acknowledged"; }
 more_than() { (($(acknowledged) > $1)); }
-goes_on() { await "the others acknowledge $ENOUGH_WRITES writes" more_than $(($(acknowledged) + ENOUGH_WRITES)); }
-holds() { # PLACE: whether the member has all acknowledged writes
+await_writes() { await "the others acknowledge $ENOUGH_WRITES writes" more_than $(($(acknowledged) + ENOUGH_WRITES)); }
+has_all_writes() { # INDEX: whether the member has all acknowledged writes
   sort "$WORK/acknowledged" >"$WORK/wanted"
   dump "$1" >"$WORK/held" && [ -z "$(comm -23 "$WORK/wanted" "$WORK/held")" ]
 }
 same_hash() {
-  local place
-  for place in "${!NODES[@]}"; do hash_of "$place" || return 1; done >"$WORK/hashes"
+  local index
+  for index in "${!NODES[@]}"; do hash_of "$index" || return 1; done >"$WORK/hashes"
   [ "$(sort -u "$WORK/hashes" | wc -l)" = 1 ]
 }
 
-writer() { # writes to the members in `places` in turn, until the file `writing` is deleted
-  local number=0 places
+writer() { # writes to the members in `indexes` in turn, until the file `writing` is deleted
+  local number=0 indexes
   while [ -e "$WORK/writing" ]; do
     number=$((number + 1))
-    read -ra places <"$WORK/places"
-    if put "${places[number % ${#places[@]}]}" "smoke/$number" "value $number"; then
+    read -ra indexes <"$WORK/indexes"
+    if put "${indexes[number % ${#indexes[@]}]}" "smoke/$number" "value $number"; then
       printf 'smoke/%s\tvalue %s\n' $number $number >>"$WORK/acknowledged"
     else
       sleep 0.05
     fi
   done
 }
-write_to_all_but() { # PLACES...: members that cannot answer would only cost time
-  local place kept=()
-  for place in "${!NODES[@]}"; do [[ " $* " == *" $place "* ]] || kept+=("$place"); done
-  echo "${kept[@]}" >"$WORK/places.new"
-  mv "$WORK/places.new" "$WORK/places"
+write_to_all_but() { # INDEXES...: members that cannot respond would only slow the writer down
+  local index kept=()
+  for index in "${!NODES[@]}"; do [[ " $* " == *" $index "* ]] || kept+=("$index"); done
+  echo "${kept[@]}" >"$WORK/indexes.new"
+  mv "$WORK/indexes.new" "$WORK/indexes"
 }
 stop_writer() {
   rm -f "$WORK/writing"
@@ -162,11 +162,11 @@ stop_writer() {
   WRITER=
 }
 
-# --- faults: begin and end of each, for the member at a place --------------------------------------------------------
+# --- faults: begin and end of each, for the member at an index -------------------------------------------------------
 
 container() { compose ps -aq "${NODES[$1]}"; }
 toxiproxy() { "${CURL[@]}" --fail -o /dev/null "http://127.0.0.1:$RAFTKV_TOXIPROXY_PORT$1" -d "$2"; }
-links() { # PLACE: the proxies from it and to it, with the stream on which each carries data from it
+links() { # INDEX: the proxies from it and to it, with the stream on which each carries data from it
   local other
   for other in "${NODES[@]}"; do
     [ "$other" = "${NODES[$1]}" ] || printf '%s upstream\n%s downstream\n' "${NODES[$1]}-$other" "$other-${NODES[$1]}"
@@ -178,7 +178,7 @@ end_kill() { docker start "$(container "$1")" >/dev/null; }
 # Retried, because on a busy machine the kernel may not stop all threads of a container in time.
 begin_pause() { await "${NODES[$1]} is paused" docker pause "$(container "$1")" >/dev/null; }
 end_pause() { docker unpause "$(container "$1")" >/dev/null; }
-# Disconnected from the other members. Clients still reach it, and it must refuse their writes.
+# Disconnected from the other members. Clients still reach it, and it must reject their writes.
 begin_disconnect() { docker network disconnect "${PROJECT}_links$(($1 + 1))" "$(container "$1")"; }
 end_disconnect() {
   docker network connect --alias "${NODES[$1]}.self.internal" "${PROJECT}_links$(($1 + 1))" "$(container "$1")"
@@ -193,41 +193,41 @@ begin_mute() {
 end_partition() { toxiproxy /reset ''; }
 end_mute() { toxiproxy /reset ''; }
 
-refuses_writes() { # PLACE
-  ! put "$1" "smoke-refused" "a minority must not acknowledge this" || fail "${NODES[$1]} is isolated, but acknowledged a write"
+rejects_writes() { # INDEX
+  ! put "$1" "smoke-rejected" "a minority must not acknowledge this" || fail "${NODES[$1]} is isolated, but acknowledged a write"
 }
 
 try() { # FAULT: on the leader, and with five members on another one as well
-  local fault=$1 first place victims names before=$SECONDS
+  local fault=$1 first index victims names before=$SECONDS
   await "there is a leader" leader >"$WORK/leader"
   first=$(tail -1 "$WORK/leader")
   victims=("$first")
-  names="${NODES[first]} (it leads)"
+  names="${NODES[first]} (the leader)"
   if ((SIZE == 5)); then
     victims+=($(((first + 1) % SIZE)))
     names+=" and ${NODES[victims[1]]}"
   fi
-  for place in "${victims[@]}"; do "begin_$fault" "$place"; done
+  for index in "${victims[@]}"; do "begin_$fault" "$index"; done
   write_to_all_but "${victims[@]}"
-  goes_on
+  await_writes
   if [ "$fault" = disconnect ] || [ "$fault" = partition ]; then
-    for place in "${victims[@]}"; do
-      refuses_writes "$place"
-      [ -n "$(dump "$place")" ] || fail "${NODES[place]} does not answer a serializable read"
+    for index in "${victims[@]}"; do
+      rejects_writes "$index"
+      [ -n "$(dump "$index")" ] || fail "${NODES[index]} does not serve a serializable read"
     done
   fi
-  for place in "${victims[@]}"; do "end_$fault" "$place"; done
+  for index in "${victims[@]}"; do "end_$fault" "$index"; done
   write_to_all_but
-  for place in "${victims[@]}"; do await "${NODES[place]} has caught up" holds "$place"; done
-  say "$fault $names: the others kept working, and it caught up ($((SECONDS - before)) s, $(acknowledged) writes so far)"
+  for index in "${victims[@]}"; do await "${NODES[index]} has caught up" has_all_writes "$index"; done
+  log "$fault $names: the others kept working, and it caught up ($((SECONDS - before)) s, $(acknowledged) writes so far)"
 }
 
-refuses_start() { # TEXT FLAGS...: a container that cannot start must print the reason, and not exit with 0
+fails_to_start() { # TEXT FLAGS...: a container that cannot start must print the reason, and not exit with 0
   local code=0
-  compose run --rm --no-deps -T "${@:2}" node1 >"$WORK/refused" 2>&1 </dev/null || code=$?
-  ((code != 0)) && grep -q "^raftkv: .*$1" "$WORK/refused" ||
-    fail "a start with ${*:2} gave exit code $code and said: $(tail -3 "$WORK/refused")"
-  say "refused with exit code $code: $(grep "^raftkv: " "$WORK/refused")"
+  compose run --rm --no-deps -T "${@:2}" node1 >"$WORK/start.log" 2>&1 </dev/null || code=$?
+  ((code != 0)) && grep -q "^raftkv: .*$1" "$WORK/start.log" ||
+    fail "a start with ${*:2} gave exit code $code and printed: $(tail -3 "$WORK/start.log")"
+  log "start failed as expected, with exit code $code: $(grep "^raftkv: " "$WORK/start.log")"
 }
 
 finish() {
@@ -258,7 +258,7 @@ trap 'fail interrupted' INT TERM
 touch "$WORK/acknowledged" "$WORK/writing"
 write_to_all_but
 
-say "up: $SIZE members over $SCHEME, as project $PROJECT; clients are ${ETCDCTL:-curl and the JSON gateway}"
+log "up: $SIZE members over $SCHEME, as project $PROJECT; clients are ${ETCDCTL:-curl and the JSON gateway}"
 # shellcheck disable=SC2086
 compose up -d --wait ${SMOKE_UP:---build} >"$WORK/up.log" 2>&1 || { tail -20 "$WORK/up.log"; fail "the containers do not come up"; }
 if [ "$TLS" ]; then
@@ -269,45 +269,45 @@ if [ "$TLS" ]; then
     SECRETS=(--cacert "$WORK/client/ca.pem" --cert "$WORK/client/cert.pem" --key "$WORK/client/key.pem")
   fi
 fi
-say "all containers are healthy: $(compose ps --services | tr '\n' ' ')"
+log "all containers are healthy: $(compose ps --services | tr '\n' ' ')"
 
 writer &
 WRITER=$!
-goes_on
-say "the members acknowledge writes"
-found=$(reached_by_their_own_addresses)
-((found == SIZE)) || fail "$found of $SIZE members answer at their advertised client URLs"
+await_writes
+log "the members acknowledge writes"
+found=$(count_reachable_members)
+((found == SIZE)) || fail "$found of $SIZE members respond at their advertised client URLs"
 compose exec -T node2 raftkv endpoint health --cluster >"$WORK/health" 2>&1 </dev/null &&
   [ "$(grep -c 'is healthy' "$WORK/health")" = "$SIZE" ] || fail "from inside a container: $(cat "$WORK/health")"
-say "from inside a container, all $SIZE members are healthy"
+log "from inside a container, all $SIZE members are healthy"
 
 for fault in kill pause disconnect partition mute; do try $fault; done
 
 stop_writer
 compose stop -t 60 "${NODES[@]}" >/dev/null 2>&1
-for place in "${!NODES[@]}"; do
-  code=$(docker inspect -f '{{.State.ExitCode}}' "$(container "$place")")
-  [ "$code" = 0 ] || fail "${NODES[place]} was stopped and exited with code $code"
+for index in "${!NODES[@]}"; do
+  code=$(docker inspect -f '{{.State.ExitCode}}' "$(container "$index")")
+  [ "$code" = 0 ] || fail "${NODES[index]} was stopped and exited with code $code"
 done
 compose start "${NODES[@]}" >/dev/null 2>&1
-for place in "${!NODES[@]}"; do await "${NODES[place]} holds every acknowledged write" holds "$place"; done
-say "all members were stopped and started: each holds all $(acknowledged) writes that were acknowledged"
+for index in "${!NODES[@]}"; do await "${NODES[index]} has every acknowledged write" has_all_writes "$index"; done
+log "all members were stopped and started: each has all $(acknowledged) writes that were acknowledged"
 await "all members have the same hash" same_hash
-say "hash: $(sort -u "$WORK/hashes"), the same on all $SIZE"
+log "hash: $(sort -u "$WORK/hashes"), the same on all $SIZE"
 
 if [ "$ETCDCTL" ]; then
-  ctl 0 snapshot save "$WORK/backup.db" >/dev/null 2>&1 || fail "no backup can be made"
+  ctl 0 snapshot save "$WORK/backup.db" >/dev/null 2>&1 || fail "cannot save a snapshot"
   await "a write after the backup" put 0 smoke/later "written after the backup"
   ./restore.sh "$WORK/backup.db" -p $PROJECT "${FILES[@]}" >"$WORK/restore.log" 2>&1 || { tail -20 "$WORK/restore.log"; fail "the backup cannot be restored"; }
-  for place in "${!NODES[@]}"; do
-    await "${NODES[place]} holds every write of the backup" holds "$place"
-    ! dump "$place" | grep -q smoke/later || fail "${NODES[place]} has a write that is newer than the backup"
+  for index in "${!NODES[@]}"; do
+    await "${NODES[index]} has every write of the backup" has_all_writes "$index"
+    ! dump "$index" | grep -q smoke/later || fail "${NODES[index]} has a write that is newer than the backup"
   done
-  say "a backup was restored: each member holds its $(acknowledged) writes, and nothing newer"
+  log "a backup was restored: each member has its $(acknowledged) writes, and nothing newer"
 fi
 
-refuses_start ETCD_HEARTBEAT_INTERVAL -e ETCD_HEARTBEAT_INTERVAL=fast
-refuses_start "/var/lib/raftkv/.* cannot be read: Permission denied" -u 12345:12345
+fails_to_start ETCD_HEARTBEAT_INTERVAL -e ETCD_HEARTBEAT_INTERVAL=fast
+fails_to_start "/var/lib/raftkv/.*: Permission denied" -u 12345:12345
 
 if [[ $SERVICES == *" prometheus "* ]]; then
   scraped() {
@@ -315,14 +315,14 @@ if [[ $SERVICES == *" prometheus "* ]]; then
       grep "\"$SIZE\"\]" >/dev/null
   }
   await "Prometheus scrapes all members" scraped
-  say "Prometheus scrapes all $SIZE members"
+  log "Prometheus scrapes all $SIZE members"
 fi
 if [[ $SERVICES == *" grafana "* ]]; then
   shown() { "${CURL[@]}" "http://127.0.0.1:$RAFTKV_GRAFANA_PORT/api/search?type=dash-db" | grep '"dash-db"' >/dev/null; }
   await "Grafana has its dashboards" shown
-  say "Grafana has its dashboards"
+  log "Grafana has its dashboards"
 else
-  say "Grafana is not part of this run"
+  log "Grafana is not part of this run"
 fi
 
 echo "smoke: PASSED in $((SECONDS - STARTED)) s: $SIZE members, $(acknowledged) acknowledged writes, none lost"

@@ -4,7 +4,7 @@
 #   deploy/with-docker.sh COMMAND...      exit code: the command's; 77: there is no Docker, and none can be set up
 #
 # If the machine has a running Docker, the command uses it. Otherwise, as root on Debian, this starts a temporary daemon
-# in a network namespace of its own, and runs the command there. That daemon has no registry and no route out. It gets
+# in its own network namespace, and runs the command there. That daemon has no registry and no route out. It gets
 # stand-ins for the base image (Debian with its Python) and for Toxiproxy's (built with Go), and builds install their
 # packages from a server inside the namespace. Images and downloads stay in ~/.cache/raftkv-docker.
 set -euo pipefail
@@ -18,12 +18,12 @@ BASE=$(sed -n 's/^ARG BASE=//p' "$DEPLOY/Dockerfile")
 TOXIPROXY=$(sed -n 's/^ *image: \(.*toxiproxy:.*\)/\1/p' "$DEPLOY/compose.yaml")
 BRIDGE=172.17.0.1 # the daemon's own address on its default network
 
-say() { echo "with-docker: $*" >&2; }
-cannot() { say "skipped: no Docker with Compose is running, and setting one up $*"; exit 77; }
+log() { echo "with-docker: $*" >&2; }
+cannot() { log "skipped: no Docker with Compose is running, and setting one up $*"; exit 77; }
 
 download() {
   if ! hash dockerd mmdebstrap dpkg-scanpackages iptables ip 2>/dev/null; then
-    say "installing Docker"
+    log "installing Docker"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -qq --no-install-recommends \
       docker.io mmdebstrap dpkg-dev iptables iproute2 >/dev/null
@@ -34,7 +34,7 @@ download() {
     install -D "$(find compose -type f -name docker-compose | head -1)" config/cli-plugins/docker-compose
   fi
   if [ ! -e base.tar ]; then
-    say "building the base image"
+    log "building the base image"
     mkdir -p packages/debs
     # As python:slim: with pip and Python's headers, without a compiler and without bytecode.
     # shellcheck disable=SC2016
@@ -49,7 +49,7 @@ download() {
     mv base.part base.tar
   fi
   if [ ! -e "toxiproxy/${TOXIPROXY##*:}/cli" ]; then
-    say "building Toxiproxy"
+    log "building Toxiproxy"
     CGO_ENABLED=0 GOBIN=$CACHE/toxiproxy/${TOXIPROXY##*:} \
       go install github.com/Shopify/toxiproxy/v2/cmd/{server,cli}"@v${TOXIPROXY##*:}" 2> >(grep -v '^go: downloading' >&2)
   fi
@@ -63,7 +63,7 @@ download() {
 start() {
   ip netns add "$NAMESPACE"
   ip -n "$NAMESPACE" link set lo up
-  # With these DNS flags an unknown name fails at once.
+  # With these DNS flags an unknown name fails immediately.
   "${INSIDE[@]}" dockerd --host "$DOCKER_HOST" --data-root "$CACHE/data" --exec-root "$RUN/exec" \
     --pidfile "$RUN/pid" --bip $BRIDGE/16 --dns 127.0.0.1 --dns-opt timeout:1 --dns-opt attempts:1 \
     >dockerd.log 2>&1 </dev/null 9>&- &
@@ -104,7 +104,7 @@ for program in apt-get go micromamba; do command -v $program >/dev/null || canno
 mkdir -p "$CACHE"
 pushd "$CACHE" >/dev/null
 exec 9>lock
-flock -n 9 || { say "waiting for another user of $CACHE"; flock 9; }
+flock -n 9 || { log "waiting for another user of $CACHE"; flock 9; }
 download
 RUN=$(mktemp -d) NAMESPACE=raftkv-docker-$$ PIDS=()
 INSIDE=(nsenter --net="/run/netns/$NAMESPACE")

@@ -26,7 +26,7 @@ def dashboard() -> dict[str, Any]:
     return {
         "uid": "raftkv",
         "title": "raftkv",
-        "description": "A cluster of raftkv or etcd. Metrics whose names begin with etcd_ work for both.",
+        "description": "A cluster of raftkv or etcd. Metrics whose names start with etcd_ work for both.",
         "tags": ["raftkv", "etcd"],
         "schemaVersion": SCHEMA,
         "editable": True,
@@ -91,7 +91,7 @@ def _panels() -> Iterator[dict[str, Any]]:
             head = {
                 "id": number,
                 "title": panel.title,
-                "description": panel.about,
+                "description": panel.description,
                 "datasource": SOURCE,
                 "gridPos": grid,
             }

@@ -16,8 +16,8 @@ class Panel(NamedTuple):
     title: str
     unit: str
     queries: Queries
-    about: str = ""
-    """What it shows and which values are good. Grafana shows it behind the (i) in the corner."""
+    description: str = ""
+    """What it shows and which values are good. Grafana shows it under the (i) in the corner."""
 
 
 class Stat(NamedTuple):
@@ -26,7 +26,7 @@ class Stat(NamedTuple):
     title: str
     unit: str
     queries: Queries
-    about: str = ""
+    description: str = ""
     shows_name: bool = False
     """Show the legend instead of the value."""
     is_bad_above_zero: bool = False
@@ -53,7 +53,7 @@ STREAMS = (
 
 ROWS: dict[str, tuple[Panel | Stat, ...]] = {
     "Cluster": (
-        Stat("Members up", "none", {"up": 'sum(up{job="$cluster"})'}, "Members that answer Prometheus."),
+        Stat("Members up", "none", {"up": 'sum(up{job="$cluster"})'}, "Members that Prometheus can scrape."),
         Stat("Members with a leader", "none", {"members": "sum(etcd_server_has_leader{$S})"}),
         Stat("Leader", "none", each("instance", "etcd_server_is_leader{$S} == 1"), shows_name=True),
         Stat("Revision", "none", {"revision": "max(etcd_debugging_mvcc_current_revision{$S})"}),
@@ -85,7 +85,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "0 while a member has no leader. It then accepts no writes.",
         ),
     ),
-    "Log": (
+    "Raft log": (
         Panel(
             "Entries committed",
             "ops",
@@ -94,16 +94,16 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "fewer entries than requests.",
         ),
         Panel(
-            "Waiting requests",
+            "Pending proposals",
             "none",
             each("instance", "etcd_server_proposals_pending{$S}"),
             "Write requests that wait for their result, on the member that the client is connected to.",
         ),
         Panel(
-            "Writes that failed",
+            "Failed proposals",
             "ops",
             each("instance", rate("etcd_server_proposals_failed_total")),
-            "Writes without a result: there was no leader, or they timed out.",
+            "Writes that timed out, or failed because there was no leader.",
         ),
         Panel(
             "Entries behind",
@@ -144,17 +144,17 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             ),
         ),
         Panel(
-            "Calls that failed",
+            "Failed calls",
             "reqps",
             each(
                 "grpc_code",
                 f'sum by (grpc_code) (rate(grpc_server_handled_total{{$S, grpc_code=~"{FAILURES}"}}'
                 "[$__rate_interval]))",
             ),
-            "By code. Without invalid requests, which are mistakes of clients.",
+            "By code. Excludes client errors.",
         ),
         Panel(
-            "Duration of calls, p99",
+            "Call latency, p99",
             "s",
             each(
                 "grpc_method",
@@ -190,27 +190,27 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             },
         ),
     ),
-    "Large answers": (
+    "Large responses": (
         Panel(
             "Memory in use",
             "bytes",
             each("instance", "raftkv_list_bytes_in_flight{$S}"),
-            "Memory of large answers, from reading until they are sent. At the limit, further ones wait.",
+            "Memory of large responses, from reading until they are sent. At the limit, further ones wait.",
         ),
         Panel("Waiting", "none", each("instance", "raftkv_lists_waiting{$S}")),
         Panel(
-            "Refused or aborted",
+            "Rejected or aborted",
             "ops",
             {
-                "refused {{instance}}": rate("raftkv_lists_refused_total"),
+                "rejected {{instance}}": rate("raftkv_lists_refused_total"),
                 "aborted {{instance}}": rate("raftkv_lists_given_up_total"),
             },
-            "Refused: too many were waiting. Aborted: the client did not read its answer.",
+            "Rejected: too many were waiting. Aborted: the client did not read its response.",
         ),
     ),
     "Disk": (
         Panel(
-            "Log fsync",
+            "WAL fsync",
             "s",
             {
                 "p99 {{instance}}": quantile(0.99, "etcd_disk_wal_fsync_duration_seconds"),
@@ -219,10 +219,10 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "Every write waits for an fsync. p99 should be below 10 ms.",
         ),
         Panel(
-            "Store commit, p99",
+            "Backend commit, p99",
             "s",
             each("instance", quantile(0.99, "etcd_disk_backend_commit_duration_seconds")),
-            "Commits to the memory-mapped store, without fsync. 25 ms is slow.",
+            "Commits to the memory-mapped database, without fsync. 25 ms is slow.",
         ),
         Panel(
             "Applying a batch, p99",
@@ -233,7 +233,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "Checkpoints, p99",
             "s",
             each("instance", quantile(0.99, "raftkv_checkpoint_duration_seconds")),
-            "Duration of making the store durable, in a thread. Without writes there are none.",
+            "Time to sync the database, in a thread. Without writes there are none.",
         ),
         Panel(
             "Age of the last checkpoint",
@@ -241,11 +241,11 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             each("instance", "raftkv_checkpoint_age_seconds{$S}"),
             "Normally up to five seconds plus the duration of a checkpoint.",
         ),
-        Panel("Bytes written to the log", "Bps", each("instance", rate("etcd_disk_wal_write_bytes_total"))),
+        Panel("Bytes written to the WAL", "Bps", each("instance", rate("etcd_disk_wal_write_bytes_total"))),
     ),
     "Store": (
         Panel(
-            "Size of the store",
+            "Database size",
             "bytes",
             {
                 "{{instance}}": "etcd_mvcc_db_total_size_in_bytes{$S}",
@@ -253,10 +253,10 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             },
         ),
         Panel(
-            "Used part of the quota",
+            "Quota usage",
             "percentunit",
             each("instance", "etcd_mvcc_db_total_size_in_use_in_bytes{$S} / (etcd_server_quota_backend_bytes{$S} > 0)"),
-            "At 100 % all writes are refused.",
+            "At 100 % all writes are rejected.",
         ),
         Panel(
             "Keys",
@@ -278,15 +278,15 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             each("instance", rate("etcd_debugging_mvcc_db_compaction_keys_total")),
         ),
         Panel(
-            "Snapshots and backups",
+            "Read transactions and backups",
             "none",
             {
-                "open snapshots {{instance}}": "etcd_mvcc_db_open_read_transactions{$S}",
+                "open read transactions {{instance}}": "etcd_mvcc_db_open_read_transactions{$S}",
                 "backups in 24 h {{instance}}": "increase(raftkv_backups_total{$S}[24h])",
             },
         ),
     ),
-    "Members": (
+    "Peers": (
         Panel(
             "Round trip, p99",
             "s",
@@ -382,7 +382,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "Duration of a scrape, p99",
             "s",
             each("instance", quantile(0.99, "raftkv_scrape_duration_seconds")),
-            "On the event loop, in slices of a millisecond.",
+            "On the event loop, in steps of a millisecond.",
         ),
         Panel("Uptime", "s", each("instance", "time() - process_start_time_seconds{$S}")),
     ),
@@ -392,7 +392,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "none",
             {
                 "{{port}} {{instance}}": "raftkv_connections{$S}",
-                "refused {{port}} {{instance}}": rate("raftkv_connections_refused_total"),
+                "rejected {{port}} {{instance}}": rate("raftkv_connections_refused_total"),
             },
         ),
         Panel(
@@ -404,7 +404,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
                 "protocol errors": f"sum({rate('raftkv_http2_protocol_errors_total')})",
                 "handshake timeouts": f"sum({rate('raftkv_http2_handshake_timeouts_total')})",
                 "keepalive timeouts": f"sum({rate('raftkv_http2_keepalive_timeouts_total')})",
-                "streams refused": f"sum({rate('raftkv_http2_streams_refused_total')})",
+                "streams rejected": f"sum({rate('raftkv_http2_streams_refused_total')})",
                 "streams reset by clients": f"sum({rate('raftkv_http2_streams_reset_by_peer_total')})",
             },
         ),
@@ -416,7 +416,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
                 "pipelining": f"sum({rate('raftkv_http_pipelining_closes_total')})",
                 "idle": f"sum({rate('raftkv_http_idle_closes_total')})",
                 "calls rejected": f"sum({rate('raftkv_rpc_calls_rejected_total')})",
-                "deadlines passed": f"sum({rate('raftkv_rpc_calls_expired_total')})",
+                "deadlines exceeded": f"sum({rate('raftkv_rpc_calls_expired_total')})",
             },
         ),
         Panel(

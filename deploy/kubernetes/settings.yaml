@@ -10,7 +10,7 @@ metadata:
 data:
   SCHEME: http
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
-  # A new member joins without a vote, so it cannot endanger the quorum, and gets one when it has caught up.
+  # A new member joins as a learner, so it cannot endanger the quorum, and is promoted when it has caught up.
   ETCD_LEARNER_AUTO_PROMOTE: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h

@@ -4,13 +4,13 @@ metadata:
   name: raftkv
   labels: {app.kubernetes.io/name: raftkv}
 spec:
-  # Do not change only this number: the cluster must be told of each member (docs/operations/statefulset.md).
+  # Do not change only this number: each member must be added to the cluster first (docs/operations/statefulset.md).
   replicas: 3
   serviceName: raftkv-members
-  # A member is ready only when two are running, so Kubernetes must start them all at once.
+  # A member is ready only when two are running, so Kubernetes must start them in parallel.
   podManagementPolicy: Parallel
   # Any change of the template restarts all pods, one at a time from the highest number down, even if a lower one has
-  # failed. So change it only while all are ready. What a repair or growth must change is in the ConfigMap.
+  # failed. So change it only while all are ready. Repairs and scaling change only the ConfigMap.
   updateStrategy: {type: RollingUpdate}
   # Longer than the five seconds that a member must be connected before the others accept a membership change.
   minReadySeconds: 10
@@ -26,7 +26,7 @@ spec:
       automountServiceAccountToken: false
       # Without variables for other Services, which could look like settings.
       enableServiceLinks: false
-      # Time to hand over the leadership and to make the store durable.
+      # Time to transfer leadership and sync the database.
       terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
@@ -88,8 +88,8 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Alive: the member can read its own store, even without a quorum. It has ten minutes to replay a long log or to fetch
-          # a store.
+          # Alive: the member can read its own store, even without a quorum. It has ten minutes to replay a long WAL or to
+          # fetch a snapshot.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

@@ -1,4 +1,4 @@
-"""The build backend of pyproject.toml: setuptools, with the `setup.py` beside this file."""
+"""The build backend of pyproject.toml: setuptools, with the `setup.py` next to this file."""
 
 from __future__ import annotations
 

@@ -1,20 +1,20 @@
 #!/bin/sh
-# Compiles what every request passes (compiling.py) into build/compiled, a copy of the package. The Makefile calls this.
+# Compiles the request path (compiling.py) into build/compiled, a copy of the package. The Makefile calls this.
 #   compile.sh build          compile, if the sources have changed since the last time. Fails if that is impossible
-#   compile.sh run COMMAND    run a command, with the compiled modules if they are those of the sources
-#   compile.sh serve COMMAND  the same, and the first time compile in the background for the next one
+#   compile.sh run COMMAND    run a command, with the compiled modules if they are up to date
+#   compile.sh serve COMMAND  the same, and on first use compile in the background for the next start
 set -eu
 cd "$(dirname "$0")/../.."
 root=$PWD
 python=$root/.venv/bin/python
-made=$root/build/compiled
+compiled=$root/build/compiled
 log=build/compile.log
 
-say() { echo "$*" >&2; }
+log_message() { echo "$*" >&2; }
 
 sum() { find raftkv deploy/package -name '*.py' -type f | LC_ALL=C sort | xargs sha256sum | sha256sum; }
 
-is_current() { [ "$(cat "$made/sources" 2>/dev/null)" = "$(sum)" ]; }
+is_current() { [ "$(cat "$compiled/sources" 2>/dev/null)" = "$(sum)" ]; }
 
 can_compile() {
   command -v "${CC:-cc}" >/dev/null && "$python" -c '
@@ -25,10 +25,10 @@ sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.
 build() {
   mkdir -p build
   exec 9>build/lock
-  flock 9  # another build may be under way
+  flock 9  # another build may be in progress
   if is_current; then return; fi
   if ! can_compile; then
-    say "The Python sources run: to compile them takes a C compiler and Python's headers (Debian: gcc, python3-dev)"
+    log_message "Running uncompiled: compiling needs a C compiler and Python's headers (Debian: gcc, python3-dev)"
     return 1
   fi
   sources=$(sum)
@@ -38,31 +38,31 @@ build() {
   if ! RAFTKV_COMPILED=1 RAFTKV_PROGRESS=$progress \
     "$python" deploy/package/setup.py --quiet egg_info --egg-base build \
     build --build-lib build/new --build-temp build/objects >$log 2>&1; then
-    say "raftkv could not be compiled, so the Python sources run: $log says why"
+    log_message "raftkv could not be compiled, so it runs uncompiled. See $log"
     return 1
   fi
   # Without bytecode a member would compile it at each start where PYTHONDONTWRITEBYTECODE is set.
   "$python" -m compileall -q build/new/raftkv
   echo "$sources" >build/new/sources
-  rm -rf "$made"
-  mv build/new "$made"
+  rm -rf "$compiled"
+  mv build/new "$compiled"
 }
 
 case ${1-} in
 build)
-  is_current || say "Compiling raftkv (one to two minutes) ..."
+  is_current || log_message "Compiling raftkv (one to two minutes) ..."
   build
   ;;
 run | serve)
   mode=$1
   shift
   if is_current; then
-    # The first of these keeps the current directory, with the sources, from going before the others.
-    export PYTHONSAFEPATH=1 PYTHONPATH="$made:$root${PYTHONPATH:+:$PYTHONPATH}"
-  elif [ -e "$made" ]; then
-    say "The sources have changed since they were compiled, so the sources run: \`make compiled\` compiles them again"
+    # PYTHONSAFEPATH keeps the sources in the current directory from shadowing the compiled modules.
+    export PYTHONSAFEPATH=1 PYTHONPATH="$compiled:$root${PYTHONPATH:+:$PYTHONPATH}"
+  elif [ -e "$compiled" ]; then
+    log_message "The sources have changed since they were compiled, so raftkv runs uncompiled: \`make compiled\` compiles them again"
   elif [ "$mode" = serve ] && can_compile; then
-    say "Compiling raftkv in the background (a minute or two): it is faster from the next start on"
+    log_message "Compiling raftkv in the background (a minute or two): it is faster from the next start on"
     (setsid nice deploy/package/compile.sh build >/dev/null 2>&1 </dev/null &)
   fi
   exec "$@"

@@ -1,4 +1,4 @@
-"""Compiles the modules that puts, ranges and transactions pass, if RAFTKV_COMPILED=1 is set
+"""Compiles the modules on the path of puts, ranges and transactions, if RAFTKV_COMPILED=1 is set
 (docs/internals/contributing.md).
 
 Without the variable the package is pure Python, and needs no compiler. Both contain all sources.
@@ -19,7 +19,7 @@ BUILD_REQUIRES = ["mypy>=2.5,<3", "lmdb>=3.0,<4"]
 """mypyc needs lmdb's stubs: it crashes on an alias of a type that it cannot resolve (storage/backend/handles.py)."""
 GROUP = "raftkv_compiled"
 
-# One group: calls between these modules are plain calls in C. A module that does not gain by it stays out.
+# One group: calls between these modules are plain calls in C. Modules that do not benefit are left out.
 COMPILED = (
     "raftkv/system/compiled.py",
     "raftkv/observability/histogram.py",
@@ -85,11 +85,11 @@ class BuildExtensions(build_ext):
             done = count(1)
 
             def compiled(source: str) -> str:
-                (made,) = self.compiler.compile(
+                (object_file,) = self.compiler.compile(
                     [source], self.build_temp, include_dirs=ext.include_dirs, extra_postargs=ext.extra_compile_args
                 )
                 report(f"{next(done)} of {total} files compiled")
-                return str(made)
+                return str(object_file)
 
             total = len(ext.sources)
             with ThreadPoolExecutor(self.parallel) as threads:
@@ -99,7 +99,7 @@ class BuildExtensions(build_ext):
 
 
 def report(progress: str) -> None:
-    """Where a person waits for the build, `compile.sh` names the terminal."""
+    """Shows progress on the terminal that `compile.sh` names for an interactive build."""
     terminal = os.environ.get("RAFTKV_PROGRESS")
     if terminal:
         Path(terminal).write_text(f"\r\x1b[K{progress}\r")
@@ -109,7 +109,7 @@ def extensions() -> list[Extension]:
     from mypyc.build import mypycify
 
     sources = sorted({str(path) for pattern in COMPILED for path in Path().glob(pattern) if path.name not in PURE})
-    # `make lint` checks the types. Here a missing stub is no error.
+    # `make lint` checks the types. Here a missing stub is not an error.
     options = ["--config-file=", "--ignore-missing-imports"]
     return mypycify(
         [*options, *sources],
@@ -127,7 +127,7 @@ def settings() -> dict[str, Any]:
         return {}
     return {
         "setup_requires": BUILD_REQUIRES,
-        # The name stands for all modules until they are compiled, so that the wheel is one for this platform.
+        # A placeholder until the modules are compiled, so that the wheel gets a platform tag.
         "ext_modules": [Extension(f"{GROUP}__mypyc", [])],
         "cmdclass": {"build_ext": BuildExtensions},
     }

@@ -1,7 +1,7 @@
 """Adds to pyproject.toml where this copy of the repository comes from, and what is compiled (compiling.py).
 
-A package index shows README.md without the files beside it. So in the metadata of a package its links are whole
-addresses in the repository that was cloned. If there is none, they are plain text, and pictures are left out.
+A package index shows README.md without the rest of the repository. So in the package metadata its links become absolute
+URLs in the repository that was cloned. If there is none, they are plain text, and images are left out.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RELATIVE_LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]+)\]\((?!https?:|#)(?P<
 
 
 def repository() -> str:
-    """Its web address, or "" if that is not known."""
+    """The repository's web address, or "" if it is unknown."""
     if (TOP / "PKG-INFO").exists():  # a source package
         urls = HeaderParser().parsestr((TOP / "PKG-INFO").read_text()).get_all("Project-URL", [])
         return next((url for name, _, url in (each.partition(", ") for each in urls) if name == SOURCE), "")
@@ -38,7 +38,7 @@ def repository() -> str:
 
 
 def web_address(origin: str) -> str:
-    """Of a remote repository, without user name and password. "" for one on this machine."""
+    """The web address of a git remote, without credentials. "" for a local one."""
     if "://" not in origin and (match := re.fullmatch(r"(?:[^@/:]+@)?([^/:]+):(?!/)(.+)", origin)):
         origin = f"ssh://{match[1]}/{match[2]}"  # git@host:owner/name.git
     parts = urlsplit(origin)
@@ -48,13 +48,13 @@ def web_address(origin: str) -> str:
     return f"https://{parts.hostname}{port}/{parts.path.strip('/').removesuffix('.git')}"
 
 
-def with_whole_links(readme: str, address: str) -> str:
-    def whole(link: re.Match[str]) -> str:
+def with_absolute_links(readme: str, address: str) -> str:
+    def absolute(link: re.Match[str]) -> str:
         if not address:
             return "" if link["image"] else link["text"]
         return f"{link['image']}[{link['text']}]({address}/{'raw' if link['image'] else 'blob'}/HEAD/{link['path']})"
 
-    return RELATIVE_LINK.sub(whole, readme)
+    return RELATIVE_LINK.sub(absolute, readme)
 
 
 class WithOrigin(Distribution):
@@ -65,7 +65,7 @@ class WithOrigin(Distribution):
             pages = {SOURCE: "", "Documentation": "/tree/HEAD/docs", "Issues": "/issues"}
             self.metadata.project_urls = {name: f"{address}{path}" for name, path in pages.items()}
         if self.metadata.long_description:
-            self.metadata.long_description = with_whole_links(self.metadata.long_description, address)
+            self.metadata.long_description = with_absolute_links(self.metadata.long_description, address)
 
 
 class SdistWithBackend(sdist):

@@ -2,7 +2,7 @@
 # `promtool test rules tests/*.yaml`.
 #
 # Each cluster needs its own job, with `etcd` or `raftkv` in the name: the rules find members that are down by the name
-# of their job. Severity: critical needs action at once, warning can wait until the morning. docs/operations/alerts.md explains
+# of their job. Severity: critical needs immediate action, warning can wait until the morning. docs/operations/alerts.md explains
 # every alert, under its name in lower case.
 
 groups:
@@ -24,8 +24,8 @@ groups:
             (rate(grpc_server_handling_seconds_bucket{grpc_type="unary", grpc_method!~"Defragment|Lock|Campaign"}[5m])))
       - record: instance:raftkv_loop_lag_seconds:p99_rate5m
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(raftkv_loop_lag_seconds_bucket[5m])))
-      # Only codes that may be the fault of the server: mistakes of clients have other codes. Waiting for a lock may end with
-      # the deadline of the client.
+      # Only codes that may be the server's fault; client errors have other codes. Waiting for a lock may legitimately
+      # exceed the client's deadline.
       - record: instance_method:grpc_server_handled:failed_ratio_rate5m
         expr: >-
           sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{
@@ -48,16 +48,16 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: A member does not answer.
-          description: "{{ $labels.instance }} of {{ $labels.job }} has not answered Prometheus for three minutes."
+          summary: A member is down.
+          description: "{{ $labels.instance }} of {{ $labels.job }} has not responded to scrapes for three minutes."
           runbook: docs/operations/alerts.md#raftkvmemberdown
       - alert: RaftkvQuorumLost
         expr: sum by (job) (up{job=~".*(etcd|raftkv).*"}) < (count by (job) (up{job=~".*(etcd|raftkv).*"}) + 1) / 2
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Less than a majority of the members answers.
-          description: "Only {{ $value }} members of {{ $labels.job }} answer, so the cluster accepts no writes."
+          summary: The cluster has lost quorum.
+          description: "Only {{ $value }} members of {{ $labels.job }} are up, so the cluster accepts no writes."
           runbook: docs/operations/alerts.md#raftkvquorumlost
       - alert: RaftkvNoLeader
         expr: etcd_server_has_leader == 0
@@ -73,7 +73,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: More than one member claims to be the leader.
-          description: "{{ $value }} members of {{ $labels.job }} are leaders at once. Does the job have two clusters?"
+          description: "{{ $value }} members of {{ $labels.job }} claim leadership. Does the job contain two clusters?"
           runbook: docs/operations/alerts.md#raftkvtwoleaders
       - alert: RaftkvLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total[15m])) >= 4
@@ -95,7 +95,7 @@ groups:
           summary: A member lags far behind the cluster.
           description: >-
             {{ $labels.instance }} of {{ $labels.job }} is {{ $value | humanize }} committed entries behind. The leader may
-            no longer have all of them in memory, and then the member must fetch the whole store.
+            no longer have all of them in memory, and then the member needs a snapshot.
           runbook: docs/operations/alerts.md#raftkvmemberbehind
       - alert: RaftkvMemberCutOff
         expr: sum by (job, To) (rate(etcd_network_peer_sent_failures_total[5m])) > 0.01
@@ -103,14 +103,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Other members cannot reach a member.
-          description: "Messages of other members of {{ $labels.job }} to member {{ $labels.To }} are lost."
+          description: "Messages from other members of {{ $labels.job }} to member {{ $labels.To }} are lost."
           runbook: docs/operations/alerts.md#raftkvmembercutoff
       - alert: RaftkvRestarts
         expr: changes(process_start_time_seconds{job=~".*(etcd|raftkv).*"}[15m]) > 2
         labels: {severity: critical}
         annotations:
-          summary: A member restarts again and again.
-          description: "{{ $labels.instance }} of {{ $labels.job }} started {{ $value }} times in 15 minutes. See its log for the reason."
+          summary: A member restarts repeatedly.
+          description: "{{ $labels.instance }} of {{ $labels.job }} started {{ $value }} times in 15 minutes. See its logs for the reason."
           runbook: docs/operations/alerts.md#raftkvrestarts
 
   - name: raftkv.data
@@ -147,8 +147,8 @@ groups:
         annotations:
           summary: The cluster accepts no writes, because a member has no space left.
           description: >-
-            Member {{ $labels.server_id }} of {{ $labels.job }} has reached its quota, or its disk is full. The alarm ends
-            when there is space again.
+            Member {{ $labels.server_id }} of {{ $labels.job }} has reached its quota, or its disk is full. The alarm is
+            cleared when space is available again.
           runbook: docs/operations/alerts.md#raftkvnospace
       - alert: RaftkvDatabaseNearQuota
         expr: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota > 0.8
@@ -166,7 +166,7 @@ groups:
           summary: The store has used 95 % of its quota.
           description: >-
             The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota. At 100 % all writes are
-            refused.
+            rejected.
           runbook: docs/operations/alerts.md#raftkvdatabasenearquota
       - alert: RaftkvDatabaseGrows
         expr: >-
@@ -209,7 +209,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A scheduled backup has stopped.
-          description: "{{ $labels.instance }} has written nothing for ten minutes, or no longer answers."
+          description: "{{ $labels.instance }} has written nothing for ten minutes, or no longer responds."
           runbook: docs/operations/alerts.md#raftkvbackupbehind
       - alert: RaftkvBackupUnverified
         expr: >-
@@ -229,25 +229,25 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of the log is slow.
-          description: "One sync of the log in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}."
+          summary: WAL fsyncs are slow.
+          description: "The p99 latency of WAL fsyncs is {{ $value | humanizeDuration }} on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvfsyncslow
       - alert: RaftkvFsyncSlow
         expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > 1
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: The disk of the log is so slow that the leader may be lost.
-          description: "One sync of the log in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}."
+          summary: WAL fsyncs are so slow that the leader may be lost.
+          description: "The p99 latency of WAL fsyncs is {{ $value | humanizeDuration }} on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvfsyncslow
       - alert: RaftkvCommitSlow
         expr: instance:etcd_disk_backend_commit_duration_seconds:p99_rate5m > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Commits to the store are slow.
+          summary: Backend commits are slow.
           description: >-
-            One commit in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}, and all requests wait
+            The p99 commit latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}, and all requests wait
             for it. The machine may have too little memory for the store.
           runbook: docs/operations/alerts.md#raftkvcommitslow
       - alert: RaftkvDiskFull
@@ -257,7 +257,7 @@ groups:
         annotations:
           summary: The disk of a member is full.
           description: >-
-            {{ $labels.instance }} has no space for more data and lags behind the others. If they are no majority without it,
+            {{ $labels.instance }} has no space for more data and lags behind the others. If they lack a quorum without it,
             the cluster accepts no writes.
           runbook: docs/operations/alerts.md#raftkvdiskfull
       - alert: RaftkvCheckpointOld
@@ -268,7 +268,7 @@ groups:
           summary: Checkpoints of the store are late.
           description: >-
             The last checkpoint of {{ $labels.instance }} is {{ $value | humanizeDuration }} old. Nothing is lost,
-            because the log has all writes. But the log grows, and a start after a crash takes longer.
+            because the WAL has all writes. But the WAL grows, and crash recovery takes longer.
           runbook: docs/operations/alerts.md#raftkvcheckpointold
 
   - name: raftkv.requests
@@ -296,7 +296,7 @@ groups:
         annotations:
           summary: Requests are slow.
           description: >-
-            One {{ $labels.grpc_method }} in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}.
+            The p99 latency of {{ $labels.grpc_method }} is {{ $value | humanizeDuration }} on {{ $labels.instance }}.
           runbook: docs/operations/alerts.md#raftkvrequestsslow
       - alert: RaftkvSlowRequests
         expr: rate(raftkv_slow_requests_total[5m]) > 1
@@ -304,7 +304,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Many requests take longer than --warning-unary-request-duration.
-          description: "{{ $labels.instance }} has {{ $value | humanize }} slow requests a second. See its log for details."
+          description: "{{ $labels.instance }} has {{ $value | humanize }} slow requests per second. See its logs for details."
           runbook: docs/operations/alerts.md#raftkvslowrequests
       - alert: RaftkvProposalsFail
         expr: rate(etcd_server_proposals_failed_total[15m]) > 5
@@ -312,14 +312,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Many writes fail.
-          description: "{{ $value | humanize }} writes a second fail on {{ $labels.instance }}."
+          description: "{{ $value | humanize }} writes per second fail on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvproposalsfail
       - alert: RaftkvHandlerErrors
         expr: increase(raftkv_rpc_handler_errors_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: A request failed because of a bug in raftkv.
-          description: "The traceback is in the log of {{ $labels.instance }}. Please report it."
+          description: "The traceback is in the logs of {{ $labels.instance }}. Please report it."
           runbook: docs/operations/alerts.md#raftkvhandlererrors
       - alert: RaftkvWatchersBehind
         expr: raftkv_watch_lag_revisions > 10000
@@ -341,14 +341,14 @@ groups:
         annotations:
           summary: The network between two members is slow.
           description: >-
-            One round trip in a hundred from {{ $labels.instance }} to member {{ $labels.To }} takes
+            The p99 round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is
             {{ $value | humanizeDuration }}.
           runbook: docs/operations/alerts.md#raftkvpeerslow
       - alert: RaftkvConnectionsRefused
         expr: increase(raftkv_connections_refused_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Connections are refused.
+          summary: Connections are being rejected.
           description: "{{ $labels.instance }} has reached its limit of connections on its {{ $labels.port }} port."
           runbook: docs/operations/alerts.md#raftkvconnectionsrefused
       - alert: RaftkvAbuse
@@ -358,8 +358,8 @@ groups:
         annotations:
           summary: Clients flood the server or violate the protocol.
           description: >-
-            {{ $labels.instance }} closes or refuses {{ $value | humanize }} connections or requests a second on its
-            {{ $labels.port }} port. See its log for the reason.
+            {{ $labels.instance }} closes or rejects {{ $value | humanize }} connections or requests per second on its
+            {{ $labels.port }} port. See its logs for the reason.
           runbook: docs/operations/alerts.md#raftkvabuse
       - alert: RaftkvHandshakesFail
         expr: rate(raftkv_tls_handshakes_failed_total[5m]) > 0.1
@@ -368,7 +368,7 @@ groups:
         annotations:
           summary: TLS handshakes fail.
           description: >-
-            {{ $value | humanize }} handshakes a second fail on the {{ $labels.port }} port of {{ $labels.instance }}: the
+            {{ $value | humanize }} handshakes per second fail on the {{ $labels.port }} port of {{ $labels.instance }}: the
             other side has an expired or unknown certificate, or does not use TLS.
           runbook: docs/operations/alerts.md#raftkvhandshakesfail
       - alert: RaftkvCertificateEnds
@@ -393,7 +393,7 @@ groups:
         annotations:
           summary: New TLS files cannot be loaded.
           description: >-
-            {{ $labels.instance }} keeps using the old {{ $labels.side }} certificate. See its log for what is wrong with the
+            {{ $labels.instance }} keeps using the old {{ $labels.side }} certificate. See its logs for what is wrong with the
             new one.
           runbook: docs/operations/alerts.md#raftkvcertificateunusable
 

@@ -3,7 +3,7 @@
 rule_files: [../raftkv.rules.yaml]
 evaluation_interval: 30s
 tests:
-  - name: one member ends, then another
+  - name: one member goes down, then another
     interval: 1m
     input_series:
       - {series: 'up{job="etcd", instance="a"}', values: 1x60}
@@ -22,7 +22,7 @@ tests:
           - {labels: '{alertname="RaftkvQuorumLost", severity="critical"}', value: 1}
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: []}
 
-  - name: no leader for a moment, and for longer
+  - name: a brief and a long loss of the leader
     interval: 30s
     input_series:
       - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: 1x9 0 1x9 0x20}
@@ -90,7 +90,7 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="RaftkvMemberCutOff", To="7", severity="warning"}', value: 1}]
 
-  - name: a restart, and one after the other
+  - name: a single restart, and repeated restarts
     interval: 1m
     input_series:
       - {series: 'process_start_time_seconds{job="etcd", instance="a"}', values: 1000x10 2000x30}

@@ -2,7 +2,7 @@
 rule_files: [../raftkv.rules.yaml]
 evaluation_interval: 1m
 tests:
-  - name: alarms, and their end
+  - name: alarms are raised and cleared
     interval: 1m
     input_series:
       - {series: 'etcd_debugging_server_alarms{job="etcd", instance="a", alarm_type="CORRUPT", server_id="7"}', values: _x10 1x10 0x20}

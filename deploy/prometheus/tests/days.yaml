@@ -28,7 +28,7 @@ tests:
         eval_time: 35h
         exp_samples: [{labels: '{alertname="RaftkvBackupMissing", job="etcd", severity="warning"}', value: 1}]
 
-  - name: two backup services, of which one cannot write after 30 hours and the other ends
+  - name: two backup services, of which one cannot write after 30 hours and the other exits
     interval: 5m
     input_series:
       - {series: 'raftkv_backup_behind_seconds{job="backup", instance="a"}', values: 1x360 600+300x60}
@@ -67,7 +67,7 @@ tests:
           - {labels: '{alertname="RaftkvBackupUnverified", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="RaftkvBackupUnverified", instance="c", severity="warning"}', value: 1}
 
-  - name: a backup service that ends on its first day
+  - name: a backup service that exits on its first day
     interval: 5m
     input_series:
       - {series: 'raftkv_backup_behind_seconds{job="backup", instance="a"}', values: 1x24 _x360}

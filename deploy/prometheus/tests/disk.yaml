@@ -2,7 +2,7 @@
 rule_files: [../raftkv.rules.yaml]
 evaluation_interval: 1m
 tests:
-  - name: the log's syncs
+  - name: slow WAL fsyncs
     interval: 1m
     input_series:
       # 99 % within 256 ms, then more than 1 % up to 1.024 s, then up to 2.048 s.
@@ -21,7 +21,7 @@ tests:
           - {labels: '{alertname="RaftkvFsyncSlow", severity="warning"}', value: 1}
           - {labels: '{alertname="RaftkvFsyncSlow", severity="critical"}', value: 1}
 
-  - name: the store's commits
+  - name: slow backend commits
     interval: 1m
     input_series:
       - {series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="etcd", instance="a", le="0.128"}', values: 0+100x20 2000+98x40}

@@ -2,7 +2,7 @@
 rule_files: [../raftkv.rules.yaml]
 evaluation_interval: 1m
 tests:
-  - name: 2 % of the puts fail, then 10 %; what clients do wrong does not count
+  - name: 2 % of the puts fail, then 10 %; client errors do not count
     interval: 1m
     input_series:
       - {series: 'grpc_server_handled_total{job="etcd", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_type="unary", grpc_code="OK"}', values: 0+980x100}
@@ -21,7 +21,7 @@ tests:
           - {labels: '{alertname="RaftkvRequestsFail", grpc_method="Put", severity="warning"}', value: 1}
           - {labels: '{alertname="RaftkvRequestsFail", grpc_method="Put", severity="critical"}', value: 1}
 
-  - name: requests take long; defragmenting and waiting for a lock may
+  - name: requests take long; defragmentation and lock waits are exempt
     interval: 1m
     input_series:
       - {series: 'grpc_server_handling_seconds_bucket{job="etcd", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Txn", grpc_type="unary", le="0.1"}', values: 0+100x20 2000+98x40}
@@ -48,7 +48,7 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="RaftkvSlowRequests", instance="a", severity="warning"}', value: 1}]
 
-  - name: writes without a result
+  - name: failed proposals
     interval: 1m
     input_series:
       - {series: 'etcd_server_proposals_failed_total{job="etcd", instance="a"}', values: 0x20 0+600x80}
@@ -59,7 +59,7 @@ tests:
         eval_time: 60m
         exp_samples: [{labels: '{alertname="RaftkvProposalsFail", instance="a", severity="warning"}', value: 1}]
 
-  - name: a mistake of ours
+  - name: an exception in a handler
     interval: 1m
     input_series:
       - {series: 'raftkv_rpc_handler_errors_total{job="etcd", instance="a", port="client"}', values: 0x10 1x40}
@@ -70,7 +70,7 @@ tests:
         exp_samples: [{labels: '{alertname="RaftkvHandlerErrors", severity="warning"}', value: 1}]
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: []}
 
-  - name: watchers fall behind for a moment, and for good
+  - name: watchers fall behind briefly, then permanently
     interval: 1m
     input_series:
       - {series: 'raftkv_watch_lag_revisions{job="etcd", instance="a"}', values: 0x10 20000x3 0x10 15000+100x30}

@@ -1,6 +1,6 @@
-"""The Compose files under deploy/ as Compose reads them: `extends`, files laid over others, `!override`, variables.
+"""The Compose files under deploy/ as Compose reads them: `extends`, override files, `!override`, variables.
 
-Knows the part of Compose's rules that our files use; where Compose itself is there, a test compares.
+It implements only the rules that our files use. Where Compose is installed, a test compares the two.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _VARIABLE: Final = re.compile(r"\$\{(\w+):-([^${}]*)\}")
 
 
 class _Override(list[Any]):
-    """What !override was written before: a list, or the items of a mapping."""
+    """A value tagged !override: a list, or the items of a mapping."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -64,12 +64,12 @@ def read(file: str, given: Mapping[str, str] = MappingProxyType({})) -> Tree:
 
 
 def project(name: str, given: Mapping[str, str] = MappingProxyType({})) -> Tree:
-    """What Compose makes of the files of a project, with all profiles."""
+    """The merged files of a project, with all profiles."""
     return of_files(PROJECTS[name], given)
 
 
 def of_files(files: Iterable[str], given: Mapping[str, str] = MappingProxyType({})) -> Tree:
-    """The same for any files, each laid over those before it."""
+    """The same for any files, each overriding those before it."""
     merged: Tree = {}
     files = tuple(files)
     names = [name for file in files if (name := read(file).get("name"))]
@@ -77,7 +77,7 @@ def of_files(files: Iterable[str], given: Mapping[str, str] = MappingProxyType({
     for file in files:
         tree = read(file, given)
         tree["services"] = {key: _extended(service, given) for key, service in tree["services"].items()}
-        merged = _laid_over(merged, tree, ())
+        merged = _merge(merged, tree, ())
     return merged
 
 
@@ -86,18 +86,18 @@ def _extended(service: Tree, given: Mapping[str, str]) -> Tree:
     if base is None:
         return service
     extended = _extended(read(base["file"], given)["services"][base["service"]], given)
-    whole: Tree = _laid_over(extended, service, ("services", ""))
+    whole: Tree = _merge(extended, service, ("services", ""))
     return whole
 
 
 _REPLACED: Final = ("command", "entrypoint", "test", "cap_drop", "cap_add")
 
 
-def _laid_over(lower: Any, upper: Any, path: tuple[str, ...]) -> Any:
+def _merge(lower: Any, upper: Any, path: tuple[str, ...]) -> Any:
     if isinstance(upper, _Override):
         return dict(upper) if isinstance(lower, dict) else list(upper)
     if isinstance(lower, dict) and isinstance(upper, dict):
-        both = {key: _laid_over(lower[key], upper[key], (*path, key)) for key in upper if key in lower}
+        both = {key: _merge(lower[key], upper[key], (*path, key)) for key in upper if key in lower}
         return {**lower, **upper, **both}
     if isinstance(lower, list) and isinstance(upper, list) and path[-1] not in _REPLACED:
         if path[-1] == "volumes":
@@ -138,7 +138,7 @@ def skip_without_docker() -> None:
 
 
 def compose_command() -> list[str] | None:
-    """`docker compose`, if it is there; it need not have a daemon."""
+    """`docker compose`, if it is installed; it need not have a daemon."""
     if shutil.which("docker") is None:
         return None
     found = subprocess.run(("docker", "compose", "version", "--short"), capture_output=True, text=True)
@@ -146,7 +146,7 @@ def compose_command() -> list[str] | None:
 
 
 def as_compose_reads(command: list[str], name: str) -> Tree:
-    """What `docker compose config` makes of a project. Raises CalledProcessError when it takes the files for wrong."""
+    """The output of `docker compose config`. Raises CalledProcessError if it rejects the files."""
     files = [word for file in PROJECTS[name] for word in ("-f", str(DEPLOY / file))]
     clean = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTKV_", "COMPOSE_"))}
     done = subprocess.run(

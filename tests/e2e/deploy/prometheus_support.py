@@ -6,7 +6,6 @@ import json
 import math
 import re
 import shutil
-import subprocess
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -18,9 +17,9 @@ import yaml
 
 from raftkv.observability.metrics import BY_NAME
 from raftkv.observability.metrics.family import Kind
+from raftkv.system.launcher.process import Process
 from raftkv.tools.backup.health import _FAMILIES as OF_BACKUPS
-from tests.support.processes import free_port
-from tests.support.waiting import wait_until
+from tests.support.processes import clean_environment, free_port
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 RULES = DEPLOY / "prometheus" / "raftkv.rules.yaml"
@@ -69,7 +68,7 @@ def dashboard() -> dict[str, Any]:
 
 
 def panels() -> list[dict[str, Any]]:
-    """Without the heads of rows."""
+    """Excludes row headers."""
     return [panel for panel in dashboard()["panels"] if panel["type"] != "row"]
 
 
@@ -85,12 +84,12 @@ def dashboard_queries(window: str) -> Iterator[tuple[str, str]]:
 
 
 def names_in(query: str) -> set[str]:
-    """Of the series that a query asks for."""
+    """The names of the series that a query selects."""
     return set(_NAME.findall(_IN_BRACES.sub("", query)))
 
 
 def known_names() -> set[str]:
-    """Every series that a raftkv or its backup shows, by the manual, and those that the rules record."""
+    """Every series that a member or the backup service exports, and those that the rules record."""
     names = OF_PROMETHEUS_CLIENT | set(records()) | {family.name for family in OF_BACKUPS}
     for name, family in BY_NAME.items():
         suffixes = ("_bucket", "_sum", "_count") if family.kind is Kind.HISTOGRAM else ("",)
@@ -102,13 +101,13 @@ def known_names() -> set[str]:
 
 
 class Prometheus:
-    """A Prometheus of the test's own, that scrapes every other second and has raftkv's rules."""
+    """A Prometheus that scrapes every two seconds and evaluates raftkv's rules."""
 
     def __init__(self, directory: Path, members: dict[str, str], backup: str) -> None:
-        """`members`: what each is called -> its address; `backup`: the address of the backup service."""
+        """`members`: name -> address; `backup`: the address of the backup service."""
         self._directory = directory
         self.url = f"http://127.0.0.1:{free_port()}"
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process = Process("Prometheus", directory / "prometheus.log", new_session=False)
         named = [{"targets": [address], "labels": {"instance": name}} for name, address in members.items()]
         config = {
             "global": {"scrape_interval": "2s", "scrape_timeout": "2s", "evaluation_interval": "2s"},
@@ -128,18 +127,11 @@ class Prometheus:
             f"--web.listen-address={self.url.removeprefix('http://')}",
             "--log.level=warn",
         ]
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-        wait_until("Prometheus is ready", self._ready)
+        self._process.spawn(command, clean_environment())
+        self._process.wait_ready(self._is_ready)
         return self
 
-    @property
-    def _log(self) -> Path:
-        return self._directory / "prometheus.log"
-
-    def _ready(self) -> bool:
-        assert self._process is not None
-        assert self._process.poll() is None, self._log.read_text()
+    def _is_ready(self) -> bool:
         try:
             with urllib.request.urlopen(f"{self.url}/-/ready", timeout=5):
                 return True
@@ -147,9 +139,7 @@ class Prometheus:
             return False
 
     def stop(self) -> None:
-        if self._process is not None:
-            self._process.terminate()
-            self._process.wait(20)
+        self._process.stop()
 
     def get(self, path: str, **parameters: str) -> Any:
         url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
@@ -160,7 +150,7 @@ class Prometheus:
             raise AssertionError(f"{parameters}: {rejection.read().decode()}") from None
 
     def values(self, query: str) -> list[tuple[dict[str, str], float]]:
-        """What a query answers now: labels and value of each series. What is not a number is left out."""
+        """The labels and the value of each series in an instant query, except NaNs."""
         found = self.get("query", query=query)["result"]
         series = [(each["metric"], float(each["value"][1])) for each in found]
         return [(labels, value) for labels, value in series if not math.isnan(value)]

@@ -18,7 +18,7 @@ def settings() -> dict[str, Config]:
     }
 
 
-def test_each_listens_at_its_peer_url_and_bears_its_name() -> None:
+def test_each_listens_at_its_peer_url_and_has_its_host_name() -> None:
     for name, config in settings().items():
         (dialled,) = config.initial_advertise_peer_urls
         (listens,) = config.listen_peer_urls
@@ -33,7 +33,7 @@ def test_nothing_needs_toxiproxy() -> None:
     assert not any(service.get("depends_on") for service in members(TREE).values())
 
 
-def test_data_stay_good_with_and_without_it() -> None:
+def test_volumes_work_with_and_without_toxiproxy() -> None:
     """A cluster remembers the peer URLs of its members."""
     with_proxies = members(project("three"))
     for name, service in members(TREE).items():
@@ -42,7 +42,7 @@ def test_data_stay_good_with_and_without_it() -> None:
         assert service["volumes"] == with_proxies[name]["volumes"]
 
 
-def test_prometheus_asks_where_the_probes_are() -> None:
+def test_prometheus_scrapes_the_metrics_ports() -> None:
     mounts = dict(mount.split(":")[1::-1] for mount in TREE["services"]["prometheus"]["volumes"])
     (group,) = yaml.safe_load((DEPLOY / mounts["/etc/prometheus-targets/members.yaml"]).read_text())
     probes = [f"{name}:{config.listen_metrics_urls[0].port}" for name, config in settings().items()]

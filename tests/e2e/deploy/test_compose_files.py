@@ -45,8 +45,8 @@ def tree(name: str) -> Tree:
     return project(name)
 
 
-def lasting(tree: Tree) -> dict[str, Tree]:
-    """All services but the one that ends when it is done."""
+def long_running(tree: Tree) -> dict[str, Tree]:
+    """All services but the one-shot one."""
     return {name: service for name, service in tree["services"].items() if name != ONE_SHOT}
 
 
@@ -66,11 +66,8 @@ def proxies(tree: Tree) -> list[dict[str, Any]]:
     return parsed
 
 
-def test_size(tree: Tree, name: str) -> None:
+def test_settings_are_valid_and_consistent(tree: Tree, name: str) -> None:
     assert list(members(tree)) == [f"node{number}" for number in range(1, SIZES[name] + 1)]
-
-
-def test_settings_are_understood_and_agree(tree: Tree) -> None:
     configs = {member: settings_of(service) for member, service in members(tree).items()}
     for member, config in configs.items():
         assert config.name == member
@@ -81,12 +78,12 @@ def test_settings_are_understood_and_agree(tree: Tree) -> None:
         assert {url.is_tls for url in (*config.listen_client_urls, *config.listen_peer_urls)} == {
             url.is_tls for url in (*config.advertise_client_urls, *config.initial_advertise_peer_urls)
         }
-        assert not any(url.is_tls for url in config.listen_metrics_urls)  # what probes and Prometheus ask
+        assert not any(url.is_tls for url in config.listen_metrics_urls)  # for probes and Prometheus
     assert len({config.initial_cluster_token for config in configs.values()}) == 1
 
 
-def test_members_can_tell_clients_in_containers_other_addresses(name: str) -> None:
-    """And the address follows the published port."""
+def test_advertised_client_urls_can_be_overridden(name: str) -> None:
+    """By default the address follows the published port."""
     given = {"RAFTKV_ADDRESS_1": "node1:2379", "RAFTKV_PORT_2": "4002"}
     found = members(project(name, given))
     (first,) = settings_of(found["node1"]).advertise_client_urls
@@ -95,7 +92,7 @@ def test_members_can_tell_clients_in_containers_other_addresses(name: str) -> No
     assert (second.host, second.port) == ("127.0.0.1", 4002)
 
 
-def test_only_what_members_need_is_started_unasked(tree: Tree) -> None:
+def test_monitoring_is_optional(tree: Tree) -> None:
     """An image that cannot be pulled keeps everything of the same `up` from starting."""
     extras = {name for name, service in tree["services"].items() if "profiles" in service}
     assert extras == {"prometheus", "grafana"}
@@ -105,43 +102,43 @@ def test_only_what_members_need_is_started_unasked(tree: Tree) -> None:
 
 
 def test_every_ordered_pair_has_one_proxy(tree: Tree) -> None:
-    """It listens where the dialler looks for the other's peer URL, and leads to the other."""
+    """It listens where the dialer looks for the other's peer URL, and leads to the other."""
     by_name = {proxy["name"]: proxy for proxy in proxies(tree)}
     pairs = list(itertools.permutations(members(tree), 2))
-    assert sorted(by_name) == sorted(f"{dialler}-{listener}" for dialler, listener in pairs)
+    assert sorted(by_name) == sorted(f"{dialer}-{listener}" for dialer, listener in pairs)
     assert len(by_name) == len(proxies(tree))
     toxiproxy = tree["services"]["toxiproxy"]
-    for dialler, listener in pairs:
-        proxy = by_name[f"{dialler}-{listener}"]
+    for dialer, listener in pairs:
+        proxy = by_name[f"{dialer}-{listener}"]
         (url,) = settings_of(members(tree)[listener]).initial_advertise_peer_urls
         (listens,) = settings_of(members(tree)[listener]).listen_peer_urls
         assert proxy["enabled"] is True
-        assert proxy["listen"] == f"from-{dialler}.internal:{url.port}"
+        assert proxy["listen"] == f"from-{dialer}.internal:{url.port}"
         assert proxy["upstream"] == f"{listener}.self.internal:{listens.port}"
-        here = aliases(toxiproxy, f"links{number_of(dialler)}")
-        assert f"from-{dialler}.internal" in here
+        here = aliases(toxiproxy, f"links{number_of(dialer)}")
+        assert f"from-{dialer}.internal" in here
         assert url.host in here
         assert aliases(members(tree)[listener], f"links{number_of(listener)}") == [f"{listener}.self.internal"]
 
 
-def test_no_way_leads_around_the_proxies(tree: Tree) -> None:
-    """A member shares its links' network with Toxiproxy alone, and elsewhere nobody bears a name of a peer URL."""
+def test_members_cannot_bypass_the_proxies(tree: Tree) -> None:
+    """A member shares its links' network with Toxiproxy alone, and peer host names resolve nowhere else."""
     for member in members(tree):
         network = f"links{number_of(member)}"
-        there = {name for name, service in tree["services"].items() if network in service.get("networks", ())}
-        assert there == {member, "toxiproxy"}
+        attached = {name for name, service in tree["services"].items() if network in service.get("networks", ())}
+        assert attached == {member, "toxiproxy"}
         assert f"{member}.peer.internal" not in aliases(tree["services"]["toxiproxy"], network)
     for service in tree["services"].values():
         if "clients" in service.get("networks", ()):
             assert not aliases(service, "clients")
 
 
-def test_ports_are_this_machines_own_and_no_two_are_equal(tree: Tree) -> None:
-    published = [port for service in lasting(tree).values() for port in service["ports"]]
+def test_published_ports_are_unique_and_on_loopback(tree: Tree) -> None:
+    published = [port for service in long_running(tree).values() for port in service["ports"]]
     matches = [re.fullmatch(r"127\.0\.0\.1:(\d+):(\d+)", port) for port in published]
     assert all(matches), published
     outside = [match[1] for match in matches if match]
-    assert len(set(outside)) == len(outside) == len(lasting(tree))
+    assert len(set(outside)) == len(outside) == len(long_running(tree))
 
 
 def test_images_are_pinned_or_built_here(tree: Tree) -> None:
@@ -160,13 +157,13 @@ def test_our_image_is_built_once_and_never_pulled(tree: Tree) -> None:
     assert {service["pull_policy"] for service in ours.values()} == {"never"}
 
 
-def test_everything_is_watched_and_comes_back(tree: Tree) -> None:
-    for name, service in lasting(tree).items():
+def test_services_have_health_checks_and_restart(tree: Tree) -> None:
+    for name, service in long_running(tree).items():
         assert service["restart"] == "unless-stopped", name
         assert service["healthcheck"]["test"][0] == "CMD", name
 
 
-def test_members_may_do_nothing_but_write_their_data(tree: Tree) -> None:
+def test_members_are_locked_down(tree: Tree) -> None:
     for member, service in members(tree).items():
         assert service["read_only"] is True
         assert service["cap_drop"] == ["ALL"]
@@ -179,13 +176,13 @@ def test_members_may_do_nothing_but_write_their_data(tree: Tree) -> None:
 
 def test_each_member_sees_its_own_key_alone() -> None:
     tree = project("tls")
-    made = dict(mount.split(":") for mount in tree["services"][ONE_SHOT]["volumes"])
+    mounted = dict(mount.split(":") for mount in tree["services"][ONE_SHOT]["volumes"])
     holders = dict(word.partition("=")[::2] for word in tree["services"][ONE_SHOT]["command"])
     for member, service in members(tree).items():
         secret = f"tls{number_of(member)}"
-        mounts = [mount for mount in service["volumes"] if mount.split(":")[0] in made]
+        mounts = [mount for mount in service["volumes"] if mount.split(":")[0] in mounted]
         assert mounts == [f"{secret}:/etc/raftkv:ro"]
-        assert made[secret] == f"/certificates/{member}"
+        assert mounted[secret] == f"/certificates/{member}"
         config = settings_of(service)
         (peer,) = config.initial_advertise_peer_urls
         assert {member, peer.host, "localhost", "127.0.0.1"} == set(holders[member].split(","))
@@ -194,7 +191,7 @@ def test_each_member_sees_its_own_key_alone() -> None:
     assert holders["client"] == ""
 
 
-def test_what_is_mounted_is_there_and_what_is_declared_is_used(tree: Tree) -> None:
+def test_mounts_exist_and_volumes_and_networks_are_used(tree: Tree) -> None:
     mounts = [mount.split(":")[0] for service in tree["services"].values() for mount in service["volumes"]]
     for source in mounts:
         if source.startswith("."):
@@ -230,7 +227,7 @@ def test_grafana_finds_what_is_provisioned() -> None:
 def test_compose_reads_the_files_as_these_tests_do(name: str, tree: Tree) -> None:
     command = compose_command()
     if command is None:
-        pytest.skip("no `docker compose` on this machine: the files were judged by this module's own reading of them")
+        pytest.skip("`docker compose` is not installed")
     theirs = as_compose_reads(command, name)
     assert set(theirs["services"]) == set(tree["services"])
     assert set(theirs["networks"]) == set(tree["networks"])

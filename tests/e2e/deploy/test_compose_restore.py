@@ -1,6 +1,6 @@
 """deploy/restore.sh: nothing old is touched before every member has new data, and nothing old is ever deleted.
 
-`docker compose` is a script here that runs what a container would run, each member in a directory of its own.
+`docker compose` is a script here that runs what a container would run, each member in its own directory.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def calls(project: Path) -> list[str]:
     return (project / "calls").read_text().split()
 
 
-def test_every_member_gets_the_backup_and_keeps_what_it_had(backup: Path, project: Path) -> None:
+def test_every_member_gets_the_backup_and_keeps_its_old_data(backup: Path, project: Path) -> None:
     assert backup.stat().st_mode & 0o077 == 0
     done = restore(project, backup, "-f", "compose.yaml")
     assert done.returncode == 0, done.stderr
@@ -111,13 +111,13 @@ def test_a_member_that_cannot_be_restored_leaves_the_others_as_they_were(backup:
     assert (project / "node1" / "member" / "old").exists()
 
 
-def test_a_backup_that_is_not_there(project: Path) -> None:
+def test_missing_backup_is_reported(project: Path) -> None:
     done = restore(project, "none.db")
     assert (done.returncode, done.stderr) == (1, "restore: none.db cannot be read\n")
     assert not (project / "calls").exists()
 
 
-def test_it_explains_itself(project: Path) -> None:
+def test_usage_is_printed_without_arguments(project: Path) -> None:
     done = restore(project)
     assert done.returncode == 2
     assert "deploy/restore.sh backup.db" in done.stdout

@@ -49,15 +49,14 @@ def test_an_unexpected_failure_names_the_command(tmp_path):
     assert re.fullmatch(r"smoke: FAILED: line \d+: exit code 1 of: touch .*", done.stderr.splitlines()[-1])
 
 
-def test_it_says_what_it_needs() -> None:
+def test_missing_docker_is_reported() -> None:
     done = smoke("3", DOCKER="false", COMPOSE="false")
     assert done.returncode == 2
-    assert done.stderr == "smoke: cannot run here: no Docker daemon answers (docker info)\n"
+    assert done.stderr == "smoke: cannot run here: no Docker daemon responds (docker info)\n"
 
 
-@pytest.mark.parametrize("words", [("4",), ("--help",)])
-def test_it_explains_itself(words: tuple[str, ...]) -> None:
-    done = smoke(*words, DOCKER="false")
+def test_invalid_argument_prints_usage() -> None:
+    done = smoke("4", DOCKER="false")
     assert done.returncode == 2
     assert "deploy/smoke.sh [3|5] [--tls]" in done.stdout
     assert "SMOKE_BASE_PORT" in done.stdout

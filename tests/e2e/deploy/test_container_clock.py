@@ -1,6 +1,6 @@
-"""Machines whose wall clocks jump by hours, each for itself: nobody is elected, and everybody answers (RF-74).
+"""Wall clocks that jump by hours, independently on each member, cause no election and no outage (RF-74).
 
-Containers have the clock of their machine, which no test may set; so the members' own is made to jump.
+Containers use the host's clock, which a test must not set, so the members' clock functions are patched instead.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ WATCHED_S = 5.0
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Slow to elect, so that a busy machine is no reason for an election, and six hours still are."""
+    """The election timeout is too long for a busy machine to trigger it, but much shorter than the jumps."""
     program = Program("raftkv", (sys.executable, str(JUMPING), str(SPREAD_S), "serve"))
-    made = Cluster(program, tmp_path, flags=("--heartbeat-interval=500", "--election-timeout=5000"))
+    cluster = Cluster(program, tmp_path, flags=("--heartbeat-interval=500", "--election-timeout=5000"))
     try:
-        yield made.start()
+        yield cluster.start()
     finally:
-        made.discard()
+        cluster.discard()
 
 
 @pytest.mark.slow
@@ -46,5 +46,5 @@ def test_rf_74_no_election_and_no_lost_lease_for_a_clock_that_jumps(cluster: Clu
             member.client.put(b"from-" + member.name.encode(), b"on")
         return leader.client.value(b"under-a-lease") == b"kept"
 
-    stays_true("the cluster goes on", undisturbed, WATCHED_S)
+    stays_true("the cluster is undisturbed", undisturbed, WATCHED_S)
     cluster.wait_same_hash()

@@ -16,7 +16,7 @@ SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 
 
 def check(page: str, listen_urls: str) -> tuple[int, str]:
-    """Exit code and what it said, called as in the image: without site-packages."""
+    """The exit code and stderr. It is run as in the image: without site-packages."""
     done = subprocess.run(
         (sys.executable, "-I", "-S", SCRIPT, page),
         env=clean_environment() | {"ETCD_LISTEN_METRICS_URLS": listen_urls},
@@ -39,7 +39,7 @@ def member(tmp_path: Path) -> Iterator[tuple[Server, str]]:
         server.stop()
 
 
-def test_a_member_that_is_well(member: tuple[Server, str]) -> None:
+def test_healthy_member_passes(member: tuple[Server, str]) -> None:
     server, url = member
     server.start()
     for page in ("/livez", "/readyz"):
@@ -49,23 +49,23 @@ def test_a_member_that_is_well(member: tuple[Server, str]) -> None:
 
 def test_a_member_without_a_quorum_is_alive_and_not_ready(member: tuple[Server, str]) -> None:
     server, url = member
-    # Of a flag that is given twice the last value counts.
+    # The last value of a repeated flag wins.
     server._extra_flags += (f"--initial-cluster=default={server.peer_url},other=http://127.0.0.1:{free_port()}",)
     server.spawn()
     wait_until("it is alive", lambda: check("/livez", url) == (0, ""))
-    code, said = check("/readyz", url)
+    code, error = check("/readyz", url)
     assert code == 1
-    assert said.startswith(f"{url}/readyz: 503 ")
-    assert said.count("\n") == 1
+    assert error.startswith(f"{url}/readyz: 503 ")
+    assert error.count("\n") == 1
 
 
-def test_nobody_is_there() -> None:
+def test_refused_connection_is_reported() -> None:
     port = free_port()
-    code, said = check("/livez", f"http://127.0.0.1:{port}")
-    assert (code, said) == (1, f"http://127.0.0.1:{port}/livez: [Errno 111] Connection refused\n")
+    code, error = check("/livez", f"http://127.0.0.1:{port}")
+    assert (code, error) == (1, f"http://127.0.0.1:{port}/livez: [Errno 111] Connection refused\n")
 
 
 def test_invalid_settings_are_reported() -> None:
-    code, said = check("/livez", "2381")
+    code, error = check("/livez", "2381")
     assert code == 1
-    assert said.startswith("environment variable ETCD_LISTEN_METRICS_URLS: ")
+    assert error.startswith("environment variable ETCD_LISTEN_METRICS_URLS: ")

@@ -22,7 +22,7 @@ def instructions() -> list[tuple[str, str]]:
 
 
 def pins(lock: str) -> dict[str, str]:
-    """Package -> version. Every one has hashes; nothing says where to get it from."""
+    """Package -> version. Every one has hashes; none names an index."""
     found: dict[str, str] = {}
     hashes: dict[str, int] = {}
     for line in (DEPLOY / lock).read_text().splitlines():
@@ -42,17 +42,17 @@ def pins(lock: str) -> dict[str, str]:
     ("lock", "table", "key"),
     [("requirements.lock", "project", "dependencies"), ("requirements-build.lock", "build-system", "requires")],
 )
-def test_the_lock_is_what_pyproject_asks_for(lock: str, table: str, key: str) -> None:
+def test_lock_file_satisfies_pyproject(lock: str, table: str, key: str) -> None:
     pinned = pins(lock)
     wanted = [Requirement(text) for text in tomllib.loads((TOP / "pyproject.toml").read_text())[table][key]]
     assert wanted
     for each in wanted:
         version = pinned.get(canonicalize_name(each.name))
         assert version is not None, (
-            f"{each} is not in deploy/{lock}: make it anew (docs/operations/containers.md, The pins)"
+            f"{each} is not in deploy/{lock}: regenerate it (docs/operations/containers.md, The pins)"
         )
         assert version in each.specifier, (
-            f"deploy/{lock} has {each.name} {version}: make it anew (docs/operations/containers.md)"
+            f"deploy/{lock} has {each.name} {version}: regenerate it (docs/operations/containers.md)"
         )
 
 
@@ -74,7 +74,7 @@ def test_the_base_is_pinned_and_nothing_is_fetched_unchecked() -> None:
         assert "--require-hashes" in step or "--no-index" in step, step
 
 
-def test_the_context_holds_what_is_copied_and_no_more() -> None:
+def test_build_context_has_only_the_copied_files() -> None:
     """The ignore file lets in what COPY takes from the checkout: no .git, no .venv, no data and no keys."""
     rules = (DEPLOY / "Dockerfile.dockerignore").read_text().splitlines()
     rules = [rule for rule in rules if rule and not rule.startswith("#")]

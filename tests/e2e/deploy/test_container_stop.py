@@ -1,5 +1,5 @@
 """Process 1 of a container stops after SIGTERM: a member even while it is still starting, and a backup without leaving
-a copy of the store."""
+its scratch files."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def catches(pid: int, number: signal.Signals) -> bool:
 @pytest.fixture
 def namespaces() -> None:
     if subprocess.run((*AS_PROCESS_1, "true"), capture_output=True).returncode != 0:
-        pytest.skip("needs the right to make a process namespace (unshare --pid)")
+        pytest.skip("needs permission to create a PID namespace (unshare --pid)")
 
 
 @pytest.fixture
 def starting(tmp_path: Path, namespaces: None) -> Iterator[subprocess.Popen[bytes]]:
-    """`unshare`, whose child is a member that waits for somebody to write its configuration file."""
+    """`unshare`, whose child is a member that blocks on reading its configuration file."""
     os.mkfifo(tmp_path / "config")
     with subprocess.Popen(
         (*AS_PROCESS_1, sys.executable, "-m", "raftkv", "serve", f"--config-file={tmp_path / 'config'}"),
@@ -43,16 +43,16 @@ def starting(tmp_path: Path, namespaces: None) -> Iterator[subprocess.Popen[byte
         process.kill()
 
 
-def test_it_ends_at_once_while_it_starts(starting: subprocess.Popen[bytes]) -> None:
+def test_member_exits_immediately_during_startup(starting: subprocess.Popen[bytes]) -> None:
     children = Path(f"/proc/{starting.pid}/task/{starting.pid}/children")
-    member = int(wait_until("the member has begun", lambda: children.read_text().split())[0])
+    member = int(wait_until("the member has started", lambda: children.read_text().split())[0])
     wait_until("it has a handler", lambda: catches(member, signal.SIGTERM))
     os.kill(member, signal.SIGTERM)
     assert starting.wait(60) == 128 + signal.SIGTERM
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_backup_leaves_no_copy_of_the_store(tmp_path: Path, namespaces: None, number: signal.Signals) -> None:
+def test_backup_removes_its_scratch_directory(tmp_path: Path, namespaces: None, number: signal.Signals) -> None:
     work = (
         "import os, pathlib, signal, sys\n"
         "from raftkv import __main__\n"
@@ -62,14 +62,14 @@ def test_a_backup_leaves_no_copy_of_the_store(tmp_path: Path, namespaces: None, 
         "with scratch.scratch_directory('backup', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"
         "    os.kill(os.getpid(), int(sys.argv[2]))\n"
-        "    sys.exit('it goes on')\n"
+        "    sys.exit('the signal was ignored')\n"
     )
     command = (*AS_PROCESS_1, sys.executable, "-c", work, str(tmp_path), str(int(number)))
     assert subprocess.run(command, check=False).returncode == 128 + number
     assert not list(tmp_path.iterdir())
 
 
-def test_nothing_of_ours_is_imported_before_the_handler() -> None:
-    look = "import sys, raftkv.__main__; print(sorted(name for name in sys.modules if name.startswith('raftkv')))"
-    done = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
+def test_handler_is_installed_before_other_modules_are_imported() -> None:
+    script = "import sys, raftkv.__main__; print(sorted(name for name in sys.modules if name.startswith('raftkv')))"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == "['raftkv', 'raftkv.__main__']\n"

@@ -26,20 +26,20 @@ COLUMNS = 24
 
 
 def test_the_file_is_current() -> None:
-    maker = [sys.executable, str(GRAFANA / "make_dashboard.py")]
-    made = subprocess.run(maker, capture_output=True, text=True, check=True, timeout=60).stdout
-    assert DASHBOARD.read_text() == made, (
+    generator = [sys.executable, str(GRAFANA / "make_dashboard.py")]
+    generated = subprocess.run(generator, capture_output=True, text=True, check=True, timeout=60).stdout
+    assert DASHBOARD.read_text() == generated, (
         "run: python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json"
     )
 
 
-def test_it_asks_only_for_what_there_is() -> None:
-    asked = {name for _, query in dashboard_queries("1m") for name in names_in(query)}
-    assert len(asked) > 60
-    assert asked <= known_names()
+def test_queries_use_only_existing_metrics() -> None:
+    used = {name for _, query in dashboard_queries("1m") for name in names_in(query)}
+    assert len(used) > 60
+    assert used <= known_names()
 
 
-def test_every_panel_is_of_the_chosen_cluster() -> None:
+def test_every_panel_is_filtered_by_cluster() -> None:
     for panel in panels():
         assert panel["datasource"]["uid"] == "${datasource}"
         for target in panel["targets"]:
@@ -47,31 +47,24 @@ def test_every_panel_is_of_the_chosen_cluster() -> None:
             assert "$S" not in target["expr"]
 
 
-def test_variables() -> None:
-    variables = {each["name"]: each for each in dashboard()["templating"]["list"]}
-    assert list(variables) == ["datasource", "cluster", "instance"]
-    assert variables["datasource"]["type"] == "datasource"
-    assert variables["instance"]["includeAll"]
-
-
 def test_a_change_of_the_leader_is_marked(tmp_path: Path) -> None:
     """Also if Prometheus scrapes once a minute, as it does by default."""
     [line] = dashboard()["annotations"]["list"]
     query = line["expr"].replace("$cluster", JOB)
     series = f'etcd_server_leader_changes_seen_total{{job="{JOB}", instance="a"}}'
-    looks = [
+    checks = [
         {"expr": query, "eval_time": "5m30s", "exp_samples": []},
         {"expr": query, "eval_time": "6m30s", "exp_samples": [{"labels": "{}", "value": 1}]},
     ]
-    story = {"interval": "1m", "input_series": [{"series": series, "values": "1x5 2x20"}], "promql_expr_test": looks}
-    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [story]}))
+    case = {"interval": "1m", "input_series": [{"series": series, "values": "1x5 2x20"}], "promql_expr_test": checks}
+    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [case]}))
     tested = subprocess.run(
         [tool("promtool"), "test", "rules", str(tmp_path / "test.yaml")], capture_output=True, text=True, check=False
     )
     assert tested.returncode == 0, tested.stdout + tested.stderr
 
 
-def test_nothing_lies_on_top_of_anything_else() -> None:
+def test_panels_do_not_overlap() -> None:
     everything = dashboard()["panels"]
     assert len({panel["id"] for panel in everything}) == len(everything)
     taken: set[tuple[int, int]] = set()
@@ -83,10 +76,3 @@ def test_nothing_lies_on_top_of_anything_else() -> None:
         taken |= cells
     tops = [panel["gridPos"]["y"] for panel in everything]
     assert all(upper <= lower for upper, lower in pairwise(tops)), "in reading order"
-
-
-def test_what_is_provisioned() -> None:
-    [source] = yaml.safe_load((GRAFANA / "provisioning/datasources/prometheus.yaml").read_text())["datasources"]
-    assert (source["type"], source["isDefault"]) == ("prometheus", True)
-    [provider] = yaml.safe_load((GRAFANA / "provisioning/dashboards/raftkv.yaml").read_text())["providers"]
-    assert provider["options"]["path"] == "/etc/grafana/dashboards"

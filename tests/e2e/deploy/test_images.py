@@ -80,7 +80,7 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize("source", ["flags", "flags with an init", "variables", "file"])
-def test_defaults_yield_and_the_health_check_follows(image, start, tmp_path, source):
+def test_settings_override_defaults_and_the_health_check_follows(image, start, tmp_path, source):
     file = tmp_path / "raftkv.yml"
     file.write_text("".join(f"{name}: {value}\n" for name, value in SETTINGS.items()))
     file.chmod(0o644)

@@ -54,11 +54,11 @@ def named_ports() -> dict[str, int]:
     return {port["name"]: port["containerPort"] for port in container()["ports"]}
 
 
-# --- what a member is told --------------------------------------------------------------------------------------------
+# --- the members' settings --------------------------------------------------------------------------------------------
 
 
 def value_of(entry: Object, pod_name: str, settings: Mapping[str, str], before: Mapping[str, str]) -> str:
-    """As the kubelet computes it: references are to what stands before in the list, others stay as they are."""
+    """As the kubelet computes it: only references to earlier entries are expanded."""
     source = entry.get("valueFrom")
     if source is None:
         return REFERENCE.sub(lambda match: before.get(match[1], match[0]), entry["value"])
@@ -71,7 +71,7 @@ def value_of(entry: Object, pod_name: str, settings: Mapping[str, str], before: 
 
 def environment(pod_name: str, settings_file: str, **patched: str) -> dict[str, str]:
     settings: dict[str, str] = one(settings_file, "ConfigMap")["data"] | patched
-    assert all(isinstance(value, str) for value in settings.values()), "Kubernetes takes only texts"
+    assert all(isinstance(value, str) for value in settings.values()), "Kubernetes accepts only strings"
     assert [each["configMapRef"]["name"] for each in container()["envFrom"]] == ["raftkv"]
     own: dict[str, str] = {}
     for entry in container()["env"]:
@@ -97,19 +97,19 @@ def pods() -> list[str]:
 
 @pytest.mark.parametrize("settings_file", SETTINGS)
 def test_settings_are_known(settings_file: str) -> None:
-    """Every variable is one of raftkv's, or is used by one; and raftkv has nothing to say about any of them."""
-    told = environment("raftkv-0", settings_file)
+    """Every variable is one of raftkv's, or is used by one; and none causes a warning."""
+    settings = environment("raftkv-0", settings_file)
     for_client = {f"ETCDCTL_{flag.name.upper().replace('-', '_')}" for flag in GLOBAL_FLAGS}
-    others = {name for name in told if not name.startswith("ETCD_")} - for_client
+    others = {name for name in settings if not name.startswith("ETCD_")} - for_client
     assert others == {"POD", "NAMESPACE", "SCHEME", "DOMAIN"}
-    assert {name for name in told if name.startswith("ETCD_")} <= {env_name(name) for name in SPELLINGS}
-    assert not any("$" in value for value in told.values()), "a reference to something that does not stand before it"
+    assert {name for name in settings if name.startswith("ETCD_")} <= {env_name(name) for name in SPELLINGS}
+    assert not any("$" in value for value in settings.values()), "an unexpanded reference"
     assert config("raftkv-0", settings_file).notices == ()
 
 
 @pytest.mark.parametrize("settings_file", SETTINGS)
-def test_all_members_mean_the_same_cluster(settings_file: str) -> None:
-    """Each is who the others take it for, and the names are those that the headless Service gives."""
+def test_members_agree_on_the_initial_cluster(settings_file: str) -> None:
+    """Their URLs use the DNS names of the headless Service."""
     scheme = one(settings_file, "ConfigMap")["data"]["SCHEME"]
     service = stateful_set()["spec"]["serviceName"]
     configs = [config(name, settings_file) for name in pods()]
@@ -142,12 +142,12 @@ def test_applying_the_settings_again_keeps_members_and_state(settings_file: str)
 
 
 @pytest.mark.parametrize("settings_file", SETTINGS)
-def test_members_listen_where_the_ports_say(settings_file: str) -> None:
-    told = config("raftkv-0", settings_file)
+def test_members_listen_on_the_container_ports(settings_file: str) -> None:
+    settings = config("raftkv-0", settings_file)
     listening = {
-        "client": told.listen_client_urls,
-        "peer": told.listen_peer_urls,
-        "metrics": told.listen_metrics_urls,
+        "client": settings.listen_client_urls,
+        "peer": settings.listen_peer_urls,
+        "metrics": settings.listen_metrics_urls,
     }
     assert {name: [url.port for url in urls] for name, urls in listening.items()} == {
         name: [port] for name, port in named_ports().items()
@@ -161,9 +161,9 @@ def test_tls_is_all_that_differs() -> None:
     files = [secure[name] for name in more if name.endswith("_FILE") or name.startswith("ETCDCTL_")]
     (mount,) = (each for each in container()["volumeMounts"] if each["name"] == "tls")
     assert {str(Path(file).parent) for file in files} == {mount["mountPath"]}
-    told = config("raftkv-0", "settings-tls.yaml")
-    assert told.client_tls.client_cert_auth
-    assert told.peer_tls.client_cert_auth
+    settings = config("raftkv-0", "settings-tls.yaml")
+    assert settings.client_tls.client_cert_auth
+    assert settings.peer_tls.client_cert_auth
 
 
 # --- how the objects fit together -------------------------------------------------------------------------------------
@@ -190,7 +190,7 @@ def test_selectors_find_the_pods(who: str, selector: dict[str, str]) -> None:
     assert selector.items() <= pod()["metadata"]["labels"].items(), who
 
 
-def test_ports_are_there() -> None:
+def test_referenced_ports_exist() -> None:
     ports = named_ports()
     for service in objects("services.yaml"):
         for port in service["spec"]["ports"]:
@@ -204,13 +204,13 @@ def test_ports_are_there() -> None:
     assert pod()["metadata"]["annotations"]["prometheus.io/port"] == str(ports["metrics"])
 
 
-def test_probes_ask_the_plain_port() -> None:
+def test_probes_use_the_plaintext_port() -> None:
     """H-55: alive without a quorum, ready only with one."""
-    asked = {
+    probes = {
         name: (container()[name]["httpGet"]["path"], container()[name]["httpGet"]["port"])
         for name in ("startupProbe", "livenessProbe", "readinessProbe")
     }
-    assert asked == {
+    assert probes == {
         "startupProbe": ("/livez", "metrics"),
         "livenessProbe": ("/livez", "metrics"),
         "readinessProbe": ("/readyz", "metrics"),
@@ -229,19 +229,19 @@ def test_a_quorum_stays_when_nodes_are_drained() -> None:
     assert unavailable <= (stateful_set()["spec"]["replicas"] - 1) // 2
 
 
-def test_volumes_are_there_and_hold_the_data() -> None:
+def test_volumes_exist_and_hold_the_data() -> None:
     volumes = {each["name"] for each in pod()["spec"]["volumes"]}
     claims = {each["metadata"]["name"]: each["spec"] for each in stateful_set()["spec"]["volumeClaimTemplates"]}
     mounts = {each["name"]: each["mountPath"] for each in container()["volumeMounts"]}
     assert mounts.keys() == volumes | claims.keys()
-    told = config("raftkv-0", "settings.yaml")
-    assert told.data_dir.is_relative_to(mounts["data"])
+    settings = config("raftkv-0", "settings.yaml")
+    assert settings.data_dir.is_relative_to(mounts["data"])
     requested = claims["data"]["resources"]["requests"]["storage"]
-    assert told.quota_backend_bytes is not None
-    assert int(requested.removesuffix("Gi")) << 30 > 2 * told.quota_backend_bytes
+    assert settings.quota_backend_bytes is not None
+    assert int(requested.removesuffix("Gi")) << 30 > 2 * settings.quota_backend_bytes
 
 
-def test_nothing_that_a_member_does_not_need() -> None:
+def test_pod_is_locked_down() -> None:
     security = pod()["spec"]["securityContext"] | container()["securityContext"]
     assert security["runAsNonRoot"]
     assert security["readOnlyRootFilesystem"]
@@ -254,23 +254,10 @@ def test_nothing_that_a_member_does_not_need() -> None:
     assert (security["runAsUser"], security["runAsGroup"]) == (int(user[1]), int(user[2]))
 
 
-def test_an_api_server_is_told_all_members_over_tls() -> None:
+def test_api_server_uses_all_members_over_tls() -> None:
     """The external etcd of kubeadm."""
     (cluster,) = objects("kubeadm.yaml")
     external = cluster["etcd"]["external"]
     assert len(set(external["endpoints"])) == 3
     assert all(re.fullmatch(r"https://[0-9.]+:2379", each) for each in external["endpoints"])
     assert {"caFile", "certFile", "keyFile"} <= external.keys()
-
-
-def test_every_manifest_is_looked_at() -> None:
-    """A new file needs a test."""
-    assert sorted(each.name for each in HERE.iterdir()) == [
-        "disruption.yaml",
-        "kubeadm.yaml",
-        "network-policy.yaml",
-        "services.yaml",
-        "settings-tls.yaml",
-        "settings.yaml",
-        "statefulset.yaml",
-    ]

@@ -31,40 +31,40 @@ def test_alerts_fire_when_they_should_and_only_then(path: Path) -> None:
     assert tested.returncode == 0, tested.stdout + tested.stderr
 
 
-def test_every_alert_is_seen_to_fire_and_each_story_has_a_quiet_time() -> None:
+def test_every_alert_is_tested_both_firing_and_silent() -> None:
     fired: set[tuple[str, str]] = set()
     for path in RULE_TESTS:
-        for story in yaml.safe_load(path.read_text())["tests"]:
-            looks = story["promql_expr_test"]
-            assert all("ALERTS" in look["expr"] for look in looks), story["name"]
-            fired |= {_which(sample["labels"]) for look in looks for sample in look["exp_samples"]}
-            # Where a certificate is about to end from the start, the other members' are the quiet ones.
-            assert any(not look["exp_samples"] for look in looks) or "certificates" in story["name"], story["name"]
-    there = {(alert["alert"], alert["labels"]["severity"]) for alert in alerts()}
-    assert {(name, severity) for name, severity in fired if severity} == there
+        for case in yaml.safe_load(path.read_text())["tests"]:
+            checks = case["promql_expr_test"]
+            assert all("ALERTS" in check["expr"] for check in checks), case["name"]
+            fired |= {_name_and_severity(sample["labels"]) for check in checks for sample in check["exp_samples"]}
+            # In the certificate case, the certificates that are far from expiry are the silent ones.
+            assert any(not check["exp_samples"] for check in checks) or "certificates" in case["name"], case["name"]
+    defined = {(alert["alert"], alert["labels"]["severity"]) for alert in alerts()}
+    assert {(name, severity) for name, severity in fired if severity} == defined
 
 
-def _which(labels: str) -> tuple[str, str]:
+def _name_and_severity(labels: str) -> tuple[str, str]:
     pairs = dict(re.findall(r'(\w+)="([^"]*)"', labels))
     return pairs["alertname"], pairs.get("severity", "")
 
 
 @pytest.mark.parametrize("alert", alerts(), ids=lambda alert: f"{alert['alert']}-{alert['labels']['severity']}")
-def test_an_alert_says_what_is_wrong_and_where_to_read_on(alert: dict[str, Any]) -> None:
+def test_alert_has_summary_description_and_runbook(alert: dict[str, Any]) -> None:
     assert re.fullmatch(r"Raftkv([A-Z][a-z]+)+", alert["alert"])
     assert alert["labels"].keys() == {"severity"}
     assert alert["labels"]["severity"] in SEVERITIES
-    told = alert["annotations"]
-    assert told.keys() == {"summary", "description", "runbook"}
-    assert told["summary"].endswith(".")
-    assert "{{" not in told["summary"]
-    assert "{{ $labels." in told["description"], "who it is about"
-    assert told["runbook"] == f"docs/operations/alerts.md#{alert['alert'].lower()}"
+    texts = alert["annotations"]
+    assert texts.keys() == {"summary", "description", "runbook"}
+    assert texts["summary"].endswith(".")
+    assert "{{" not in texts["summary"]
+    assert "{{ $labels." in texts["description"], "it must name the member or the cluster"
+    assert texts["runbook"] == f"docs/operations/alerts.md#{alert['alert'].lower()}"
 
 
-def test_rules_ask_only_for_what_there_is() -> None:
-    asked = {name for rule in rules() for name in names_in(rule["expr"])}
-    assert len(asked) > 40
-    assert asked <= known_names()
+def test_rules_use_only_existing_metrics() -> None:
+    queried = {name for rule in rules() for name in names_in(rule["expr"])}
+    assert len(queried) > 40
+    assert queried <= known_names()
     used = {name for alert in alerts() for name in names_in(alert["expr"])}
-    assert set(records()) <= used, "nothing is recorded for nobody"
+    assert set(records()) <= used, "every recording rule must be used"

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes a real cluster: every query of the dashboard, the rules and etcd's mixin has an answer."""
+"""A real Prometheus scrapes a real cluster: every query of the dashboard, the rules and etcd's mixin returns data."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow  # starts three members
 
 WINDOW = "15s"
-"""Of rates. Prometheus scrapes every second here."""
+"""The range of rate(). Prometheus scrapes every two seconds here."""
 MIXIN = Path(__file__).with_name("mixin_queries.toml")
 ACTIVE_ALARMS = "count by (alarm_type) (etcd_debugging_server_alarms == 1)"
 POD = b"/registry/pods/default/web"
@@ -86,7 +86,7 @@ def watch_request() -> Any:
 
 @pytest.fixture(scope="module")
 def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
-    tool("prometheus")  # before a cluster is started in vain
+    tool("prometheus")  # skip before starting a cluster
     directory = tmp_path_factory.mktemp("prometheus")
     cluster = Cluster(RAFTKV, directory, 3, ["--metrics=extensive", "--peer-auto-tls"])
     for member in cluster.members:  # so that there are handshakes and certificates to show
@@ -96,22 +96,22 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
     target = directory / "backup"
     target.mkdir()
     backup = Backup(str(target), ",".join(members.values()), directory)
-    made = Prometheus(directory, members, backup.address)
+    server = Prometheus(directory, members, backup.address)
     try:
         cluster.start()
         backup.start()
-        made.start()
-        show_alarms(cluster, made)
+        server.start()
+        show_alarms(cluster, server)
         with Load(cluster.leader()):
-            yield made
+            yield server
     finally:
-        made.stop()
+        server.stop()
         backup.kill()
         cluster.discard()
 
 
 def show_alarms(cluster: Cluster, prometheus: Prometheus) -> None:
-    """Raise each, and end it when it has been seen: from then on it is there, as 0."""
+    """Raises each alarm and clears it once it has been scraped, so that its series exists with the value 0."""
     leader = cluster.leader()
     request = rpc_pb2.AlarmRequest
     with connect(leader.endpoint) as channel:
@@ -121,48 +121,48 @@ def show_alarms(cluster: Cluster, prometheus: Prometheus) -> None:
         wait_until("both alarms are seen", lambda: len(prometheus.values(ACTIVE_ALARMS)) == 2)
         for kind in (rpc_pb2.CORRUPT, rpc_pb2.NOSPACE):
             alarm(request(action=request.DEACTIVATE, memberID=leader.id, alarm=kind), timeout=20)
-        wait_until("both have ended", lambda: not prometheus.values(ACTIVE_ALARMS))
+        wait_until("both are cleared", lambda: not prometheus.values(ACTIVE_ALARMS))
 
 
 def check_all(prometheus: Prometheus, queries: dict[str, str]) -> None:
-    """Each has at least one answer that is a number, as soon as enough has been scraped."""
+    """Waits until every query returns at least one number."""
     left = dict(queries)
 
-    def all_answered() -> bool:
+    def all_return_data() -> bool:
         for what, query in list(left.items()):
             if prometheus.values(query):
                 del left[what]
         return not left
 
     try:
-        wait_until("every query has an answer", all_answered)
-    except AssertionError as vain:
+        wait_until("every query returns data", all_return_data)
+    except AssertionError as timeout:
         raise AssertionError(
-            "no answer to:\n" + "\n".join(f"{what}: {query}" for what, query in left.items())
-        ) from vain
+            "no data for:\n" + "\n".join(f"{what}: {query}" for what, query in left.items())
+        ) from timeout
 
 
 def test_every_query_of_the_dashboard(prometheus: Prometheus) -> None:
     queries = list(dashboard_queries(WINDOW))
     assert len(queries) > 80
-    assert len(dict(queries)) == len(queries), "none is lost for the name of another"
+    assert len(dict(queries)) == len(queries), "titles and legends must be unique"
     check_all(prometheus, dict(queries))
 
 
-def test_everything_that_is_recorded(prometheus: Prometheus) -> None:
+def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
     check_all(prometheus, {name: name for name in records()})
 
 
-def test_what_every_alert_looks_at(prometheus: Prometheus) -> None:
-    """Its expression without the comparison: nothing is compared with what is not there."""
+def test_operands_of_every_alert_return_data(prometheus: Prometheus) -> None:
+    """An alert on a series that does not exist would never fire."""
     check_all(prometheus, {f"{alert['alert']} {part}": part for alert in alerts() for part in operands(alert["expr"])})
 
 
 def operands(expression: str) -> list[str]:
-    """The parts that sets are made of. `bool` makes an answer of what a comparison would leave out."""
+    """The operands of the set operators. `bool` makes comparisons return the series that they would filter out."""
     parts = re.split(r" (?:and|unless|or) (?:on \([a-z, ]*\) )?", expression)
-    asked = [re.sub(r" (==|>=|<=|<|>) ", r" \1 bool ", part) for part in parts]
-    return [balanced(re.sub(r" offset \w+", "", part)) for part in asked]
+    operands_as_bool = [re.sub(r" (==|>=|<=|<|>) ", r" \1 bool ", part) for part in parts]
+    return [balanced(re.sub(r" offset \w+", "", part)) for part in operands_as_bool]
 
 
 def balanced(part: str) -> str:
@@ -182,7 +182,7 @@ def test_prometheus_evaluates_every_rule_and_a_healthy_cluster_is_quiet(promethe
     found = wait_until("every rule has been evaluated", evaluated)
     assert len(found) == len(alerts()) + len(records())
     assert not [rule for rule in found if rule["health"] != "ok"]
-    # Those of the alarms that were raised at the beginning end with the next evaluation.
+    # The alerts for the alarms that were raised at the start resolve with the next evaluation.
     assert firing() <= {"RaftkvCorrupt", "RaftkvNoSpace"}
     wait_until("nothing fires", lambda: not firing())
 
@@ -208,8 +208,8 @@ def mixin_query(row: dict[str, Any]) -> str:
     return forms[row["use"]]
 
 
-def test_everything_that_etcds_own_dashboard_and_alerts_ask_for(prometheus: Prometheus) -> None:
-    """M-01: under the names, with the labels, of the type."""
+def test_queries_of_etcds_mixin_return_data(prometheus: Prometheus) -> None:
+    """M-01: the metrics have etcd's names, labels and types."""
     rows = mixin()
     assert len(rows) > 30
     check_all(prometheus, {what: mixin_query(row) for what, row in rows.items()})
@@ -218,8 +218,7 @@ def test_everything_that_etcds_own_dashboard_and_alerts_ask_for(prometheus: Prom
             assert set(labels) == set(row.get("keep", ())), what
 
 
-def test_the_figures_are_those_of_the_cluster(prometheus: Prometheus) -> None:
-    """What is shown is not only there but true, where a test can know."""
+def test_metric_values_match_the_cluster(prometheus: Prometheus) -> None:
     wait_until("all members are up", lambda: prometheus.values(f'sum(up{{job="{JOB}"}})') == [({}, 3.0)])
     wait_until("one of them leads", lambda: prometheus.values("sum(etcd_server_is_leader)") == [({}, 1.0)])
     wait_until("round trips between all pairs", lambda: len(_pairs(prometheus)) == 6)

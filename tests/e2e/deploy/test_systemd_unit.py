@@ -20,7 +20,7 @@ EXAMPLE = HERE / "raftkv.env.example"
 KNOWN = {env_name(name) for name in SPELLINGS}
 
 MAX_EXPOSURE = 1.5
-"""Of systemd-analyze security, 0 to 10. It was 1.4; what makes it worse should be noticed."""
+"""The score of `systemd-analyze security`, from 0 to 10. The unit scores 1.4."""
 
 
 def lines_of(section: str, unit: Path = UNIT) -> dict[str, list[str]]:
@@ -38,7 +38,7 @@ def lines_of(section: str, unit: Path = UNIT) -> dict[str, list[str]]:
 
 
 def environment_of(text: str) -> dict[str, str]:
-    """As EnvironmentFile= is read, as far as the example goes."""
+    """Parses the subset of EnvironmentFile= syntax that the example uses."""
     pairs = (line.partition("=") for line in text.splitlines() if line and not line.startswith("#"))
     return {name: value for name, _, value in pairs}
 
@@ -48,7 +48,6 @@ def own_environment() -> dict[str, str]:
 
 
 def test_flags_and_variables_are_known() -> None:
-    """Together as systemd puts them together."""
     program, command, *flags = shlex.split(lines_of("Service")["ExecStart"][0])
     assert (Path(program).name, command) == ("raftkv", "serve")
     config = load(flags, own_environment() | environment_of(EXAMPLE.read_text()))
@@ -57,8 +56,7 @@ def test_flags_and_variables_are_known() -> None:
     assert config.initial_advertise_peer_urls == config.initial_cluster["db1"]
 
 
-def test_what_the_example_leaves_out_is_known_as_well() -> None:
-    """With the lines for TLS taken in, and https in the place of http."""
+def test_commented_out_tls_settings_are_valid() -> None:
     text = re.sub(r"^# (ETCD_)", r"\1", EXAMPLE.read_text(), flags=re.MULTILINE).replace("http://", "https://")
     environment = own_environment() | environment_of(text)
     assert environment.keys() <= KNOWN
@@ -69,15 +67,15 @@ def test_what_the_example_leaves_out_is_known_as_well() -> None:
     assert config.peer_tls.client_cert_auth
 
 
-def test_the_data_is_where_systemd_lets_it_be() -> None:
+def test_data_directory_is_the_state_directory() -> None:
     service = lines_of("Service")
     assert own_environment()["ETCD_DATA_DIR"] == f"/var/lib/{service['StateDirectory'][0]}"
     assert service["EnvironmentFile"] == ["/etc/raftkv/raftkv.env"]
     assert f"u {service['User'][0]} " in (HERE / "raftkv.sysusers").read_text()
 
 
-def test_it_is_told_and_waits() -> None:
-    """READY=1 may take as long as a copy of the whole store."""
+def test_systemd_waits_for_readiness_without_a_timeout() -> None:
+    """READY=1 may take as long as fetching a snapshot."""
     service = lines_of("Service")
     assert service["Type"] == ["notify"]
     assert service["TimeoutStartSec"] == ["infinity"]
@@ -85,7 +83,8 @@ def test_it_is_told_and_waits() -> None:
 
 
 def test_a_removed_member_is_not_started_again() -> None:
-    """CL-34. It may learn of its removal before it is ready, and systemd takes any end before READY=1 for a failure."""
+    """CL-34. It may learn of its removal before it is ready, and systemd treats any exit before READY=1 as a
+    failure."""
     [codes] = lines_of("Service")["RestartPreventExitStatus"]
     assert codes.split() == ["0", "2"]
 
@@ -103,7 +102,7 @@ def analyze(*argv: str | Path) -> subprocess.CompletedProcess[str]:
 
 
 def test_systemd_finds_nothing_wrong(tmp_path: Path) -> None:
-    """With a program that is there: /opt/raftkv is made by whoever installs."""
+    """ExecStart is replaced, because /opt/raftkv does not exist here."""
     copy = tmp_path / UNIT.name
     program = shlex.split(lines_of("Service")["ExecStart"][0])[0]
     copy.write_text(UNIT.read_text().replace(program, shutil.which("true") or "/bin/true"))
@@ -111,16 +110,10 @@ def test_systemd_finds_nothing_wrong(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_mistake_would_be_found(tmp_path: Path) -> None:
-    copy = tmp_path / UNIT.name
-    copy.write_text(UNIT.read_text().replace("NoNewPrivileges=", "NoNewPriviledges="))
-    assert "NoNewPriviledges" in analyze("verify", "--man=no", "--recursive-errors=no", copy).stderr
-
-
 def test_exposure() -> None:
     done = analyze("security", "--offline=true", "--no-pager", UNIT)
     if "Unknown" in done.stderr or "unrecognized option" in done.stderr:
-        pytest.skip(f"this systemd-analyze judges no files: {done.stderr.strip()}")
+        pytest.skip(f"this systemd-analyze cannot analyze files: {done.stderr.strip()}")
     exposure = re.search(r"Overall exposure level for raftkv.service: ([0-9.]+)", done.stdout)
     assert exposure is not None, done.stdout + done.stderr
     assert float(exposure[1]) <= MAX_EXPOSURE

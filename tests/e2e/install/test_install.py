@@ -42,7 +42,7 @@ def kind(request):
 
 @pytest.fixture(scope="module")
 def programs(kind, packages, tmp_path_factory):
-    """Where the programs are in a new environment. pip builds the compiled wheel itself, in isolation."""
+    """The bin directory of a new environment. pip builds the compiled wheel itself, in isolation."""
     home = tmp_path_factory.mktemp("installed")
     run(sys.executable, "-m", "venv", "--without-pip", home)
     install = (sys.executable, "-m", "pip", f"--python={home / 'bin' / 'python'}", "install", "--quiet")
@@ -127,9 +127,10 @@ def test_the_address_of_the_repository(setup, origin, address):
 def test_links_in_the_readme(setup):
     readme = "[a](docs/a.md#b) [c](https://c.example) [d](#d)"
     assert (
-        setup.with_whole_links(readme, SOURCE) == f"[a]({SOURCE}/blob/HEAD/docs/a.md#b) [c](https://c.example) [d](#d)"
+        setup.with_absolute_links(readme, SOURCE)
+        == f"[a]({SOURCE}/blob/HEAD/docs/a.md#b) [c](https://c.example) [d](#d)"
     )
-    assert setup.with_whole_links(readme, "") == "a [c](https://c.example) [d](#d)"
+    assert setup.with_absolute_links(readme, "") == "a [c](https://c.example) [d](#d)"
 
 
 @pytest.fixture(scope="module")

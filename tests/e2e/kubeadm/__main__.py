@@ -13,7 +13,7 @@ from bench.gomodule import BuildError
 from tests.e2e.kubeadm import control_plane, statefulset
 from tests.e2e.kubeadm.cluster import Cluster
 from tests.e2e.kubeadm.machines import Lab
-from tests.e2e.kubeadm.supplies import CACHE, ROOT, gather, obstacle
+from tests.e2e.kubeadm.supplies import CACHE, ROOT, gather, missing_requirement
 
 SCENARIOS = {
     "init": control_plane.init,
@@ -39,7 +39,7 @@ def main():
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.scenarios if name not in SCENARIOS]:
         parser.error(f"there is no scenario {unknown[0]!r}; choose from {', '.join(SCENARIOS)}")
-    if reason := obstacle(arguments.programs):
+    if reason := missing_requirement(arguments.programs):
         sys.exit(f"make kubeadm cannot run: {reason}")
     # Not a prerequisite in the Makefile: the build takes minutes, and the checks above should come first.
     if not arguments.no_build and subprocess.run(["make", "-C", ROOT, "images"]).returncode:

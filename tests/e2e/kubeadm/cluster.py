@@ -80,7 +80,7 @@ class Cluster:
         self.nodes = []
 
     def init(self, etcd_image):
-        """`kubeadm init`. Of the store, only the image is configured."""
+        """`kubeadm init`. Only the image of the store is configured."""
         node = self._new_control_plane_node()
         configuration = {
             "apiVersion": "kubeadm.k8s.io/v1beta4",

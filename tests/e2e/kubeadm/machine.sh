@@ -5,7 +5,7 @@
 #   machine.sh run DIR NUMBER SWITCH_PID ROOTFS LOGS     (in a new network namespace)
 #   machine.sh exec DIR COMMAND...
 #
-# `switch` and `run` print "up", and last until their standard input is closed. So they end with their caller, even a
+# `switch` and `run` print "up", and last until their standard input is closed. So they exit with their caller, even a
 # killed one, and the kernel takes their processes, mounts and links with them.
 set -euo pipefail
 dir=${2:-}

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.waiting import wait_until
 
 WAIT_TIMEOUT_S = 600
-"""For what takes a minute on a quiet machine."""
+"""For steps that take a minute on an idle machine."""
 _SCRIPT = Path(__file__).with_name("machine.sh")
 
 
@@ -38,11 +38,11 @@ class Machine:
 
     def wait_for(self, script):
         """Repeats a script until it succeeds."""
-        patiently = f"({script}) || {{ sleep 2; exit 1; }}"
-        wait_until(f"on {self.name}: {script}", lambda: self.attempt(patiently).returncode == 0, WAIT_TIMEOUT_S)
+        with_backoff = f"({script}) || {{ sleep 2; exit 1; }}"
+        wait_until(f"on {self.name}: {script}", lambda: self.attempt(with_backoff).returncode == 0, WAIT_TIMEOUT_S)
 
     def start(self, name, script):
-        """Runs a script until the machine ends, with its output in NAME.log."""
+        """Runs a script until the machine stops, with its output in NAME.log."""
         self.write(f"/root/{name}.sh", script)
         self.run(f"setsid --fork bash /root/{name}.sh >/var/log/{name}.log 2>&1")
 
@@ -80,7 +80,7 @@ class Lab:
         return Machine(number, directory, logs)
 
     def _hold(self, *command):
-        # In a session of its own, so that Ctrl-C does not interrupt its clean-up.
+        # In its own session, so that Ctrl-C does not interrupt its clean-up.
         process = subprocess.Popen(
             list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
         )

@@ -121,7 +121,7 @@ def _lose_volume(cluster, name):
     cluster.nodes[0].wait_for(f"kubectl logs {name} | grep 'has already joined with a different data directory'")
 
 
-# --- what must hold ---------------------------------------------------------------------------------------------------
+# --- checks -----------------------------------------------------------------------------------------------------------
 
 
 def _start_writer(cluster):
@@ -191,7 +191,7 @@ def _while_writing(cluster, what, members, untouched):
     stall = max(later - earlier for earlier, later in itertools.pairwise(times))
     assert stall < MAX_STALL_S, f"no write was acknowledged for {stall:.0f} s"
     down = _max_pods_down((first.logs / f"{watch}.log").read_text())
-    assert down == 1, f"{down} pods were down at once"
+    assert down == 1, f"{down} pods were down simultaneously"
     now = _containers(cluster)
     assert [name for name in untouched if now[name] != containers[name]] == [], "healthy members were restarted"
     _check_members(cluster, members, {key for outcome, _, key in writes if outcome == "acknowledged"})

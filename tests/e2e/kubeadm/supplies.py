@@ -1,4 +1,4 @@
-"""Everything that needs a network: programs, the root file system of a machine, and images. Each is made once."""
+"""Everything that needs a network: programs, the root file system of a machine, and images. Each is built once."""
 
 import hashlib
 import io
@@ -23,13 +23,13 @@ _PACKAGES = "containerd,runc,containernetworking-plugins,iptables,conntrack,etht
 
 class Supplies(NamedTuple):
     version: str
-    """Of Kubernetes, such as v1.34.3."""
+    """The Kubernetes version, such as v1.34.3."""
     rootfs: Path
     images: dict[str, Path]
     """Name -> archive with the image NAME:local."""
 
 
-def obstacle(programs):
+def missing_requirement(programs):
     """Why the scenarios cannot run here, or None."""
     if os.geteuid() != 0:
         return "it needs root, for namespaces and cgroups"
@@ -58,7 +58,7 @@ def _once(name, make):
     """A directory of the cache, which exists only when it is complete."""
     done, unfinished = CACHE / name, CACHE / f"{name}.part"
     if not done.exists():
-        print(f"Making {done.relative_to(ROOT)} (once) ...", flush=True)
+        print(f"Building {done.relative_to(ROOT)} (once) ...", flush=True)
         subprocess.run(["rm", "-rf", "--one-file-system", unfinished], check=True)
         make(unfinished)
         unfinished.rename(done)
