@@ -165,7 +165,7 @@ require (
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
 
-// Kubernetes takes these modules from folders beside its own, which a module does not contain.
+// Kubernetes takes these modules from its staging directory, which a module does not contain.
 replace (
 	k8s.io/api => k8s.io/api v0.37.3
 	k8s.io/apiextensions-apiserver => k8s.io/apiextensions-apiserver v0.37.3

@@ -1,6 +1,6 @@
 """A client for large responses: it counts their bytes and discards them.
 
-An ordinary client copies an response several times until it is a message. For a list of 20 MB that takes longer than
+An ordinary client copies a response several times until it is a message. For a list of 20 MB that takes longer than
 the server needs to send it.
 """
 

@@ -19,7 +19,7 @@ class ListingResult(NamedTuple):
     received_bytes: int
     """Total size of all responses."""
     longest_s: float
-    ends: dict[str, int]
+    statuses: dict[str, int]
     """Status -> number of calls that ended with it."""
 
 
@@ -36,12 +36,14 @@ async def list_at_once(host: str, port: int, request: bytes, clients: int, timeo
     await asyncio.wait([lister.ended for lister in listers], timeout=timeout_s)
     for lister in listers:
         lister.channel.close()
-    ends = Counter(lister.ended.result() if lister.ended.done() else "unfinished" for lister in listers)
+    statuses = Counter(lister.ended.result() if lister.ended.done() else "unfinished" for lister in listers)
     return ListingResult(
         seconds=perf_counter() - started,
         received_bytes=sum(lister.channel.received_bytes for lister in listers),
-        longest_s=max(lister.ended_s for lister in listers) - started if ends["unfinished"] < clients else timeout_s,
-        ends=dict(ends),
+        longest_s=max(lister.ended_s for lister in listers) - started
+        if statuses["unfinished"] < clients
+        else timeout_s,
+        statuses=dict(statuses),
     )
 
 

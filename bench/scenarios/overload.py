@@ -130,8 +130,8 @@ def _list(port: int, clients: int, timeout_s: float, prefix: bytes) -> ListingRe
 
 
 def is_good(finding: Finding) -> bool:
-    during, ends = finding.during, set(finding.listing.ends) - {"OK", "RESOURCE_EXHAUSTED"}
-    if during is None or during.errors or ends:
+    during, statuses = finding.during, set(finding.listing.statuses) - {"OK", "RESOURCE_EXHAUSTED"}
+    if during is None or during.errors or statuses:
         return False
     return during.p99_ms < PUT_RATIO_LIMIT * finding.baseline.p99_ms
 
@@ -153,7 +153,7 @@ def text_of(plan: Overload, findings: Mapping[str, Finding]) -> str:
     ]
     lines = [comparison(all_series, list(findings)), ""]
     for name, finding in findings.items():
-        notes = ["lists: " + ", ".join(f"{count} {status}" for status, count in finding.listing.ends.items())]
+        notes = ["lists: " + ", ".join(f"{count} {status}" for status, count in finding.listing.statuses.items())]
         if finding.during is None:
             notes.append(f"killed above {plan.max_memory_mb:,} MB")
         else:

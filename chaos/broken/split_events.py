@@ -1,7 +1,7 @@
 """The events of a transaction reach watchers in two parts.
 
-Broken guarantee: a watcher sees all changes of one revision at once. Found by events that come after their revision was
-complete.
+Broken guarantee: a watcher sees all changes of one revision together. Found by events that come after their revision
+was complete.
 """
 
 from __future__ import annotations

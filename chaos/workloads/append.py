@@ -1,4 +1,4 @@
-"""Appends unique elements to lists with compare-and-set, through all members at once.
+"""Appends unique elements to lists with compare-and-set, through all members concurrently.
 
 A client reads the list, and writes it with one more element if it has not changed. If the outcome is unknown, the
 client never tries the same element again.

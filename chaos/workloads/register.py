@@ -1,4 +1,4 @@
-"""Reads, writes, compares and deletes a few keys, through all members at once.
+"""Reads, writes, compares and deletes a few keys, through all members concurrently.
 
 All clients share a small group of keys. After some calls they move to the next group, so that the history of each key
 stays small enough for the linearizability check.

@@ -181,6 +181,6 @@ class _Watch:
 
     def on_closed(self, code: Code, text: str) -> None:
         if self.created.done():
-            self._listener.on_error(code, f"a watch ended: {text}")
+            self._listener.on_error(code, f"a watch was closed: {text}")
         else:
             self.created.set_exception(LoadError(f"a watch could not be created: {code.name}: {text}"))

@@ -79,7 +79,7 @@ class LocalCluster:
         """A new cluster, not written to disk yet. Raises StartError if the port or the directory cannot be used."""
         if not 0 < base_port <= 65536 - 2 * size:
             raise StartError(
-                f"--base-port {base_port} does not leave room for {2 * size} ports",
+                f"--base-port {base_port} is out of range for {2 * size} ports",
                 f"Each member uses two ports. Choose a base port from 1 to {65536 - 2 * size}",
             )
         if exists(directory) and contents(directory):

@@ -164,7 +164,7 @@ def test_a_cluster_keeps_its_shape(flag: str, made_with: str, made: LocalCluster
 @pytest.mark.parametrize("port", ["0", "-1", "65531", "70000"])
 def test_invalid_ports(port: str, capsys: Capture) -> None:
     assert run(["cluster", "start", f"--base-port={port}"]) == 1
-    assert f"--base-port {port} does not leave room for 6 ports" in capsys.readouterr().err
+    assert f"--base-port {port} is out of range for 6 ports" in capsys.readouterr().err
     assert not Path("raftkv.cluster").exists()
 
 

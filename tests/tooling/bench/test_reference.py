@@ -113,7 +113,8 @@ def test_the_summary_has_seven_rows_including_the_worst(row: str, readings: dict
 
 
 def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:
-    (tmp_path / report.CHART).parent.mkdir(parents=True)
+    for path in (report.CHART, report.PAGE):
+        (tmp_path / path).parent.mkdir(parents=True)
     for page in (report.PAGE, report.README):
         (tmp_path / page).write_text(f"before\n{report.BEGIN}\nstale\n{report.END}\nafter\n")
     report.publish(run_with(), tmp_path)

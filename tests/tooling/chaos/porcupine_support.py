@@ -25,7 +25,7 @@ def build(directory: Path) -> Path:
     """The program. Skips the test if it cannot be built here."""
     if shutil.which("go") is None:
         pytest.skip("Go is missing; it builds porcupine")
-    program = directory / "judge"
+    program = directory / "checker"
     built = subprocess.run(("go", "build", "-o", program, "."), cwd=HERE / "porcupine", capture_output=True, text=True)
     if built.returncode and "dial tcp" in built.stderr:
         pytest.skip(f"porcupine cannot be downloaded: {built.stderr.strip()[-200:]}")

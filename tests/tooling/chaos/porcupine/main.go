@@ -1,7 +1,7 @@
-// Judges histories with porcupine, a linearizability checker in Go, to compare its verdicts with those of
+// Checks histories with porcupine, a linearizability checker in Go, to compare its verdicts with those of
 // chaos/checkers. Reads a JSON array of histories, and prints one word for each: Ok, Illegal or Unknown.
 //
-// The models are written anew from what etcd promises. In particular they try both fates of a call without an answer,
+// The models are written independently from etcd's guarantees. They try both outcomes of a call without a response,
 // where chaos/checkers first looks for its value in later reads.
 package main
 
@@ -25,7 +25,7 @@ type cell struct {
 	Revision int64  `json:"revision"`
 }
 
-// A cell whose revision was never told has the revision -(floor+1): it is higher than floor.
+// A cell whose revision was never reported has the revision -(floor+1): it is higher than floor.
 func (c cell) floor() int64 {
 	if c.Revision < 0 {
 		return -c.Revision - 1
@@ -33,7 +33,7 @@ func (c cell) floor() int64 {
 	return c.Revision
 }
 
-// shows tells whether a client that read `seen` can have read this cell.
+// shows reports whether a client that read `seen` can have read this cell.
 func (c cell) shows(seen cell) bool {
 	if c.Key != seen.Key || c.Value != seen.Value {
 		return false
@@ -100,8 +100,8 @@ func learn(cells map[string]cell, seen *[]cell) bool {
 	return true
 }
 
-// fits tells whether the comparisons hold. Clients expect only revisions that an answer has shown them, so a revision
-// that was never told fits none.
+// fits reports whether the comparisons hold. Clients expect only revisions that a response has shown them, so a revision
+// that was never reported fits none.
 func fits(cells map[string]cell, expected map[string]int64) bool {
 	for key, revision := range expected {
 		if cells[key].Revision != revision {
@@ -153,7 +153,7 @@ func step(before, input, _ any) []any {
 	return []any{encode(cells)}
 }
 
-func judge(history []call) porcupine.CheckResult {
+func verify(history []call) porcupine.CheckResult {
 	groups := map[string][]porcupine.Operation{}
 	for number, c := range history {
 		returned := c.Returned
@@ -186,6 +186,6 @@ func main() {
 		os.Exit(1)
 	}
 	for _, history := range histories {
-		fmt.Println(judge(history))
+		fmt.Println(verify(history))
 	}
 }
